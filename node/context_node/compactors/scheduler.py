@@ -149,7 +149,7 @@ class Scheduler:
         context, plan, compactor = found
         version = context.meta.version
         # Items never change, but the window gets more of them.
-        window = replace(context.window, items=list(context.window.items))
+        window = context.window.copy()
         choice = await _examined(
             window.items, choose_range, window, plan, compactor.max_tokens, context.meta.last_seq
         )

@@ -5,7 +5,7 @@ shape.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import sha256
 
 from context_node.contexts.compaction.plan import Plan, needs_compaction, over_budget_reason
@@ -26,7 +26,13 @@ class Rendered:
     over_budget: bool
 
 
-def render_window(
+def render_window(facts: Rendered, items: Sequence[Item]) -> Rendered:
+    """The window's JSON object: `messages`, and then the `facts`."""
+    messages = b",".join([item.body for item in items])
+    return replace(facts, body=b'{"messages":[%b],%b' % (messages, facts.body[1:]))
+
+
+def render_facts(
     window: Window,
     plan: Plan,
     *,
@@ -37,8 +43,8 @@ def render_window(
     extra_tokens: int = 0,
     preamble: Preamble = NO_PREAMBLE,
 ) -> Rendered:
-    """The window's JSON object. Providers count `extra_tokens` more than its messages, with
-    the `preamble`. The budget of `plan` leaves room for them."""
+    """The window's JSON object without `messages`. Providers count `extra_tokens` more than its
+    messages, with the `preamble`. The budget of `plan` leaves room for them."""
     used_tokens = max(0, window.tokens + extra_tokens)
     reason = over_budget_reason(window, plan)
     if preamble.sizes.tokens >= plan.budget + extra_tokens:
@@ -59,11 +65,10 @@ def render_window(
     if preamble:
         digest = sha256(preamble.digest() + digest.encode()).hexdigest()
     body = (
-        b'{"messages":[%b],"version":%d,"last_seq":%d,"token_budget":%d,"used_tokens":%d,'
+        b'{"version":%d,"last_seq":%d,"token_budget":%d,"used_tokens":%d,'
         b'"tokenizer":"%b","token_count":%d,'
         b'"needs_compaction":%b,"over_budget":%b,%b"segments":%b,"prefix_hash":"%b","stable_through_seq":%d,"rewritten_version":%d}'
     ) % (
-        b",".join([item.body for item in window.items]),
         version,
         last_seq,
         plan.budget + extra_tokens,

@@ -14,7 +14,7 @@ from context_node.contexts.apply.checks import check_whole
 from context_node.contexts.apply.machine import Machine
 from context_node.contexts.compaction.plan import Plan
 from context_node.contexts.compaction.replay import Replay
-from context_node.contexts.render import render_window
+from context_node.contexts.render import render_facts, render_window
 from context_node.contexts.shard.commands import (
     PutConfig,
     RebuildWindow,
@@ -234,7 +234,7 @@ def _trial(
 ) -> TrialResult:
     replay = Replay(items, plan, is_stopped)
     last_seq = items[-1].seq if items else 0
-    shown = render_window(
+    facts = render_facts(
         replay.window,
         plan,
         version=0,
@@ -249,11 +249,11 @@ def _trial(
         (item.seq, item.to_seq) for item in replay.window.items if item.kind == SUMMARY
     )
     return TrialResult(
-        used_tokens=shown.used_tokens,
-        over_budget=shown.over_budget,
+        used_tokens=facts.used_tokens,
+        over_budget=facts.over_budget,
         leaves=leaves,
         summarized=without(leaves, without(leaves, covered)),
-        window=shown.body if has_window else None,
+        window=render_window(facts, replay.window.items).body if has_window else None,
         rewrites=replay.rewrites,
         stable_share=round(replay.cached_tokens / max(1, replay.sent_tokens), 3),
     )

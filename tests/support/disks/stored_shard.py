@@ -15,7 +15,7 @@ from context_node.contexts.apply.evicted_units import find_unit, newest_callers
 from context_node.contexts.apply.machine import Machine
 from context_node.contexts.compaction.explanations import Explanation
 from context_node.contexts.compaction.fitting import fit
-from context_node.contexts.render import render_window
+from context_node.contexts.render import render_facts, render_window
 from context_node.contexts.shard.commands import (
     AppendMessages,
     Command,
@@ -327,7 +327,8 @@ class StoredShard:
         if budget is not None or self.machine.follows_newer_policy(context):
             window = fit(window, plan)
         meta = context.meta
-        return render_window(window, plan, version=meta.version, last_seq=meta.last_seq).body
+        facts = render_facts(window, plan, version=meta.version, last_seq=meta.last_seq)
+        return render_window(facts, window.items_from(0)).body
 
     def past_window(self, version: int, context_id: str = "c") -> dict[str, Any]:
         """The parsed window at an earlier version, read as the service does."""
@@ -365,7 +366,9 @@ class StoredShard:
                 explanation.read(each, records[each].why)
         plan = self.machine.live_plan(context, RULES.window_items_max)
         response: dict[str, Any] = json.loads(
-            render_window(window, plan, version=version, last_seq=last_seq).body
+            render_window(
+                render_facts(window, plan, version=version, last_seq=last_seq), window.items
+            ).body
         )
         response["explanation"] = explanation.end(unknown_to)
         return response

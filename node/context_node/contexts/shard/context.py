@@ -232,6 +232,14 @@ class KeyRow(msgspec.Struct, frozen=True, array_like=True):
     result: CommandResult
 
 
+class Epoch(NamedTuple):
+    """While a context's epoch is the same, the first `sealed_count` items of its window have only
+    grown at their end. All replicas agree on it, also after a restart."""
+
+    incarnation: int
+    rewritten_version: int
+
+
 @dataclass(slots=True, eq=False)
 class Context:
     """A context in memory. `fresh_ids`, `fresh_keys` and `tail` hold rows that are applied but not
@@ -264,6 +272,15 @@ class Context:
     @property
     def status(self) -> Status:
         return STATUSES[self.meta.status]
+
+    @property
+    def epoch(self) -> Epoch:
+        return Epoch(self.meta.incarnation, self.window.rewritten_version)
+
+    @property
+    def sealed_count(self) -> int:
+        """The number of the window's first items that stay as they are during this `epoch`."""
+        return self.window.sealed_count(self.meta.open_seq)
 
     @property
     def tail_from(self) -> int:

@@ -11,7 +11,7 @@ The cost of joining does not depend on the length of the history. Invariants:
 """
 
 from collections.abc import Iterable, Mapping, Set
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from context_node.contexts.window.items import LIVE, MARKER, SYSTEM_ROLES, Item, edited, marker_item
 from context_node.contexts.window.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT
@@ -60,6 +60,27 @@ class Window:
     """The size of all bodies."""
     prefix_hash: str = ""
     """Cached by `render` until the next rewrite."""
+
+    @property
+    def count(self) -> int:
+        """The number of items."""
+        return len(self.items)
+
+    def items_from(self, position: int) -> list[Item]:
+        """The items from this position on, as a new list."""
+        return self.items[position:]
+
+    def copy(self) -> "Window":
+        """The window as it is now, for a reader that awaits or uses a thread."""
+        return replace(self, items=self.items[:])
+
+    def sealed_count(self, open_seq: int) -> int:
+        """The number of first items that only a rewrite changes: those before the open message
+        `open_seq` (0 for none), without markers at their end."""
+        count = self.count_before(open_seq) if open_seq else len(self.items)
+        while count and self.items[count - 1].kind == MARKER:
+            count -= 1
+        return count
 
     def join(self, item: Item) -> tuple[int, ...]:
         """Add an item at the end, unless it has nothing for a model. Late results in it take the

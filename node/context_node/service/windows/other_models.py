@@ -62,7 +62,7 @@ async def too_large_for(
     """A window of the context with the counts of `model`, or None if it fits that model. The
     context keeps the counts, so that the next read counts only new messages."""
     wanted = defaults_for(model, Defaults())
-    meta, window = msgspec.structs.replace(meta), replace(window, items=window.items[:])
+    meta, window = msgspec.structs.replace(meta), window.copy()
     counted = context.recounted[1] if context.recounted and context.recounted[0] == model else {}
     new = [item for item in window.items if item.kind != MARKER and item not in counted]
     recounts = await preparer.recount(new, wanted.tokenizer, model) if new else ()

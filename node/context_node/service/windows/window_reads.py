@@ -12,7 +12,7 @@ from context_node.contexts.apply.checks import check_whole
 from context_node.contexts.compaction.explanations import Explanation
 from context_node.contexts.compaction.fitting import Fitting, fit
 from context_node.contexts.compaction.plan import Plan, needs_compaction
-from context_node.contexts.render import REVISION, Rendered, render_window
+from context_node.contexts.render import REVISION, Rendered, render_facts, render_window
 from context_node.contexts.shard.context import Context, ContextMeta, extra_tokens, messages_budget
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleMark
 from context_node.contexts.window.window import Window
@@ -123,7 +123,7 @@ class WindowReads(Operations):
         must_fit = budget_tokens is not None
         if version is None:
             version, last_seq = meta.version, meta.last_seq
-            stored = replace(context.window, items=context.window.items[:])
+            stored = context.window.copy()
             must_fit |= replica.machine.follows_newer_policy(context)
         else:
             stored, last_seq = await read_past_window(self._histories, replica, context, version)
@@ -167,7 +167,7 @@ class WindowReads(Operations):
             if len(stored.items) > FITTED_HERE_MAX:
                 # The context may change in the meantime.
                 meta = msgspec.structs.replace(meta)
-                stored = replace(stored, items=stored.items[:])
+                stored = stored.copy()
                 fitting = await asyncio.to_thread(Fitting, stored, plan)
             else:
                 fitting = Fitting(stored, plan)
@@ -215,7 +215,15 @@ def rendered(
     meta: ContextMeta, preamble: Preamble, window: Window, plan: Plan, version: int, last_seq: int
 ) -> Rendered:
     """The JSON of a context's window at a version."""
-    return render_window(
+    facts = rendered_facts(meta, preamble, window, plan, version, last_seq)
+    return render_window(facts, window.items_from(0))
+
+
+def rendered_facts(
+    meta: ContextMeta, preamble: Preamble, window: Window, plan: Plan, version: int, last_seq: int
+) -> Rendered:
+    """The same without `messages`."""
+    return render_facts(
         _after_adoption(meta, window),
         plan,
         version=version,
@@ -231,7 +239,8 @@ def _after_adoption(meta: ContextMeta, window: Window) -> Window:
     """The window as rewritten now, if its policy has a new preamble that no command has adopted."""
     if meta.preamble.version is not None:
         return window
-    window = replace(window, rewritten_version=meta.version)
+    window = window.copy()
+    window.rewritten_version = meta.version
     window.mark_stable(meta.sealed_seq, meta.open_seq)
     return window
 
