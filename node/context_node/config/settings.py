@@ -326,14 +326,10 @@ class Settings:
         reason="size at which the write-ahead file of the Raft log is checkpointed; a larger value "
         "means fewer checkpoints, but commits wait longer for each",
     )
-    hot_contexts_bytes_max: int = setting(
-        64 * MIB, group=STORAGE, unit="bytes", low=MIB, high=64 * GIB, advanced=False,
-        reason="maximum size of the windows in memory; other contexts are read from disk when they "
-        "are used",
-    )
-    sqlite_cache_bytes_max: int = setting(
-        64 * MIB, group=STORAGE, unit="bytes", low=4 * MIB, high=64 * GIB,
-        reason="size of the page cache for all databases of the node together",
+    memory_limit: int | None = setting(
+        None, group=STORAGE, unit="bytes", low=256 * MIB, high=1024 * GIB, advanced=False,
+        reason="memory that the node may use, from which it sizes its caches; if not set, the "
+        "limit of its container (cgroup), or 512 MiB without one",
     )
     disk_reserve_bytes: int = setting(
         256 * MIB, group=STORAGE, unit="bytes", low=0, high=1024 * GIB,

@@ -25,6 +25,7 @@ from context_node.server.metrics import ArchiveMetrics, CompactorMetrics, Health
 from context_node.server.node import Node
 from context_node.server.options import (
     archive_options,
+    cache_sizes,
     connections_within,
     for_reading,
     http_limits,
@@ -64,7 +65,11 @@ def build_archiver(
         now_ms=now_ms,
         jitter=random.random,
     )
-    cold = ColdReads(Postgres(lambda: for_reading(postgres())), lambda: node.store.cluster_id)
+    cold = ColdReads(
+        Postgres(lambda: for_reading(postgres())),
+        lambda: node.store.cluster_id,
+        cache_bytes=cache_sizes(settings).archive,
+    )
     node.use_archive(cold, archiver.note, archiver.health)
     return archiver, ArchiveMetrics(archiver, cold)
 

@@ -26,6 +26,7 @@ from context_node.security.api_keys import KeyFileError, KeyRing, keys_from_envi
 from context_node.security.cluster_secrets import ClusterSecrets, SecretError
 from context_node.security.tls import Credentials, TlsError, TlsFiles
 from context_node.server.exits import CannotStart
+from context_node.server.memory import CacheShares, cache_shares, memory_limit
 from context_node.server.node_options import NodeOptions
 from context_node.service.models import defaults_for
 from context_node.storage.log.log_file import LogOptions
@@ -109,12 +110,18 @@ def credentials(settings: Settings) -> Credentials | None:
         raise CannotStart(f"{error}.") from error
 
 
+def cache_sizes(settings: Settings) -> CacheShares:
+    """The maximum size of each cache."""
+    return cache_shares(settings.memory_limit or memory_limit())
+
+
 def node_options(
     settings: Settings,
     secrets: ClusterSecrets | None = None,
     credentials: Credentials | None = None,
 ) -> NodeOptions:
     """The options of the node. Raises CannotStart as `cluster_options` does."""
+    caches = cache_sizes(settings)
     return NodeOptions(
         has_archive=settings.has_archive,
         cluster=cluster_options(settings, secrets, credentials),
@@ -134,10 +141,10 @@ def node_options(
             dirty_bytes_max=settings.dirty_bytes_max,
             log_bytes_per_shard_max=settings.shard_log_bytes_max,
             log_bytes_max=settings.node_log_bytes_max,
-            hot_bytes_max=settings.hot_contexts_bytes_max,
+            hot_bytes_max=caches.contexts,
         ),
         log=LogOptions(wal_bytes_max=settings.wal_bytes_max),
-        state_cache_bytes=settings.sqlite_cache_bytes_max,
+        state_cache_bytes=caches.pages,
         counting_threads=settings.counting_threads,
         stream_lag_max=settings.stream_lag_messages_max,
         queued_bytes_per_shard_max=settings.proposal_queue_bytes_max,
@@ -202,6 +209,7 @@ def http_limits(settings: Settings, connections_max: int) -> HttpLimits:
         streams_max=settings.streams_max,
         heartbeat_s=settings.heartbeat_s,
         stream_buffer_bytes=settings.stream_buffer_bytes,
+        window_cache_bytes=cache_sizes(settings).windows,
         compression=settings.compression,
         compression_bytes_min=settings.compression_bytes_min,
     )

@@ -199,7 +199,7 @@ DISK_AND_MEMORY = (
     _per_node_graph("Windows in memory", "", _now("hot_bytes"), "bytes"),
     _per_node_graph(
         "Windows evicted from memory",
-        "If there are many, hot_contexts_bytes_max is too small for the contexts in use.",
+        "If there are many, the memory limit is too low for the contexts in use.",
         _rate("contexts_evicted_total"),
         "ops",
     ),

@@ -1,0 +1,49 @@
+"""Caches follow the memory limit of the process."""
+
+from pathlib import Path
+
+import pytest
+
+from context_node.config.settings import Settings
+from context_node.server import options
+from context_node.server.memory import MIB, UNLIMITED_BYTES, cache_shares, memory_limit
+
+V1 = "5:cpu,cpuacct:/other\n4:memory:/pod/box\n0::/\n"
+V1_UNLIMITED = 9223372036854771712
+
+
+@pytest.mark.parametrize(
+    ("cgroup", "files", "expected"),
+    [
+        ("0::/\n", {"memory.max": 700 * MIB}, 700 * MIB),
+        ("0::/\n", {"memory.max": "max"}, UNLIMITED_BYTES),
+        ("0::/pod/box\n", {"pod/box/memory.max": "max", "pod/memory.max": 300 * MIB}, 300 * MIB),
+        ("0::/pod/box\n", {"pod/box/memory.max": MIB, "pod/memory.max": 300 * MIB}, MIB),
+        (V1, {"memory/pod/box/memory.limit_in_bytes": 700 * MIB}, 700 * MIB),
+        (V1, {"memory/memory.limit_in_bytes": 700 * MIB}, 700 * MIB),
+        (V1, {"memory/pod/box/memory.limit_in_bytes": V1_UNLIMITED}, UNLIMITED_BYTES),
+        (V1, {"memory/other/memory.limit_in_bytes": MIB}, UNLIMITED_BYTES),
+    ],
+)
+def test_the_limit_is_the_lowest_of_the_cgroup_and_those_above_it(
+    tmp_path: Path, cgroup: str, files: dict[str, object], expected: int
+) -> None:
+    contents = {f"sys/fs/cgroup/{name}": f"{value}\n" for name, value in files.items()}
+    for name, content in {"proc/self/cgroup": cgroup, **contents}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(content)
+
+    assert memory_limit(tmp_path) == expected
+
+
+def test_a_system_without_cgroups_has_the_default(tmp_path: Path) -> None:
+    assert memory_limit(tmp_path) == UNLIMITED_BYTES
+
+
+@pytest.mark.parametrize("limit", [256 * MIB, 512 * MIB, 8192 * MIB])
+def test_the_setting_sizes_the_caches_and_they_leave_room(limit: int) -> None:
+    shares, node = cache_shares(limit), options.node_options(Settings(memory_limit=limit))
+
+    assert node.maintenance.hot_bytes_max == shares.contexts
+    assert node.state_cache_bytes == shares.pages
+    assert limit // 10 < sum(shares) < limit - 200 * MIB
