@@ -28,21 +28,16 @@ class Server:
 
     def rss_bytes(self) -> int:
         """Current resident memory."""
-        return self._status("VmRSS")
+        return _status_bytes(self.process.pid, "VmRSS")
 
     def peak_bytes(self) -> int:
         """Peak of the resident memory."""
-        return self._status("VmHWM")
+        return peak_bytes(self.process.pid)
 
     def cpu_s(self) -> float:
         """CPU time that the process has used."""
         fields = Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-    def _status(self, name: str) -> int:
-        text = Path(f"/proc/{self.process.pid}/status").read_text()
-        line = next(line for line in text.splitlines() if line.startswith(name))
-        return int(line.split()[1]) * 1024
 
     def metrics(self) -> dict[str, float]:
         """The metrics without labels, by name."""
@@ -59,6 +54,17 @@ class Server:
             f"node: {self.rss_bytes() / 2**20:,.0f} MiB resident now,"
             f" {self.peak_bytes() / 2**20:,.0f} MiB at most"
         )
+
+
+def peak_bytes(pid: int) -> int:
+    """Peak of a process's resident memory."""
+    return _status_bytes(pid, "VmHWM")
+
+
+def _status_bytes(pid: int, name: str) -> int:
+    text = Path(f"/proc/{pid}/status").read_text()
+    line = next(line for line in text.splitlines() if line.startswith(name))
+    return int(line.split()[1]) * 1024
 
 
 def free_port() -> int:

@@ -1,8 +1,8 @@
 """Draws comparisons as bars, as an SVG that fits light and dark pages."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 
-from results import Comparison, Spread
+from results import Spread
 
 WIDTH, MARGIN = 830, 24
 LABEL_WIDTH, VALUE_WIDTH = 190, 70
@@ -17,13 +17,12 @@ STYLE = """
 """
 
 
-def picture(title: str, comparisons: Sequence[Comparison], ours: str) -> str:
-    """A group of bars for each comparison. `ours` has the length 1, and a system that is half as
-    fast has half of it."""
-    groups = [
-        (each.name, [(name, share(each.advantage(ours, name))) for name in each.turns])
-        for each in comparisons
-    ]
+Group = tuple[str, Sequence[tuple[str, Spread]]]
+"""A heading, and each bar's name and speed relative to the one that has the length 1."""
+
+
+def picture(title: str, groups: Sequence[Group], ours: Container[str]) -> str:
+    """Groups of bars. Those whose names are in `ours` have our colour."""
     longest = max(part.most for _, bars in groups for _, part in bars)
     scale = (WIDTH - 2 * MARGIN - LABEL_WIDTH - VALUE_WIDTH) / longest
     height = 2 * MARGIN + 30 + sum(TITLE + len(bars) * (BAR + GAP) for _, bars in groups)
@@ -43,16 +42,13 @@ def picture(title: str, comparisons: Sequence[Comparison], ours: str) -> str:
     return "\n".join([*lines, "</svg>"]) + "\n"
 
 
-def share(advantage: Spread) -> Spread:
-    """The speed of a system, relative to ours."""
-    return Spread(1 / advantage.median, 1 / advantage.most, 1 / advantage.least)
-
-
-def drawn(bars: Sequence[tuple[str, Spread]], top: int, scale: float, ours: str) -> Iterator[str]:
+def drawn(
+    bars: Sequence[tuple[str, Spread]], top: int, scale: float, ours: Container[str]
+) -> Iterator[str]:
     left = MARGIN + LABEL_WIDTH
     for index, (name, part) in enumerate(bars):
         y = top + index * (BAR + GAP)
-        style, middle = "ours" if name == ours else "other", y + BAR / 2
+        style, middle = "ours" if name in ours else "other", y + BAR / 2
         yield f'<text class="soft" x="{left - 8}" y="{y + 10.5}" text-anchor="end">{name}</text>'
         width = max(1.0, part.median * scale)
         yield f'<rect class="{style}" x="{left}" y="{y}" width="{width:.1f}" height="{BAR}"/>'

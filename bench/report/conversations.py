@@ -28,8 +28,6 @@ RESULT = json.dumps(
         for number, time, seats in ((114, "09:15", 7), (206, "11:40", 3), (251, "17:05", 12))
     ]
 )
-TOKENS_PER_MESSAGE = 100
-"""Average of questions and answers, with their marks."""
 
 APPEND, WINDOW, STREAM = (
     f"/v1/contexts/CHAT/{name}" for name in ("messages?create=true", "context", "stream")
@@ -69,7 +67,7 @@ def append(*messages: Message) -> dict[str, str]:
 
 
 def window(sees: str) -> dict[str, str]:
-    return {"method": "GET", "path": WINDOW, "sees": sees}
+    return {"method": "GET", "path": f"{WINDOW}?format=openai", "sees": sees}
 
 
 def talk(count: int) -> list[Message]:
@@ -107,18 +105,6 @@ def appends(count: int) -> Load:
     return Load(name, fill(count), count, "messages/s", weight=count)
 
 
-def windows(tokens: int, connections: int = 32) -> Load:
-    return Load(
-        f"window of {tokens // 1000}k tokens",
-        (window(QUESTION),),
-        0,
-        "windows/s",
-        connections=connections,
-        chats=connections,
-        filled=tokens // TOKENS_PER_MESSAGE - 1,
-    )
-
-
 def turns(name: str, rate: float = 0.0) -> Load:
     return Load(
         name,
@@ -136,9 +122,6 @@ LOADS: Sequence[Load] = (
     appends(1),
     appends(10),
     appends(100),
-    windows(1_000),
-    windows(8_000),
-    windows(100_000, connections=8),
     turns("an agent's turn, 32 at once"),
     turns("an agent's turn, 50 a second", rate=50),
     Load(

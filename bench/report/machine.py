@@ -50,7 +50,7 @@ def versions() -> dict[str, str]:
     modules = dict(re.findall(r"^\t(\S+) v(\S+)$", (SOURCES / "go.mod").read_text(), re.M))
     commit = output("git", "-C", str(SOURCES), "describe", "--always", "--dirty")
     return {
-        "Context Store": f"{version('contextstore-server')}, commit {commit}",
+        "Context Store": f"{version('contextstore-server')} (commit {commit})",
         "Postgres": output(str(programs() / "postgres"), "--version").split()[2],
         **redis_version(),
         "etcd": modules["go.etcd.io/etcd/server/v3"],

@@ -1,45 +1,60 @@
 """Writes the page of `make bench NAME=report`, with its pictures."""
 
 import datetime
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from bars import picture
-from results import Comparison, Spread, spread
+from bars import Group, picture
+from results import Comparison, Spread, StepComparison, spread
+from stacks import TABLE
+from steps import WAYS
 
 INTRODUCTION = """\
 # Compared with what teams build
 
-`make bench NAME=report` wrote this page on {date}. Each system had {turns} turns of {seconds:g} s.
+`make bench NAME=report` writes this page. The systems take turns under the same load, and are
+paused while another one is measured. Figures are medians of the turns, with the least and the
+greatest turn in brackets. The load runs on the same machine, so compare ratios, not rates. Every
+system syncs a write to disk before it responds. The benchmark fails if a message was lost, doubled
+or moved.
+"""
 
-{machine}
+STEP = """\
+## An agent's step
 
-The systems take turns under the same load, and are paused while another one is measured. Figures
-are medians of the turns, with the least and the greatest turn in brackets. The load runs on the
-same machine, so compare ratios, not rates. Every system syncs a write to disk before it responds.
-After each turn the benchmark reads some chats, and fails if a message was lost, doubled or moved.
+One app appends a message, and reads the window in the format of its SDK. The messages are recorded
+conversations with tool calls, joined. `make bench NAME=step` measures only this part.
+
+- **Our client**: the Python client with default settings. It makes one request, and gets what is
+  new in the window.
+- **Whole window**: two plain requests, without compression.
+- **Postgres table**: the first version of many apps. Each message is a row with its token count by
+  tiktoken, and a window is a query for the newest rows that fit. It converts and repairs nothing.
+- **Redis + Postgres**: Redis syncs each append (`appendfsync always`) and keeps the newest
+  messages. A task copies them to Postgres.
+
+An app with aiohttp, uvloop and orjson serves the last two (`bench/peers/stores/`). All windows have
+about the same size on average. Ours are compacted in every turn, at 800k tokens 13 times as often
+as by default. The 1,000 chats are appended in OpenAI's format, and our node is told that it has 512
+MiB.
+
+The table shows how many times less CPU time our servers need than the table and its app.
 """
 
 ONE_NODE = """\
-## One node
+## Appends and live streams
 
-- **Context Store**: one node with default settings.
-- **Postgres table**: the first version of many apps. Each message is a row with its token count by
-  tiktoken, and a window is a query. Live streams use `LISTEN`.
-- **Redis + Postgres**: Redis syncs each append (`appendfsync always`), keeps the newest messages
-  and publishes them to live streams. A task copies them to Postgres.
+One node with default settings, beside the two stores above and two libraries:
+
 - **Agents SDK**: the SQLAlchemy session of OpenAI's Agents SDK, in Postgres. It has no token
   budget.
 - **LangGraph**: a graph with LangGraph's Postgres saver. Each append stores a checkpoint.
 
-An app with aiohttp, uvloop and orjson serves the last four (`bench/peers/stores/`). Messages have
-100 tokens on average. An agent's turn is a question, a window, a tool call, its result, a window
-and an answer.
-
-**The rows "window of … tokens" are our best case**: an unchanged window is read again and again, in
-our own format. An app appends a message and then reads the window in the format of its SDK. The
-node then converts the whole window, which for large windows is slower than the table in Postgres.
+Messages have 100 tokens on average. An agent's turn is a question, a window, a tool call, its
+result, a window and an answer. For live streams the table uses `LISTEN`, Redis publishes, and CPU
+time includes opening them.
 
 The table shows how many times better Context Store is: by its rate, or for agents' turns and live
 streams by its 99th percentile of the time. With a fixed rate, times count from the moment at which
@@ -53,59 +68,104 @@ Writes that a majority has synced. Context Store has 32 Raft groups by default. 
 one group, like etcd and a stream of NATS JetStream.
 """
 
-ALL_FIGURES = """\
-## All figures
-
-CPU is the time of all servers of a system. For live streams it includes opening them.
-"""
+HEADINGS = [text.partition("\n")[0] for text in (INTRODUCTION, STEP, ONE_NODE, THREE_NODES)]
 
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """Comparisons with the same systems. `ours` is the one that the others are compared with."""
+    """A section of the page."""
 
     text: str
+    summary: list[str]
     picture: str
     """The name of the picture's file."""
     title: str
-    ours: str
-    comparisons: Sequence[Comparison]
+    drawing: str
+    details: list[str]
 
 
-def write(
-    page: Path, parts: Sequence[Part], machine: str, versions: dict[str, str], seconds: float
-) -> None:
-    """Write the page, and its pictures into the same folder."""
+def write(page: Path, part: Part, machine: str, turns: int, versions: dict[str, str]) -> None:
+    """Put a part into the page, and its picture into the same folder. The other parts stay."""
     page.parent.mkdir(parents=True, exist_ok=True)
-    turns = max(len(each) for each in parts[0].comparisons[0].turns.values())
+    (page.parent / part.picture).write_text(part.drawing, encoding="utf-8")
     date = datetime.datetime.now(datetime.UTC).date().isoformat()
-    lines = [INTRODUCTION.format(date=date, turns=turns, seconds=seconds, machine=machine)]
-    for part in parts:
-        lines += [part.text, *summary(part), ""]
-        lines += [f"![{part.title}]({part.picture})", ""]
-        drawing = picture(part.title, part.comparisons, part.ours)
-        (page.parent / part.picture).write_text(drawing, encoding="utf-8")
-    lines.append(ALL_FIGURES)
-    for part in parts:
-        for comparison in part.comparisons:
-            lines += [*figures(comparison), ""]
-    lines += ["## Versions", "", *table(["software", "version"], versions.items())]
-    page.write_text("\n".join(lines) + "\n", encoding="utf-8")
+    software = ", ".join(f"{name} {version}" for name, version in versions.items())
+    lines = [part.text, *part.summary, "", f"![{part.title}]({part.picture})", ""]
+    lines += [f"Measured on {date}, in {turns} turns. {machine}", "", f"Versions: {software}.", ""]
+    old = re.split(r"(?m)^(?=## )", page.read_text(encoding="utf-8")) if page.exists() else []
+    texts = [*old, INTRODUCTION, "\n".join([*lines, *part.details])]
+    sections = {text.partition("\n")[0]: text.strip() for text in texts}
+    kept = [sections[heading] for heading in HEADINGS if heading in sections]
+    page.write_text("\n\n".join(kept) + "\n", encoding="utf-8")
 
 
-def summary(part: Part) -> list[str]:
+def step_part(comparisons: Sequence[StepComparison]) -> Part:
+    names = [way.name for way in WAYS if way.is_ours]
+    rows = [
+        [
+            f"{each.size}, `{each.format}`",
+            *(times(each.advantage(name, TABLE)) if name in each.turns else "–" for name in names),
+        ]
+        for each in comparisons
+    ]
+    format = comparisons[0].format
+    groups: list[Group] = [
+        (each.size, [(name, each.advantage(name, TABLE)) for name in each.turns])
+        for each in comparisons
+        if each.format == format
+    ]
+    title = f"Steps for the same CPU time, relative to the table (format={format})"
+    sizes = dict.fromkeys(each.size for each in comparisons)
+    details = [line for size in sizes for line in step_figures(size, comparisons)]
+    drawing = picture(title, groups, names)
+    return Part(STEP, table(["", *names], rows), "step.svg", title, drawing, details)
+
+
+def step_figures(size: str, comparisons: Sequence[StepComparison]) -> list[str]:
+    chosen = [each for each in comparisons if each.size == size]
+    rows = [
+        [
+            f"`{each.format}`",
+            way,
+            amount(each.figure(way, "cpu_ms")),
+            amount(each.figure(way, "app_ms")),
+            f"{each.figure(way, 'messages').median:,.0f}",
+            f"{sum(turn.steps for turn in turns):,}",
+            f"{sum(turn.compactions for turn in turns):,}",
+        ]
+        for each in chosen
+        for way, turns in each.turns.items()
+    ]
+    columns = ["format", "", "CPU, ms", "the app waits, ms", "messages", "steps", "compactions"]
+    peak = (
+        f"A node had at most {max(each.peak_bytes for each in chosen) / 2**20:,.0f} MiB resident."
+    )
+    return [f"### {size}", "", *table(columns, rows), "", peak, ""]
+
+
+def load_part(
+    text: str, file: str, title: str, ours: str, comparisons: Sequence[Comparison]
+) -> Part:
+    """Comparisons with the same systems. `ours` is the one that the others are compared with."""
+    groups: list[Group] = [
+        (each.name, [(name, each.advantage(name, ours)) for name in each.turns])
+        for each in comparisons
+    ]
+    details = [line for each in comparisons for line in (*figures(each), "")]
+    drawing = picture(title, groups, {ours})
+    return Part(text, summary(ours, comparisons), file, title, drawing, details)
+
+
+def summary(ours: str, comparisons: Sequence[Comparison]) -> list[str]:
     """How many times better our system is: a row for each comparison, a column for each system."""
-    names = list(dict.fromkeys(name for each in part.comparisons for name in each.turns))
-    names.remove(part.ours)
+    names = list(dict.fromkeys(name for each in comparisons for name in each.turns))
+    names.remove(ours)
     rows = [
         [
             each.name,
-            *(
-                times(each.advantage(part.ours, name)) if name in each.turns else "–"
-                for name in names
-            ),
+            *(times(each.advantage(ours, name)) if name in each.turns else "–" for name in names),
         ]
-        for each in part.comparisons
+        for each in comparisons
     ]
     return table(["", *names], rows)
 

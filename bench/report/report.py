@@ -1,7 +1,8 @@
 """`make bench NAME=report`: compares Context Store with what teams build instead, and writes the
 page `docs/figures/report.md`.
 
-    report.py [--quick] [--systems "Postgres table" …] [--loads append window …] [--one-node]
+    report.py [--quick] [--parts step appends three-nodes] [--systems "Postgres table" …]
+              [--sizes 7k 100k] [--formats openai …] [--loads append turn …]
 
 Needs Postgres, Redis and Go. The first run installs the Python packages and builds etcd and NATS.
 Exits with 1 if a system loses, doubles or moves a message.
@@ -21,14 +22,18 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "node"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "peers"))
 
 from conversations import LOADS, Load
+from dialogue import Dialogue
 from machine import machine, versions
 from measuring import Chats, WrongResponse
-from page import ONE_NODE, THREE_NODES, Part, write
+from page import ONE_NODE, THREE_NODES, Part, load_part, step_part, write
 from peer_builds import build
 from replicated import compare_clusters
-from results import Comparison, spread
-from stacks import OURS, STACKS, Stack, running
+from results import Comparison, StepComparison, spread
+from stacks import CLUSTER, OURS, REDIS, STACKS, TABLE, Stack, running
+from steps import CLIENT, SIZES, WAYS, WHOLE, Size, Way, compare_steps
+from support.formats.datasets import read_conversations, tau_bench
 
+FORMATS = ("openai", "anthropic", "gemini", "ai-sdk")
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "figures" / "report.md"
 
 
@@ -54,55 +59,109 @@ def compare(load: Load, stacks: Sequence[Stack], turns: int, seconds: float) -> 
     return found
 
 
-def one_node(options: argparse.Namespace, turns: int, seconds: float) -> Part:
-    names = [name for name in STACKS if name in (OURS, *options.systems)]
+def step(options: argparse.Namespace) -> Part:
+    conversations = read_conversations(options.data or tau_bench())
+    found = []
+    for size in SIZES:
+        if not size.name.startswith(tuple(options.sizes)):
+            continue
+        # Many chats take minutes to fill, so one filling serves all formats.
+        appended_as = "openai" if size.memory_limit else options.appended_as
+        runs = [options.formats] if size.memory_limit else [[each] for each in options.formats]
+        for formats in runs:
+            dialogue = Dialogue(conversations, appended_as or formats[0])
+            ways = [way for way in ways_for(size, formats[0]) if way.stack in options.systems]
+            for each in compare_steps(
+                size, dialogue, formats, ways, options.turns, options.seconds
+            ):
+                print_steps(each)
+                found.append(each)
+    return step_part(found)
+
+
+def ways_for(size: Size, format: str) -> Sequence[Way]:
+    """Clusters and Redis take part only once for each size: the format matters little to them."""
+    table = [way for way in WAYS if way.stack == TABLE]
+    if size.memory_limit:
+        return [WHOLE, *table]
+    return WAYS if format == "openai" else [CLIENT, WHOLE, *table]
+
+
+def print_steps(found: StepComparison) -> None:
+    for way in found.turns:
+        cpu_ms, app_ms, messages = (
+            found.figure(way, name).median for name in ("cpu_ms", "app_ms", "messages")
+        )
+        ratio = found.advantage(way, TABLE)
+        print(
+            f"{found.size}, {found.format:<9} {way:<26} CPU {cpu_ms:6.2f} ms"
+            f" {ratio.median:6.2f} × the table [{ratio.least:.2f}, {ratio.most:.2f}]"
+            f"   the app waits {app_ms:6.2f} ms for {messages:,.0f} messages"
+        )
+    print(f"our node: at most {found.peak_bytes / 2**20:,.0f} MiB resident", flush=True)
+
+
+def appends(options: argparse.Namespace) -> Part:
+    build("chats")
+    names = [name for name in STACKS if name in options.systems and name != CLUSTER]
     loads = [load for load in LOADS if any(word in load.name for word in options.loads)]
     with (
         tempfile.TemporaryDirectory(prefix="bench-report-") as folder,
         running(names, Path(folder)) as stacks,
     ):
-        found = [compare(load, stacks, turns, seconds) for load in loads]
+        found = [compare(load, stacks, options.turns, options.seconds) for load in loads]
     title = "Speed compared with one node of Context Store"
-    return Part(ONE_NODE, "one-node.svg", title, OURS, found)
+    return load_part(ONE_NODE, "one-node.svg", title, OURS, found)
 
 
-def three_nodes(turns: int, seconds: float) -> Part:
+def three_nodes(options: argparse.Namespace) -> Part:
+    found = compare_clusters(options.turns, options.seconds)
     title = "Speed compared with three nodes of Context Store"
-    return Part(THREE_NODES, "three-nodes.svg", title, OURS, compare_clusters(turns, seconds))
+    return load_part(THREE_NODES, "three-nodes.svg", title, OURS, found)
 
 
-def main() -> int:
+PARTS = {"step": step, "appends": appends, "three-nodes": three_nodes}
+
+
+def parsed_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--quick", action="store_true", help="two minutes instead of fifteen")
+    parser.add_argument("--quick", action="store_true", help="two short turns, and small sizes")
+    parser.add_argument("--parts", nargs="+", default=list(PARTS), choices=list(PARTS))
     parser.add_argument(
         "--systems", nargs="+", default=list(STACKS), choices=list(STACKS), metavar="NAME"
     )
+    parser.add_argument("--data", type=Path, help="conversations; tau-bench's by default")
+    sizes = [size.name.split()[0] for size in SIZES]
+    parser.add_argument("--sizes", nargs="+", choices=sizes, help="of the step's windows")
+    parser.add_argument("--formats", nargs="+", default=FORMATS, choices=FORMATS)
+    parser.add_argument("--appended-as", choices=FORMATS, help="by default as they are read")
     parser.add_argument("--loads", nargs="+", default=[""], help="words in names of loads")
-    parser.add_argument("--one-node", action="store_true", help="leave out etcd and NATS")
     parser.add_argument("--turns", type=int, help="turns of each system")
     parser.add_argument("--seconds", type=float, help="length of a turn")
     parser.add_argument("--page", type=Path, default=PAGE, help="the page to write")
     options = parser.parse_args()
+    options.turns = options.turns or (2 if options.quick else 6)
+    options.seconds = options.seconds or (0.4 if options.quick else 1.5)
+    options.sizes = options.sizes or (sizes[:2] if options.quick else sizes)
+    options.systems = {OURS, *options.systems, *([TABLE] if "step" in options.parts else [])}
+    if REDIS in options.systems and shutil.which("redis-server") is None:
+        parser.exit(2, "this benchmark needs Redis: apt-get install redis-server\n")
+    return options
+
+
+def main() -> int:
+    options = parsed_options()
     # The default action would leave paused servers behind.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
-    turns = options.turns or (2 if options.quick else 6)
-    seconds = options.seconds or (0.4 if options.quick else 1.5)
-    if "Redis + Postgres" in options.systems and shutil.which("redis-server") is None:
-        print("this benchmark needs Redis: apt-get install redis-server", file=sys.stderr)
-        return 2
-    build("chats")
     about = machine()
-    try:
-        parts = [one_node(options, turns, seconds)]
-    except WrongResponse as wrong:
-        print(f"FAILED: {wrong}", file=sys.stderr)
-        return 1
-    write(options.page, parts, about, versions(), seconds)
-    if not options.one_node:
-        parts.append(three_nodes(turns, seconds))
-        write(options.page, parts, about, versions(), seconds)
+    for name in options.parts:
+        try:
+            write(options.page, PARTS[name](options), about, options.turns, versions())
+        except WrongResponse as wrong:
+            print(f"FAILED: {wrong}", file=sys.stderr)
+            return 1
     print(f"wrote {options.page}")
     return 0
 

@@ -50,3 +50,37 @@ class Comparison:
         if self.by_latency:
             return spread([theirs.p99_ms / mine.p99_ms for mine, theirs in pairs])
         return spread([mine.rate / theirs.rate for mine, theirs in pairs])
+
+
+@dataclass(frozen=True, slots=True)
+class StepTurn:
+    """An agent's steps in one turn of a system. The first three are averages of a step."""
+
+    cpu_ms: float
+    """CPU time of all servers."""
+    app_ms: float
+    """From the append until the app has the parsed window."""
+    messages: float
+    """In the window."""
+    steps: int
+    compactions: int
+
+
+@dataclass(slots=True)
+class StepComparison:
+    """The turns of some ways to take the same steps."""
+
+    size: str
+    format: str
+    turns: dict[str, list[StepTurn]]
+    peak_bytes: int = 0
+    """Resident memory of our largest node, since its start."""
+
+    def figure(self, way: str, name: str) -> Spread:
+        """The spread of a field of `StepTurn`."""
+        return spread([getattr(turn, name) for turn in self.turns[way]])
+
+    def advantage(self, ours: str, other: str, name: str = "cpu_ms") -> Spread:
+        """How many times less of a field of `StepTurn` `ours` needs, turn by turn."""
+        pairs = zip(self.turns[ours], self.turns[other], strict=True)
+        return spread([getattr(theirs, name) / getattr(mine, name) for mine, theirs in pairs])

@@ -16,9 +16,11 @@ from pathlib import Path
 from peer_builds import SOURCES, install
 from processes import Server, cpu_of_tree_s, free_port, node_server, server, signal_tree
 from support.archive.postgres import PostgresServer, postgres_server
+from systems import our_nodes
 
-OURS = "Context Store"
-TOKEN_BUDGET = "2000000"
+OURS, CLUSTER = "Context Store", "Context Store, three nodes"
+TABLE, REDIS = "Postgres table", "Redis + Postgres"
+TOKEN_BUDGET = 2_000_000
 """More than any conversation here has, so that all systems return the same messages."""
 
 POSTGRES_SETTINGS = ("shared_buffers=512MB", "max_wal_size=4GB")
@@ -36,12 +38,14 @@ class Stack:
     live: str | None = None
     """What the path of an append needs so that live streams get the message. None if the system has
     no live streams."""
+    may_pause: bool = True
+    """A cluster would elect other leaders after a pause."""
 
     def cpu_s(self) -> float:
         return sum(map(cpu_of_tree_s, self.pids))
 
     def signal(self, number: signal.Signals) -> None:
-        for pid in self.pids:
+        for pid in self.pids if self.may_pause else ():
             signal_tree(pid, number)
 
     @contextlib.contextmanager
@@ -52,6 +56,10 @@ class Stack:
             yield
         finally:
             self.signal(signal.SIGSTOP)
+
+
+Start = Callable[..., contextlib.AbstractContextManager[Stack]]
+"""Runs a system, given a folder and the token budget. Ours take further settings."""
 
 
 @contextlib.contextmanager
@@ -65,28 +73,36 @@ def asleep(stack: Stack) -> Iterator[Stack]:
 
 
 @contextlib.contextmanager
-def context_store(folder: Path) -> Iterator[Stack]:
+def context_store(folder: Path, budget: int, *settings: str) -> Iterator[Stack]:
     data = folder / "context-store"
-    with node_server(data, "--default-token-budget", TOKEN_BUDGET) as node:
+    settings += ("--log-level", "warning")
+    with node_server(data, "--default-token-budget", str(budget), *settings) as node:
         yield Stack(OURS, node.url, (node.process.pid,), live="")
 
 
 @contextlib.contextmanager
-def app(store: str, postgres: PostgresServer, *arguments: str) -> Iterator[Server]:
+def three_nodes(folder: Path, budget: int, *settings: str) -> Iterator[Stack]:
+    with our_nodes(folder, "--default-token-budget", str(budget), *settings) as (ports, nodes):
+        pids = tuple(node.pid for node in nodes)
+        yield Stack(CLUSTER, f"http://127.0.0.1:{ports[0]}", pids, live="", may_pause=False)
+
+
+@contextlib.contextmanager
+def app(store: str, budget: int, postgres: PostgresServer, *arguments: str) -> Iterator[Server]:
     command = [sys.executable, str(SOURCES / "stores" / "app.py"), store]
-    command += ["--postgres", postgres.dsn, "--token-budget", TOKEN_BUDGET, *arguments]
+    command += ["--postgres", postgres.dsn, "--token-budget", str(budget), *arguments]
     with server(command, "/health/ready", {"PYTHONPATH": str(install("stores"))}) as running:
         yield running
 
 
 @contextlib.contextmanager
-def postgres_table(_folder: Path) -> Iterator[Stack]:
-    with postgres_server(*POSTGRES_SETTINGS) as postgres, app("table", postgres) as running:
-        yield Stack("Postgres table", running.url, (running.process.pid, postgres.pid), "&live")
+def postgres_table(_folder: Path, budget: int) -> Iterator[Stack]:
+    with postgres_server(*POSTGRES_SETTINGS) as postgres, app("table", budget, postgres) as running:
+        yield Stack(TABLE, running.url, (running.process.pid, postgres.pid), "&live")
 
 
 @contextlib.contextmanager
-def redis_and_postgres(folder: Path) -> Iterator[Stack]:
+def redis_and_postgres(folder: Path, budget: int) -> Iterator[Stack]:
     port = free_port()
     command = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--dir", str(folder)]
     command += ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
@@ -94,19 +110,22 @@ def redis_and_postgres(folder: Path) -> Iterator[Stack]:
     try:
         with (
             postgres_server(*POSTGRES_SETTINGS) as postgres,
-            app("redis", postgres, "--redis", f"redis://127.0.0.1:{port}") as running,
+            app("redis", budget, postgres, "--redis", f"redis://127.0.0.1:{port}") as running,
         ):
             pids = (running.process.pid, redis.pid, postgres.pid)
-            yield Stack("Redis + Postgres", running.url, pids, live="&live")
+            yield Stack(REDIS, running.url, pids, live="&live")
     finally:
         redis.terminate()
         redis.wait()
 
 
-def library(name: str, store: str) -> Callable[[Path], contextlib.AbstractContextManager[Stack]]:
+def library(name: str, store: str) -> Start:
     @contextlib.contextmanager
-    def start(_folder: Path) -> Iterator[Stack]:
-        with postgres_server(*POSTGRES_SETTINGS) as postgres, app(store, postgres) as running:
+    def start(_folder: Path, budget: int) -> Iterator[Stack]:
+        with (
+            postgres_server(*POSTGRES_SETTINGS) as postgres,
+            app(store, budget, postgres) as running,
+        ):
             yield Stack(name, running.url, (running.process.pid, postgres.pid))
 
     return start
@@ -116,13 +135,15 @@ def library(name: str, store: str) -> Callable[[Path], contextlib.AbstractContex
 def running(names: Iterable[str], folder: Path) -> Iterator[list[Stack]]:
     """Start these systems and stop their processes, until they are `awake`."""
     with contextlib.ExitStack() as all:
-        yield [all.enter_context(asleep(all.enter_context(STACKS[name](folder)))) for name in names]
+        started = (all.enter_context(STACKS[name](folder, TOKEN_BUDGET)) for name in names)
+        yield [all.enter_context(asleep(stack)) for stack in started]
 
 
-STACKS: dict[str, Callable[[Path], contextlib.AbstractContextManager[Stack]]] = {
+STACKS: dict[str, Start] = {
     OURS: context_store,
-    "Postgres table": postgres_table,
-    "Redis + Postgres": redis_and_postgres,
+    CLUSTER: three_nodes,
+    TABLE: postgres_table,
+    REDIS: redis_and_postgres,
     "Agents SDK": library("Agents SDK", "agents"),
     "LangGraph": library("LangGraph", "langgraph"),
 }

@@ -15,6 +15,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
+from support.archive.postgres import programs
+from support.formats.datasets import SAMPLE
 from support.nodes.contextstore_process import clean_environment
 
 BENCH = Path(__file__).resolve().parents[2] / "bench"
@@ -103,15 +105,32 @@ def test_a_system_that_loses_an_append_gets_no_figures(is_forgetful: bool) -> No
 @pytest.mark.slow
 @needs_go
 def test_the_report_has_a_table_and_a_picture_for_each_load(tmp_path: Path) -> None:
-    command = [sys.executable, str(BENCH / "report" / "report.py"), "--one-node"]
-    command += ["--systems", "Context Store", "--loads", "append 1 ", "window of 1k"]
-    command += ["--turns", "2", "--seconds", "0.1", "--page", str(tmp_path / "report.md")]
+    page = report(tmp_path, "appends", "--loads", "append 1 ", "32 at once", "--turns", "2")
+    assert "### Append 1 message" in page
+    assert "### An agent's turn, 32 at once" in page
+    assert count_our_bars(tmp_path / "one-node.svg") == 2
+
+
+@pytest.mark.slow
+def test_the_step_leads_the_report_and_leaves_its_other_parts(tmp_path: Path) -> None:
+    programs()  # skips the test without Postgres
+    (tmp_path / "report.md").write_text("## Three nodes\n\nEarlier figures.\n")
+    options = ["--sizes", "7k", "--formats", "gemini", "--turns", "1", "--data", str(SAMPLE)]
+    page = report(tmp_path, "step", *options)
+    assert page.index("| 7k tokens, `gemini` |") < page.index("Earlier figures.")
+    assert count_our_bars(tmp_path / "step.svg") == 2
+
+
+def report(folder: Path, part: str, *options: str) -> str:
+    command = [sys.executable, str(BENCH / "report" / "report.py"), "--parts", part, *options]
+    command += ["--systems", "Context Store", "--seconds", "0.1", "--page", f"{folder}/report.md"]
     done = subprocess.run(
         command, capture_output=True, text=True, env=clean_environment(), timeout=240, check=False
     )
     assert done.returncode == 0, done.stderr
-    page = (tmp_path / "report.md").read_text()
-    assert "### Append 1 message" in page
-    assert "### Window of 1k tokens" in page
-    picture = ElementTree.parse(tmp_path / "one-node.svg").getroot()
-    assert len(picture.findall(".//{http://www.w3.org/2000/svg}rect[@class='ours']")) == 2
+    return (folder / "report.md").read_text()
+
+
+def count_our_bars(picture: Path) -> int:
+    root = ElementTree.parse(picture).getroot()
+    return len(root.findall(".//{http://www.w3.org/2000/svg}rect[@class='ours']"))
