@@ -207,7 +207,7 @@ def test_a_result_without_a_call_is_compared_only_with_calls_of_its_id(
         linked.append(len(items))
         return link(items)
 
-    shard = StoredShard()
+    shard = StoredShard(folds=False)
     shard.put()
     shard.append(*[user(5)] * 50, call("a"), result("a"), call("b"), result("b"))
     monkeypatch.setattr(window, "link", counted)

@@ -22,6 +22,7 @@ def _totals(shard: StoredShard) -> dict[str, object]:
         context = shard.context(name)
         if context is not None:
             window = context.window
+            bodies = [item.body for item in window.items]
             open_calls = {
                 call_id: [
                     (
@@ -35,7 +36,6 @@ def _totals(shard: StoredShard) -> dict[str, object]:
                 ]
                 for call_id, calls in window.open_calls.items()
             }
-            bodies = [item.body for item in window.items]
             numbers = (
                 window.tokens,
                 window.size_bytes,

@@ -9,7 +9,8 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 
 from context_node.contexts.compaction.plan import Plan, needs_compaction, over_budget_reason
-from context_node.contexts.window.items import LIVE, SUMMARY, Item
+from context_node.contexts.window.extents import Edited, Extent, Marker, Summary, to_extents
+from context_node.contexts.window.items import Item
 from context_node.contexts.window.parts import encode_json
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
 from context_node.contexts.window.window import Window
@@ -56,7 +57,7 @@ def render_facts(
         flags += b'"forced":true,'
     if about_model:
         flags += b"%b," % encode_json(about_model)[1:-1]
-    sizes, digest = preamble.sizes, prefix_hash(window)
+    sizes, digest = preamble.sizes, window.prefix_hash().hex()
     if preamble.instructions:
         flags += b'"instructions":%b,' % preamble.instructions
         flags += b'"instructions_tokens":%d,' % sizes.instructions
@@ -78,7 +79,7 @@ def render_facts(
         b"true" if needs_compaction(window, plan) else b"false",
         b"true" if reason is not None else b"false",
         flags,
-        encode_json(segments(window.items, last_seq)),
+        encode_json(segments(window.extents or to_extents(window.items), last_seq)),
         digest.encode(),
         window.stable_seq,
         window.rewritten_version,
@@ -86,19 +87,7 @@ def render_facts(
     return Rendered(body, used_tokens, reason is not None)
 
 
-def prefix_hash(window: Window) -> str:
-    """SHA-256 (hex) over the bodies of the items of the stable prefix, each
-    followed by a newline. The window caches it until the next rewrite."""
-    if not window.prefix_hash:
-        digest = sha256()
-        for item in window.items[: window.stable_count]:
-            digest.update(item.body)
-            digest.update(b"\n")
-        window.prefix_hash = digest.hexdigest()
-    return window.prefix_hash
-
-
-def segments(items: Sequence[Item], last_seq: int) -> list[dict[str, object]]:
+def segments(extents: Sequence[Extent], last_seq: int) -> list[dict[str, object]]:
     """The segments of the history: each seq is `live`, covered by a `summary`, or in a `gap`. They
     are contiguous from 1 to `last_seq`. A message that remains inside a summarized range is
     live."""
@@ -106,18 +95,22 @@ def segments(items: Sequence[Item], last_seq: int) -> list[dict[str, object]]:
     summaries: set[tuple[int, int]] = set()
     end = -1
     is_sorted = True
-    for item in items:
-        kind = item.kind
-        if kind == LIVE:
-            seq = item.seq
-            if seq == end + 1 and live:
-                live[-1][1] = end = seq
+    for extent in extents:
+        if isinstance(extent, Summary):
+            if extent.last >= extent.first > 0:
+                summaries.add((extent.first, extent.last))
+        elif not isinstance(extent, Marker):
+            first, last = (
+                (extent.seq, extent.seq)
+                if isinstance(extent, Edited)
+                else (extent.first, extent.last)
+            )
+            if first == end + 1 and live:
+                live[-1][1] = last
             else:
-                is_sorted = is_sorted and seq > end
-                live.append([seq, seq])
-                end = seq
-        elif kind == SUMMARY and item.to_seq >= item.seq > 0:
-            summaries.add((item.seq, item.to_seq))
+                is_sorted = is_sorted and first > end
+                live.append([first, last])
+            end = last
     spans = live if is_sorted else _merged(live)
     covers = sorted(summaries)
     result: list[dict[str, object]] = []

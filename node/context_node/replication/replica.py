@@ -10,6 +10,7 @@ Invariant: `machine.changes` contains exactly the changes of the entries after `
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -28,8 +29,10 @@ from context_node.contexts.shard.commands import (
     decode_command,
     encode_command,
 )
-from context_node.contexts.shard.context import Context, read_context
+from context_node.contexts.shard.context import BodyInfoRow, Context, Rows, RowsGone, read_context
 from context_node.contexts.shard.shard_state import Event
+from context_node.contexts.shard.sources import Source
+from context_node.contexts.window.ranges import Range
 from context_node.raft import (
     CommittedEntry,
     ConfState,
@@ -132,6 +135,8 @@ class Replica:
         self.election_ticks = election_ticks
         self.followed: dict[str, list[Any]] = {}
         """By context, its subscriptions on this node."""
+        self.used: dict[str, None] = {}
+        """The ids that `context` was asked for since `ContextCache` took them."""
         self._loop = loop
         self._on_work = on_work
         self._on_event = on_event
@@ -431,23 +436,29 @@ class Replica:
 
     def context(self, context_id: str) -> Context | None:
         """The context, from memory or from the database; None if it does not exist."""
+        self.used[context_id] = None
         context = self.machine.contexts.get(context_id)
         if context is None:
             row = self.store.context_by_id(context_id)
             if row is None or row.ordinal in self.machine.changes.purged:
                 return None
-            store = self.store
-            context = read_context(
-                context_id,
-                row.ordinal,
-                row.record,
-                lambda ranges, sources: store.messages(row.ordinal, ranges, sources),
-            )
+            context = read_context(context_id, row.ordinal, row.record, self.rows(row.ordinal))
             if context.meta.preamble_revision:
-                context.preamble = store.preamble(row.ordinal)
+                context.preamble = self.store.preamble(row.ordinal)
             self.machine.contexts[context_id] = context
-        context.is_recent = True
         return context
+
+    def rows(self, ordinal: int) -> Rows:
+        """Reads the stored messages of a context. That raises `RowsGone` once the replica has
+        stopped or a snapshot has replaced it."""
+        return partial(self._read_rows, ordinal)
+
+    def _read_rows(
+        self, ordinal: int, ranges: list[Range], sources: Sequence[Source]
+    ) -> list[BodyInfoRow]:
+        if self.failure is not None and ranges:
+            raise RowsGone(self.failure, retry_after_s=1)
+        return self.store.messages(ordinal, ranges, sources)
 
     # --- storing ------------------------------------------------------------------------------
 

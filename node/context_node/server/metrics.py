@@ -117,6 +117,11 @@ class NodeMetrics(Collector):
         yield gauge("hot_contexts", "Contexts in memory.", maintenance.cache.contexts)
         yield gauge("hot_bytes", "Estimated memory of those contexts.", maintenance.cache.bytes)
         yield counter(
+            "contexts_folded",
+            "Windows whose older messages left memory; a compaction reads them from disk.",
+            maintenance.cache.folded,
+        )
+        yield counter(
             "contexts_evicted",
             "Contexts removed from memory; the next use reads them from disk.",
             maintenance.cache.evicted,

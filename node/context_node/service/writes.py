@@ -178,7 +178,7 @@ class Writes(Operations):
             or not request.input_tokens
             or extra > calibration_max(context.meta) + tolerance
             or all(abs(known - extra) <= tolerance for known in context.meta.extras)
-            or may_be_a_sum(request.input_tokens, used, context.window.items)
+            or may_be_a_sum(request.input_tokens, used, context.window.newest_first())
         ):
             return describe_context(replica, context)
         content = encode_json([request.input_tokens, request.used_tokens])

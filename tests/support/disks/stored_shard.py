@@ -6,6 +6,7 @@ restart at any time, and the results must not depend on when (W5).
 
 import json
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -68,9 +69,13 @@ EARLY = Defaults(trigger_ratio=0.7)
 
 class StoredShard:
     """One shard. `messages`, `records`, `rewrites`, `keys`, `ids` and `policies` are the database
-    as of the last `flush`. `defaults` are those of the cluster. By default windows shrink early."""
+    as of the last `flush`. `defaults` are those of the cluster. By default windows shrink early.
+    With `folds`, they are folded before most commands."""
 
-    def __init__(self, defaults: Defaults = EARLY) -> None:
+    def __init__(self, defaults: Defaults = EARLY, *, folds: bool = True) -> None:
+        self.folds = folds
+        self.rows_read = 0
+        """By windows."""
         self.defaults = defaults
         self.machine = Machine()
         self.index = 0
@@ -88,6 +93,8 @@ class StoredShard:
         """Apply a command after encoding and decoding it, as the log does."""
         command = decode_command(encode_command(command))
         self.index += 1
+        if self.folds and self.index % 3:
+            self.fold()
         return self.machine.apply(self.index, command, self._found(command))
 
     def context(self, context_id: str) -> Context | None:
@@ -96,12 +103,7 @@ class StoredShard:
             ordinal, record = self.records[context_id]
             if ordinal in self.machine.changes.purged:
                 return None
-            context = read_context(
-                context_id,
-                ordinal,
-                record,
-                lambda ranges, sources: self.rows(ordinal, ranges, sources),
-            )
+            context = read_context(context_id, ordinal, record, partial(self._window_rows, ordinal))
             if context.meta.preamble_revision:
                 context.preamble = decode_preamble(self.preambles[ordinal])
             self.machine.contexts[context_id] = context
@@ -121,6 +123,13 @@ class StoredShard:
             for seq in range(first, last + 1)
             if owner << 32 | seq in self.messages
         ]
+
+    def _window_rows(
+        self, ordinal: int, ranges: Iterable[tuple[int, int]], sources: Sequence[Source]
+    ) -> list[tuple[int, bytes, bytes]]:
+        rows = self.rows(ordinal, ranges, sources)
+        self.rows_read += len(rows)
+        return rows
 
     def _id_rows(self, context: Context, names: Iterable[str | None]) -> dict[str, IdRow]:
         """The stored rows of message ids."""
@@ -216,6 +225,11 @@ class StoredShard:
         self.ids = {
             key: row for key, row in self.ids.items() if key[0] != ordinal or row.seq <= seq
         }
+
+    def fold(self) -> None:
+        """Fold every window, as a full cache does."""
+        for context in self.machine.contexts.values():
+            context.fold(partial(self._window_rows, context.ordinal))
 
     def forget(self) -> None:
         """Drop every context from memory, as a full cache does."""

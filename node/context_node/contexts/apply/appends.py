@@ -100,7 +100,8 @@ def _grow(
     is_rewritten = is_pinned = False
     if growth.former is not None:
         last_seq = seq - 1
-        is_pinned = any(item.pinned and item.is_message(seq) for item in window.items)
+        window.fold_closed(seq)  # the message and its unit remain as `recent`
+        is_pinned = any(item.pinned and item.is_message(seq) for item in window.recent)
         window, is_rewritten = without_message(window, seq)
     check_floor(window, command, is_beginning=meta.prompt_seq >= last_seq)
     missing = missing_calls(window, command.messages)
@@ -109,11 +110,12 @@ def _grow(
     if growth.former is None:
         return _join(state, context, command, _return_calls(context, command, missing), known)
     thinking = read_thinking(context.window, growth.former)
+    left = context.window.count - window.count
     context.window = window
     late = _return_calls(context, command, missing)
     revision = (meta.open_revision or 0) + 1
     former = Former(
-        growth.former, revision, is_pinned, is_rewritten, meta.has_recorded_open, thinking
+        growth.former, revision, is_pinned, is_rewritten, meta.has_recorded_open, thinking, left
     )
     # The message gets its seq again.
     meta.last_seq, meta.prompt_seq = last_seq, min(meta.prompt_seq, last_seq)
@@ -163,6 +165,8 @@ class Former(NamedTuple):
     is_recorded: bool
     """Whether the last stored window has the message."""
     thinking: Thinking
+    items: int
+    """The number of items that left the window with it."""
 
 
 def _join(
@@ -176,7 +180,7 @@ def _join(
     """Carry out an append that was checked. `late` are the seqs of calls that have returned to the
     window. `known` are the messages of the request that the history has already."""
     meta, window = context.meta, context.window
-    first_seq, items_before = meta.last_seq + 1, len(window.items)
+    first_seq, items_before = meta.last_seq + 1, window.count
     meta.version += 1
     items = _add_messages(state, context, command, former, late)
     _mark_changes(context, command.messages, former, late)
@@ -248,9 +252,7 @@ def _note_extension(
 ) -> None:
     """The window has only grown at its end: update its extents and its stable prefix."""
     meta, window, first_seq = context.meta, context.window, added[0].seq
-    if former is not None:
-        context.extents, items_before = [], 0  # they still have the former message
-    context.note_joined(items_before)
+    context.note_joined(items_before, 0 if former is None else former.items)
     if first_seq == 1 and (former is None or window.stable_seq):
         window.mark_stable(meta.last_seq)
     elif window.stable_seq >= first_seq:

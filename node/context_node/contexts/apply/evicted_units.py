@@ -88,8 +88,8 @@ def _missing_calls(window: Window, messages: Sequence[PreparedMessage]) -> list[
                 missing[mark.call_id] = None
     if not missing:
         return []
-    results = link(window.items).results
-    return [call_id for call_id in missing if call_id not in results]
+    links = link(window.items)
+    return [each for each in missing if each not in links.results and each not in links.open_calls]
 
 
 def with_unit(

@@ -74,7 +74,7 @@ def fork(
         context.window.replace_items(restore_items(command.extents, rows))
     context.rewritten_floor = meta.version
     outcome = compact(context.window, state.plan(context, command.rules))
-    context.extents = None
+    context.window.extents = None
     state.note_rewrite(context, outcome, "fork")
     state.touch(context)
     result = Put(True, meta.version, meta.revision)

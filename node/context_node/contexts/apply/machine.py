@@ -64,6 +64,7 @@ from context_node.contexts.shard.context import (
     TOMBSTONED,
     Config,
     Context,
+    RowsGone,
     adopt_preamble,
     messages_budget,
 )
@@ -95,6 +96,8 @@ class Machine(ShardState):
             if type(command) is AppendMessages:
                 return CommandOutcome(*append(self, index, command, found))
             return CommandOutcome(*self._apply_other(index, command, found))
+        except RowsGone:
+            raise  # the database is damaged; other replicas have another result
         except ApiError as error:
             return CommandOutcome(to_result(error), None)
 

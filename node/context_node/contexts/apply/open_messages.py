@@ -86,8 +86,8 @@ _forms = msgspec.json.Decoder(_Form)
 
 
 def read_thinking(window: Window, row: IdRow) -> Thinking:
-    """That of the open message, which has this row."""
-    item = next((each for each in window.items if each.is_message(row.seq)), None)
+    """That of the open message, which has this row. It is never folded."""
+    item = next((each for each in window.recent if each.is_message(row.seq)), None)
     if item is None:  # It is blank, or a rewrite has replaced it.
         return Thinking(row.version - 1, None if row.version <= window.rewritten_version else "")
     form = _forms.decode(item.original)
@@ -101,19 +101,13 @@ def without_message(window: Window, seq: int) -> tuple[Window, bool]:
     """The window without message `seq`, the newest, and whether that changed it before its end.
 
     Calls in other messages may lose the results that the message gave them. They wait again, or get
-    a marker.
+    a marker. Looks only at the items that `fold_closed` has left.
     """
-    items = window.items
-    before = window.count_before(seq)
+    items, folded = window.recent, window.fold.totals.count
+    before = window.count_before(seq) - folded
     mine = {position for position, item in enumerate(items) if item.is_message(seq)}
-    new = Window(
-        stable_seq=window.stable_seq,
-        stable_count=window.stable_count,
-        rewritten_version=window.rewritten_version,
-        forced=window.forced,
-        prefix_hash=window.prefix_hash,
-    )
     if any(result in mine and caller not in mine for caller, result in link(items).pairs):
+        new = window.with_recent(())
         for position, item in enumerate(items):
             if position not in mine:
                 new.join(item)
@@ -122,5 +116,7 @@ def without_message(window: Window, seq: int) -> tuple[Window, bool]:
         later = [
             item for item in items[before:] if item.kind != MARKER and not item.is_message(seq)
         ]
-        new.replace_items([*items[:before], *later])
-    return new, new.items != items[:before]
+        new = window.with_recent([*items[:before], *later])
+    # Markers that a rewrite left at the end of the stable prefix leave with the message too.
+    has_lost_stable = window.stable_seq < seq and new.count < window.stable_count
+    return new, has_lost_stable or new.items_from(folded) != items[:before]

@@ -218,13 +218,10 @@ def _add(
             id_row = IdRow(seq, version, estimate, digest)
             context.fresh_ids[name] = id_row
             changes.message_ids.append((context.ordinal, name, id_row))
-    count = len(window.items)
-    window.items += held
-    # Units do not matter yet. But the record stores the window's tokens, which must be the same
-    # when the window is read back (W5).
-    window.tokens += sum(item.tokens for item in held)
-    window.size_bytes += sum(len(item.body) for item in held)
-    context.note_joined(count)
+    if held:
+        count = window.count
+        window.replace_items([*window.items, *held])
+        context.note_joined(count)
     changes.touch(context)
 
 
@@ -272,7 +269,7 @@ def _finish(
     )
     context.window.replace_items(items)
     context.rewritten, context.rewritten_floor = window.rewritten, window.rewritten_floor
-    context.extents = context.plan = context.rendered = context.fitted = None
+    context.plan = context.rendered = context.fitted = None
     state.follow(context, None, ref)
     context.preamble = parse_preamble(end.preamble)
     if context.meta.preamble_revision or context.preamble:

@@ -236,7 +236,7 @@ def _goal(window: Window, plan: Plan, analysis: Analysis) -> Goal:
     if count is not None and analysis.counted > count:
         count = plan.shrunk(count)
     items = plan.items_max
-    if len(window.items) > items:
+    if window.count > items:
         items = plan.shrunk(items)
     size = plan.bytes_max
     if window.size_bytes > size:
@@ -251,7 +251,7 @@ def _goal(window: Window, plan: Plan, analysis: Analysis) -> Goal:
 def _reason(window: Window, plan: Plan) -> str:
     """The limit because of which a compaction is due: `items` and `bytes` (of every window),
     `budget` (with a manual strategy), `trigger` or `limit`."""
-    if len(window.items) > plan.items_max:
+    if window.count > plan.items_max:
         return "items"
     if window.size_bytes > plan.bytes_max:
         return "bytes"
@@ -276,7 +276,7 @@ def is_above_trigger(window: Window, plan: Plan) -> bool:
     body = window.tokens - window.prefix_tokens
     if body > (share(room, plan.trigger_ratio) if room > 0 else 0):
         return True
-    count = len(window.items)
+    count = window.count
     if count > plan.items_max or window.size_bytes > plan.bytes_max:
         return True
     limit = plan.strategy.limit
@@ -294,7 +294,7 @@ def is_due(window: Window, plan: Plan) -> bool:
     if plan.strategy.manual:
         return (
             window.tokens > plan.budget
-            or len(window.items) > plan.items_max
+            or window.count > plan.items_max
             or window.size_bytes > plan.bytes_max
         )
     return is_above_trigger(window, plan)
@@ -302,9 +302,21 @@ def is_due(window: Window, plan: Plan) -> bool:
 
 def needs_compaction(window: Window, plan: Plan) -> bool:
     """Whether the window is above its trigger and has units outside the floor to evict."""
-    return is_above_trigger(window, plan) and any(
-        not unit.floor for unit in plan.analyse(window).units
-    )
+    if not is_above_trigger(window, plan):
+        return False
+    # A manual window stays above its trigger for many reads. What is evictable among its closed
+    # items alone remains so, whatever follows them.
+    keep_first = plan.strategy.keep_first
+    if keep_first in window.evictable_with:
+        return True
+    if _has_evictable(window.items[: window.closed_count], keep_first):
+        window.evictable_with += (keep_first,)
+        return True
+    return _has_evictable(window.items, keep_first)
+
+
+def _has_evictable(items: Sequence[Item], keep_first: int | None) -> bool:
+    return any(not unit.floor for unit in analyse(items, keep_first).units)
 
 
 def over_budget_reason(window: Window, plan: Plan) -> str | None:

@@ -44,7 +44,7 @@ class Replay:
         self._is_rewritten = False
         self._tokens_min = 0
         """Below this size, there is no range that an external compactor would replace."""
-        self.window = fit(Window(items=list(items)), plan, self._joined)
+        self.window = fit(Window(list(items)), plan, self._joined)
         """The last one."""
 
     def _joined(self, window: Window, is_rewritten: bool) -> None:

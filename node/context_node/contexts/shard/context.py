@@ -4,12 +4,15 @@ Invariants: `record()` and `read_context` are inverse; equal contexts have equal
 byte (W5).
 """
 
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Literal, NamedTuple
 
 import msgspec
 
+from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.compaction.fitting import Fitting
 from context_node.contexts.compaction.plan import Plan
@@ -19,10 +22,13 @@ from context_node.contexts.shard.sources import Source
 from context_node.contexts.window.extents import (
     Extent,
     add_extents,
+    drop_last,
+    extents_between,
     held_ranges,
     restore_items,
     to_extents,
 )
+from context_node.contexts.window.folds import Fold, Totals
 from context_node.contexts.window.items import Item, info_decoder
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleMark
 from context_node.contexts.window.ranges import Range
@@ -173,6 +179,9 @@ class WindowRecord(msgspec.Struct, array_like=True):
     forced: bool
     rewritten: list[tuple[int, int, int]]
     rewritten_floor: int
+    closed: Totals
+    """Of the first items that loading leaves folded."""
+    prefix_hash: bytes
 
 
 class IdRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -217,6 +226,15 @@ _windows = msgspec.msgpack.Decoder(WindowRecord)
 MessageRow = tuple[int, bytes, bytes]
 """A message to store: its key (`changes.rowid`), its body and its encoded `Info`."""
 
+BodyRow = tuple[int, bytes]
+"""(seq, body as JSON) of a message. A plain tuple, as SQLite returns it."""
+
+BodyInfoRow = tuple[int, bytes, bytes]
+"""(seq, body as JSON, packed `Info`) of a message. A plain tuple, as SQLite returns it."""
+
+Rows = Callable[[list[Range], Sequence[Source]], Iterable[BodyInfoRow]]
+"""Reads messages by ranges of seq (inclusive, ascending), for a fork also those of its sources."""
+
 REWRITTEN_MAX = 256
 """Maximum number of rewrites by hand that are remembered with their ranges. An `if_version` from
 before the oldest is a conflict."""
@@ -251,7 +269,6 @@ class Context:
     window: Window
     rewritten: list[tuple[int, int, int]] = field(default_factory=list)
     rewritten_floor: int = 0
-    extents: list[Extent] | None = None
     fresh_ids: dict[str, IdRow] = field(default_factory=dict)
     fresh_keys: dict[str, KeyRow] = field(default_factory=dict)
     tail: list[MessageRow] = field(default_factory=list)
@@ -265,7 +282,6 @@ class Context:
     unstored_seq: int = 0
     """Messages up to here can only be read after the next flush: a fork shares them with a context
     to which they just came back from the archive."""
-    is_recent: bool = True
     preamble: Preamble = NO_PREAMBLE
     """Its own instructions and tools. They have a row of their own."""
 
@@ -300,6 +316,7 @@ class Context:
         self.fresh_keys.clear()
         self.tail.clear()
         self.unstored_seq = 0
+        self.window.stored_count = self.window.closed_count
 
     def held_ranges(self, upto: int) -> list[Range]:
         """The messages up to seq `upto` that the window holds, as ascending ranges (inclusive)."""
@@ -336,17 +353,24 @@ class Context:
             for at, first, last in self.rewritten
         )
 
-    def note_joined(self, count_before: int) -> None:
-        """Extend `extents` by the items that joined at the end, so that a record needs no pass over
-        the window between rewrites."""
-        if self.extents is not None:
-            add_extents(self.extents, self.window.items[count_before:])
+    def note_joined(self, count_before: int, left: int = 0) -> None:
+        """Extend the window's extents by the items that joined at the end, so that a record needs
+        no pass over the window between rewrites. `left` items had left the end before."""
+        if (extents := self.window.extents) is not None:
+            drop_last(extents, left)
+            add_extents(extents, self.window.items_from(count_before))
 
     def window_extents(self) -> list[Extent]:
         """The extents of the window's items, cached until the next rewrite."""
-        if self.extents is None:
-            self.extents = to_extents(self.window.items)
-        return self.extents
+        if self.window.extents is None:
+            self.window.extents = to_extents(self.window.items)
+        return self.window.extents
+
+    def fold(self, rows: Rows) -> None:
+        """Drop from memory what an append does not need, as far as `rows` can read it again."""
+        self.rendered = self.fitted = self.recounted = None
+        self.window.fold_closed(self.meta.open_seq)
+        self.window.release(partial(_read_items, self.window_extents(), self.meta.sources, rows))
 
     def record(self, opened: OpenMessage | None = None) -> bytes:
         """The bytes to store. `opened` is for an archive."""
@@ -360,6 +384,8 @@ class Context:
             window.forced,
             self.rewritten,
             self.rewritten_floor,
+            window.closed_totals(self.meta.open_seq),
+            window.prefix_hash(),
         )
         return _encode(Record(self.meta, msgspec.Raw(_encode(stored)), opened))
 
@@ -385,37 +411,39 @@ def read_record(record: bytes) -> DecodedRecord:
     return DecodedRecord(stored.meta, _windows.decode(stored.window))
 
 
-BodyRow = tuple[int, bytes]
-"""(seq, body as JSON) of a message. A plain tuple, as SQLite returns it."""
-
-BodyInfoRow = tuple[int, bytes, bytes]
-"""(seq, body as JSON, packed `Info`) of a message. A plain tuple, as SQLite returns it."""
-
-Rows = Callable[[list[Range], Sequence[Source]], Iterable[BodyInfoRow]]
-"""Reads messages by ranges of seq (inclusive, ascending), for a fork also those of its sources."""
+class RowsGone(Unavailable):
+    """The messages of a folded window are no longer stored: a reader has kept its context while
+    that left memory and changed."""
 
 
 def read_context(context_id: str, ordinal: int, record: bytes, rows: Rows) -> Context:
-    """Read a stored context. Reads from `rows` only the messages in its window."""
-    stored = _records.decode(record)
-    window = _windows.decode(stored.window)
-    messages = {
-        seq: (body, info_decoder.decode(info))
-        for seq, body, info in rows(held_ranges(window.extents), stored.meta.sources)
-    }
-    context = Context(
-        context_id,
-        ordinal,
-        stored.meta,
-        Window(
-            stable_seq=window.stable_seq,
-            stable_count=window.stable_count,
-            rewritten_version=window.rewritten_version,
-            forced=window.forced,
-        ),
-        window.rewritten,
-        window.rewritten_floor,
-        extents=window.extents,
+    """Read a stored context. Its window is folded: `rows` reads the items that are not closed now,
+    and the others when they are needed."""
+    meta, stored = read_record(record)
+    read = partial(_read_items, stored.extents, meta.sources, rows)
+    window = Window(
+        read(stored.closed.count, sys.maxsize),
+        Fold(stored.closed, read=read),
+        stable_seq=stored.stable_seq,
+        stable_count=stored.stable_count,
+        rewritten_version=stored.rewritten_version,
+        forced=stored.forced,
+        stable_digest=stored.prefix_hash,
+        extents=stored.extents,
+        closed_count=stored.closed.count,
+        stored_count=stored.closed.count,
     )
-    context.window.replace_items(restore_items(window.extents, messages))
-    return context
+    window.retotal()
+    return Context(context_id, ordinal, meta, window, stored.rewritten, stored.rewritten_floor)
+
+
+def _read_items(
+    extents: Sequence[Extent], sources: Sequence[Source], rows: Rows, start: int, stop: int
+) -> list[Item]:
+    """The items at the positions [start, stop). Raises `RowsGone`."""
+    wanted = extents_between(extents, start, stop)
+    ranges = held_ranges(wanted)
+    messages = {seq: (body, info_decoder.decode(info)) for seq, body, info in rows(ranges, sources)}
+    if len(messages) < sum([last - first + 1 for first, last in ranges]):
+        raise RowsGone("The window has just changed; try again.", retry_after_s=1)
+    return restore_items(wanted, messages)

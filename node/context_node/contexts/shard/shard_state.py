@@ -208,7 +208,7 @@ class ShardState:
             policy_generation=0,
             archive_epoch=self.archive_epoch,
         )
-        context = Context(context_id, self.next_ordinal, meta, Window(), extents=[])
+        context = Context(context_id, self.next_ordinal, meta, Window(extents=[]))
         self.next_ordinal += 1
         self.contexts[context_id] = context
         self.follow(context, None, config.policy.ref)
@@ -247,7 +247,7 @@ class ShardState:
     def note_rewrite(self, context: Context, outcome: Outcome, command: str) -> None:
         """The window changed before its end: drop its cached data and store it for `at_version`.
         `command` is the reason for changes that are not from the compaction; see `Why`."""
-        before, context.extents = context.extents or [], None
+        before, context.window.extents = context.window.extents or [], None
         context.fitted = None
         context.mark_stable()
         context.window.rewritten_version = context.meta.version

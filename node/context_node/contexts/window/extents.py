@@ -113,6 +113,35 @@ def _to_extent(item: Item) -> Extent:
     )
 
 
+def drop_last(extents: list[Extent], count: int) -> None:
+    """Remove the last `count` items from their extents."""
+    for _ in range(count):
+        last = extents[-1]
+        if type(last) is Unchanged and last.first < last.last:
+            last.last -= 1
+        else:
+            extents.pop()
+
+
+def extents_between(extents: Iterable[Extent], start: int, stop: int) -> list[Extent]:
+    """The extents of the items at the positions [start, stop)."""
+    found: list[Extent] = []
+    position = 0
+    for extent in extents:
+        if position >= stop:
+            break
+        if type(extent) is Unchanged:
+            first = extent.first + max(0, start - position)
+            last = min(extent.last, extent.first + stop - position - 1)
+            if first <= last:
+                found.append(Unchanged(first, last))
+            position += extent.last - extent.first
+        elif position >= start:
+            found.append(extent)
+        position += 1
+    return found
+
+
 def restore_items(extents: Iterable[Extent], messages: Mapping[int, BodyWithInfo]) -> list[Item]:
     """The items of these extents. `messages` holds the messages that the extents name."""
     items: list[Item] = []

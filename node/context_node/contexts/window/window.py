@@ -8,11 +8,22 @@ The cost of joining does not depend on the length of the history. Invariants:
 - Everything except the stable mark follows from the items, so a window that is read back equals the
   stored one (W5).
 - Between rewrites the list only grows at its end (W4).
+- A folded window (`folds`) behaves as the whole one. `items` unfolds it.
 """
 
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass, field, replace
+from hashlib import sha256
 
+from context_node.contexts.window.extents import Extent
+from context_node.contexts.window.folds import (
+    NO_FOLD,
+    Fold,
+    ReadItems,
+    Totals,
+    open_end,
+    original_bytes,
+)
 from context_node.contexts.window.items import LIVE, MARKER, SYSTEM_ROLES, Item, edited, marker_item
 from context_node.contexts.window.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT
 from context_node.contexts.window.units import (
@@ -31,12 +42,15 @@ from context_node.contexts.window.units import (
 class Window:
     """Items in order, with their totals."""
 
-    items: list[Item] = field(default_factory=list)
+    recent: list[Item] = field(default_factory=list)
+    """The items behind those of `fold`."""
+    fold: Fold = NO_FOLD
     tokens: int = 0
     prefix_tokens: int = 0
     """The tokens of the pinned prefix (W3). Correct after `settle`, as is `prefix_count`."""
     prefix_count: int = 0
     open_calls: OpenCalls = field(default_factory=dict)
+    """Those in `recent`. Folded ones have a marker."""
     waiting: int = 0
     """The number of open calls without a marker."""
     calls: int = 0
@@ -58,29 +72,51 @@ class Window:
     """Whether only W1 required the last rewrite."""
     size_bytes: int = 0
     """The size of all bodies."""
-    prefix_hash: str = ""
-    """Cached by `render` until the next rewrite."""
+    stable_digest: bytes = b""
+    """Cached by `prefix_hash` until the next rewrite."""
+    extents: list[Extent] | None = None
+    """Those of a context's window after its last command; None if they are not known."""
+    closed_count: int = 0
+    """So many first items are known to be closed; at least the folded ones."""
+    stored_count: int = 0
+    """So many first items can be read from the database."""
+    evictable_with: tuple[int | None, ...] = ()
+    """Values of `keep_first` with which the closed items have a unit outside the floor."""
+    original_bytes: int = 0
+    """About the `original_bytes` of `recent`."""
+
+    @property
+    def items(self) -> list[Item]:
+        """All items. Unfolds the window, so not for a thread while the window may be folded."""
+        self._unfold()
+        return self.recent
 
     @property
     def count(self) -> int:
         """The number of items."""
-        return len(self.items)
+        return self.fold.totals.count + len(self.recent)
 
     def items_from(self, position: int) -> list[Item]:
-        """The items from this position on, as a new list."""
-        return self.items[position:]
+        """The items from this position on, as a new list. Reads no others, and keeps none."""
+        folded = self.fold.totals.count
+        if position >= folded:
+            return self.recent[position - folded :]
+        return self.fold.items_from(position) + self.recent
+
+    def newest_first(self) -> Iterator[Item]:
+        """The items from the last to the first. Reads about as many as the caller takes."""
+        stop, step = self.count, 8
+        while stop:
+            start = max(0, stop - step)
+            yield from reversed(self.items_from(start)[: stop - start])
+            stop, step = start, 2 * step
 
     def copy(self) -> "Window":
-        """The window as it is now, for a reader that awaits or uses a thread."""
-        return replace(self, items=self.items[:])
+        """The whole window as it is now, for a reader that awaits or uses a thread."""
+        items = self.items[:]
+        return replace(self, recent=items, extents=None)
 
-    def sealed_count(self, open_seq: int) -> int:
-        """The number of first items that only a rewrite changes: those before the open message
-        `open_seq` (0 for none), without markers at their end."""
-        count = self.count_before(open_seq) if open_seq else len(self.items)
-        while count and self.items[count - 1].kind == MARKER:
-            count -= 1
-        return count
+    # --- joining ------------------------------------------------------------------------------
 
     def join(self, item: Item) -> tuple[int, ...]:
         """Add an item at the end, unless it has nothing for a model. Late results in it take the
@@ -102,7 +138,7 @@ class Window:
         if self.loose and item.role in self.loose:
             self._push_linked(item, [self.loose.pop(item.role)[1]])
             return
-        self.items.append(item)
+        self.recent.append(item)
         self.tokens += item.tokens
         self.size_bytes += len(item.body)
         if item.in_prefix_itself:
@@ -111,7 +147,7 @@ class Window:
 
     def _push_linked(self, item: Item, bonds: Iterable[Bond]) -> Bond:
         """Add an item at the end and merge the units of `bonds` with it."""
-        self.items.append(item)
+        self.recent.append(item)
         self.tokens += item.tokens
         self.size_bytes += len(item.body)
         mine = Bond(item.tokens, 1, item.in_prefix_itself)
@@ -156,6 +192,8 @@ class Window:
             return ()
         gone: list[int] = []
         seqs: list[int] = []
+        if self.fold.totals.count and self._may_repeat(item):
+            self._unfold()  # the call may be folded
         if item.kind == LIVE and self._may_repeat(item):
             gone, seqs = self._replace_results(item)
         late: list[tuple[int, OpenCall]] = []
@@ -172,6 +210,7 @@ class Window:
                 if item.kind == LIVE:
                     # It joins the unit of a call that is no longer open.
                     self.is_stale = True
+                    self._note_change()
                 else:
                     gone.append(part)
             elif call is not None and call.marker is not None:
@@ -221,11 +260,11 @@ class Window:
         ids = {mark.call_id for _, mark in item.active_marks() if mark.call_id}
         related = [
             position
-            for position, each in enumerate(self.items)
+            for position, each in enumerate(self.recent)
             if not each.is_plain and any(mark.call_id in ids for mark in each.marks)
         ]
         own = len(related)
-        links = link([*[self.items[position] for position in related], item])
+        links = link([*[self.recent[position] for position in related], item])
         gone = [part for position, part in links.orphans if position == own]
         placed: dict[int, PlacedResult] = {}
         for result in links.repeats:
@@ -233,7 +272,7 @@ class Window:
             if result.position != own or earlier is None:
                 continue
             if earlier.position != own:
-                if _may_leave(self.items[related[earlier.position]], earlier.part):
+                if _may_leave(self.recent[related[earlier.position]], earlier.part):
                     placed[result.part] = earlier
             elif _may_leave(item, earlier.part):
                 gone.append(earlier.part)
@@ -244,13 +283,14 @@ class Window:
         changes: dict[int, dict[int, Item]] = {}
         for part, earlier in placed.items():
             changes.setdefault(related[earlier.position], {})[earlier.part] = _only(item, {part})
-        seqs = [self.items[related[earlier.caller]].seq for earlier in placed.values()]
-        self.items = [
+        seqs = [self.recent[related[earlier.caller]].seq for earlier in placed.values()]
+        self.recent = [
             each
-            for position, old in enumerate(self.items)
+            for position, old in enumerate(self.recent)
             for each in (_split(old, changes[position]) if position in changes else (old,))
         ]
         self.is_stale = True
+        self._note_change()
         return [*gone, *placed], seqs
 
     def _push_rest(self, rest: Item, own: Bond, opened: list[OpenCall], bonds: list[Bond]) -> None:
@@ -293,7 +333,7 @@ class Window:
             marker = call.marker
             assert marker is not None
             result = _only(item, {part})
-            self.items[self.items.index(marker)] = result
+            self.recent[self.recent.index(marker)] = result
             self.size_bytes += len(result.body) - len(marker.body)
             more = result.tokens - marker.tokens
             self.tokens += more
@@ -304,8 +344,11 @@ class Window:
             elif result.in_prefix_itself:
                 bond.in_prefix = True
                 self._add_to_prefix(bond)
+        self._note_change()
         # In its new place the result may complete the unit of earlier reasoning.
         self.is_stale = self.is_stale or item.role in self.reasoning_roles
+
+    # --- rewriting ----------------------------------------------------------------------------
 
     def settle(self) -> None:
         """Correct the totals if joining left them stale. Cheap if it did not."""
@@ -313,39 +356,45 @@ class Window:
             self.retotal()
 
     def retotal(self) -> None:
-        """Compute the totals and open calls again, after items changed in the middle."""
-        self.tokens = sum([item.tokens for item in self.items])
-        self.size_bytes = sum([len(item.body) for item in self.items])
+        """Compute the totals and open calls again, after `recent` changed in the middle."""
+        items, folded = self.recent, self.fold.totals
+        self.tokens = folded.tokens + sum([item.tokens for item in items])
+        self.size_bytes = folded.size_bytes + sum([len(item.body) for item in items])
+        self.original_bytes = original_bytes(items)
+        self.prefix_tokens, self.prefix_count = folded.prefix_tokens, folded.prefix_count
         self.is_stale = False
-        if not [item for item in self.items if not item.is_plain]:
+        if not [item for item in items if not item.is_plain]:
             # Without links each item is a unit. This is ten times faster than to look for them.
-            counts = [item.tokens for item in self.items if item.in_prefix_itself]
-            self.prefix_tokens, self.prefix_count = sum(counts), len(counts)
+            counts = [item.tokens for item in items if item.in_prefix_itself]
+            self.prefix_tokens += sum(counts)
+            self.prefix_count += len(counts)
             self.open_calls, self.loose, self.reasoning_roles = {}, {}, set()
             self.waiting = self.calls = 0
             return
-        links = link(self.items)
+        links = link(items)
         prefix = [unit for unit in links.units if unit.in_prefix]
-        self.prefix_tokens = sum(unit.tokens for unit in prefix)
-        self.prefix_count = sum(len(unit.positions) for unit in prefix)
+        self.prefix_tokens += sum(unit.tokens for unit in prefix)
+        self.prefix_count += sum(len(unit.positions) for unit in prefix)
         self.open_calls = links.open_calls
         self.waiting = sum(
             1 for calls in links.open_calls.values() for call in calls if call.marker is None
         )
         self.calls = links.calls
         self.loose = links.loose
-        self.reasoning_roles = {item.role for item in self.items if item.is_reasoning_alone()}
+        self.reasoning_roles = {item.role for item in items if item.is_reasoning_alone()}
 
     def replace_items(self, items: Iterable[Item]) -> None:
         """Replace all items, as a rewrite does."""
-        self.items = list(items)
+        self.recent, self.fold = list(items), NO_FOLD
+        self._note_change()
         self.retotal()
 
     def drop(self, gone: Set[int], tokens: int) -> None:
         """Remove whole units that are neither pinned prefix nor waiting. `gone` has the positions
         of their items, `tokens` their cost."""
+        items = self.items
         if self.open_calls or self.loose:
-            left = {id(self.items[position]) for position in gone}
+            left = {id(items[position]) for position in gone}
             self.loose = {
                 role: each for role, each in self.loose.items() if id(each[0]) not in left
             }
@@ -354,27 +403,105 @@ class Window:
                 for call_id, calls in self.open_calls.items()
             }
             self.open_calls = {call_id: calls for call_id, calls in kept.items() if calls}
-        self.size_bytes -= sum([len(self.items[position].body) for position in gone])
-        self.items = [item for position, item in enumerate(self.items) if position not in gone]
+        self.size_bytes -= sum([len(items[position].body) for position in gone])
+        self.recent = [item for position, item in enumerate(items) if position not in gone]
         self.tokens -= tokens
+        self._note_change()
+
+    def _note_change(self) -> None:
+        """`recent` has changed before its end: forget what was known about its beginning."""
+        self.closed_count, self.stored_count = self.fold.totals.count, 0
+        self.evictable_with = ()
+
+    # --- the stable prefix --------------------------------------------------------------------
 
     def mark_stable(self, seq: int, open_seq: int = 0) -> None:
         """Mark the present items as the prefix that stays until the next rewrite. `seq` is the
         newest seq of the history. The prefix ends before message `open_seq`, if that is not 0."""
         self.stable_seq = seq
-        self.stable_count = self.count_before(open_seq) if open_seq else len(self.items)
-        self.prefix_hash = ""
+        self.stable_count = self.count_before(open_seq) if open_seq else self.count
+        self.stable_digest = b""
+
+    def prefix_hash(self) -> bytes:
+        """SHA-256 over the bodies of the items of the stable prefix, each followed by a newline."""
+        if not self.stable_digest:
+            digest = sha256()
+            for item in self.items[: self.stable_count]:
+                digest.update(item.body)
+                digest.update(b"\n")
+            self.stable_digest = digest.digest()
+        return self.stable_digest
 
     def count_before(self, seq: int) -> int:
-        """The number of items that were there before message `seq`, the newest: without the markers
-        of the calls that it stopped from waiting."""
-        positions = (position for position, item in enumerate(self.items) if item.is_message(seq))
-        count = next(positions, None)
-        if count is None:
-            return len(self.items)
-        while count and self.items[count - 1].kind == MARKER:
+        """The number of items that were there before message `seq`, which is or was just open:
+        without the markers of the calls that it stopped from waiting."""
+        items = enumerate(self.items_from(self.closed_count), self.closed_count)
+        count = next((position for position, item in items if item.is_message(seq)), None)
+        return self.count if count is None else self._before_markers(count)
+
+    def sealed_count(self, open_seq: int) -> int:
+        """The number of first items that only a rewrite changes: those before the open message
+        `open_seq` (0 for none), without markers at their end."""
+        return self._before_markers(self.count_before(open_seq) if open_seq else self.count)
+
+    def _before_markers(self, count: int) -> int:
+        folded = self.fold.totals.count
+        while count > folded and self.recent[count - folded - 1].kind == MARKER:
             count -= 1
         return count
+
+    # --- folding ------------------------------------------------------------------------------
+
+    def closed_totals(self, open_seq: int) -> Totals:
+        """The totals of as many first items as are closed and sealed. They follow from the items
+        alone, and cost only as much as the items that are new since the last call."""
+        end, sealed = Totals(), self.sealed_count(open_seq)
+        if self.waiting or self.loose or sealed < self.count:
+            end = open_end(self.items_from(self.closed_count), sealed - self.closed_count)
+        self.closed_count = self.count - end.count
+        return Totals(
+            self.closed_count,
+            self.tokens - end.tokens,
+            self.size_bytes - end.size_bytes,
+            self.prefix_count - end.prefix_count,
+            self.prefix_tokens - end.prefix_tokens,
+        )
+
+    def fold_closed(self, open_seq: int) -> None:
+        """Fold the items of `closed_totals`. They stay in memory."""
+        totals = self.closed_totals(open_seq)
+        if more := totals.count - self.fold.totals.count:
+            self.fold = self.fold.extended(self.recent[:more], totals)
+            self.recent = self.recent[more:]
+            self.retotal()
+
+    def release(self, read: ReadItems) -> None:
+        """Drop the folded items that `read` can read from memory."""
+        self.fold = self.fold.released(min(self.stored_count, self.fold.totals.count), read)
+
+    def with_recent(self, items: Iterable[Item]) -> "Window":
+        """A new window with the same folded items, and these behind them. Directly after
+        `fold_closed`."""
+        stored_count = min(self.stored_count, self.fold.totals.count)
+        window = replace(self, recent=list(items), stored_count=stored_count)
+        window.retotal()
+        return window
+
+    @property
+    def loaded_count(self) -> int:
+        """The number of items in memory."""
+        return len(self.fold.held) + len(self.recent)
+
+    @property
+    def loaded_bytes(self) -> int:
+        """The size of their JSON."""
+        recent = self.size_bytes - self.fold.totals.size_bytes + self.original_bytes
+        return self.fold.held_bytes + recent
+
+    def _unfold(self) -> None:
+        if self.fold.totals.count:
+            self.recent, self.fold = self.items_from(0), NO_FOLD
+            self.retotal()
 
 
 def _may_leave(item: Item, part: int) -> bool:

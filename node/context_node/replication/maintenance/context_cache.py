@@ -1,69 +1,128 @@
-"""Bounds the memory of loaded contexts by dropping those that were not used for the longest time.
+"""Bounds the memory of loaded contexts: the least recently used ones are folded, and later dropped.
 
-The next use reads a dropped context from the state database. A context stays while it has changes
-that are not stored yet, or while a client follows it.
+A folded context takes appends as before (`contexts.window.folds`). The next use of a dropped one
+reads its record from the state database. A context is not dropped while it has changes that are not
+stored yet, or while a client follows it.
 """
 
+from collections import OrderedDict
 from collections.abc import Mapping
 
 from context_node.contexts.shard.context import Context
 from context_node.replication.replica import Replica
 
+CONTEXT_BYTES, ITEM_BYTES, EXTENT_BYTES = 3_000, 550, 200
+"""Measured memory of the objects of a context, an item and an extent, without their text."""
+
+Key = tuple[int, str]
+"""(shard, id) of a context."""
+
 
 def context_bytes(context: Context) -> int:
-    """Estimated memory of a loaded context: the text of its window and the objects for it."""
-    preamble_bytes = len(context.preamble.instructions) + len(context.preamble.tools)
-    return 2_000 + preamble_bytes + context.window.size_bytes + 700 * len(context.window.items)
+    """Estimated memory of a loaded context."""
+    window = context.window
+    loaded = window.loaded_bytes + ITEM_BYTES * window.loaded_count
+    size = CONTEXT_BYTES + loaded + EXTENT_BYTES * len(window.extents or ())
+    size += len(context.preamble.instructions) + len(context.preamble.tools)
+    if context.rendered is not None:
+        size += len(context.rendered[2])
+    if context.recounted is not None:
+        size += loaded
+    return size
+
+
+class _Queue:
+    """The sizes of contexts, the least recently used first."""
+
+    def __init__(self) -> None:
+        self.sizes: OrderedDict[Key, int] = OrderedDict()
+        self.bytes = 0
+
+    def add(self, key: Key, size: int) -> None:
+        self.sizes[key] = size
+        self.bytes += size
+
+    def remove(self, key: Key) -> None:
+        self.bytes -= self.sizes.pop(key, 0)
 
 
 class ContextCache:
     """The loaded contexts of all `replicas`, which are given by shard. `bytes_max`: limit for their
     estimated memory.
 
-    `contexts` and `bytes` are as of the last `shrink`. `evicted` counts since the start.
+    `contexts` and `bytes` are as of the last `shrink`. `folded` and `evicted` count since the
+    start.
     """
 
     def __init__(self, replicas: Mapping[int, Replica], bytes_max: int) -> None:
-        self.contexts = 0
-        self.bytes = 0
+        self.folded = 0
         self.evicted = 0
         self._replicas = replicas
         self._bytes_max = bytes_max
+        self._known: dict[int, Replica] = {}
+        self._used = _Queue()
+        self._folded = _Queue()
+        """The contexts that were not used since they were folded."""
 
-    def count(self) -> int:
-        """Number of contexts that are loaded now."""
-        return sum(len(replica.machine.contexts) for replica in self._replicas.values())
+    @property
+    def contexts(self) -> int:
+        return len(self._used.sizes) + len(self._folded.sizes)
+
+    @property
+    def bytes(self) -> int:
+        return self._used.bytes + self._folded.bytes
 
     def shrink(self) -> None:
-        """If contexts take more than `bytes_max`, drop some until 80 % of it is left, in equal
-        shares for each replica."""
-        replicas = list(self._replicas.values())
-        sizes = {
-            replica.shard: sum(map(context_bytes, replica.machine.contexts.values()))
-            for replica in replicas
-        }
-        self.bytes = sum(sizes.values())
-        self.contexts = self.count()
-        if self.bytes <= self._bytes_max:
-            return
-        share = self._bytes_max * 8 // 10 // max(1, len(replicas))
-        for replica in replicas:
-            self._evict(replica, sizes[replica.shard] - share)
+        """Fold and drop contexts until they fit `bytes_max`. Looks only at these and at those that
+        were used since the last call."""
+        self._forget_replaced()
+        self._measure_used()
+        staying = _Queue()
+        while self.bytes + staying.bytes > self._bytes_max and self.contexts:
+            # Idle contexts must not take all room from those whose readers need whole windows.
+            is_folding = self._used.bytes > self._bytes_max // 2 or not self._folded.sizes
+            queue = self._used if is_folding else self._folded
+            key = next(iter(queue.sizes))
+            queue.remove(key)
+            replica, context_id = self._replicas[key[0]], key[1]
+            context = replica.machine.contexts.get(context_id)
+            if context is None:
+                continue
+            dirty = replica.machine.changes.contexts
+            if is_folding:
+                self._fold(replica, context)
+                self._folded.add(key, context_bytes(context))
+            elif context_id not in dirty and context_id not in replica.followed:
+                del replica.machine.contexts[context_id]
+                self.evicted += 1
+            else:
+                staying.add(key, context_bytes(context))
+        for key, size in staying.sizes.items():
+            self._folded.add(key, size)
 
-    def _evict(self, replica: Replica, excess: int) -> None:
-        """The clock algorithm, with the order of the dict as the ring. A context that was used
-        since the last sweep stays for another one."""
-        contexts = replica.machine.contexts
-        dirty = replica.machine.changes.contexts
-        for _ in range(2):
-            for context_id in list(contexts):
-                if excess <= 0:
-                    return
-                context = contexts[context_id]
-                if context.is_recent:
-                    context.is_recent = False
-                    contexts[context_id] = contexts.pop(context_id)
-                elif context_id not in dirty and context_id not in replica.followed:
-                    del contexts[context_id]
-                    excess -= context_bytes(context)
-                    self.evicted += 1
+    def _forget_replaced(self) -> None:
+        """Forget the contexts of replicas that were removed, or replaced by a snapshot."""
+        if self._known == self._replicas:
+            return
+        gone = {shard for shard, one in self._known.items() if self._replicas.get(shard) is not one}
+        self._known = dict(self._replicas)
+        for queue in (self._used, self._folded) if gone else ():
+            for key in [key for key in queue.sizes if key[0] in gone]:
+                queue.remove(key)
+
+    def _measure_used(self) -> None:
+        for shard, replica in self._replicas.items():
+            for context_id in replica.used:
+                key = shard, context_id
+                self._used.remove(key)
+                self._folded.remove(key)
+                if (context := replica.machine.contexts.get(context_id)) is not None:
+                    self._used.add(key, context_bytes(context))
+            replica.used.clear()
+
+    def _fold(self, replica: Replica, context: Context) -> None:
+        before = context.window.loaded_count
+        context.fold(replica.rows(context.ordinal))
+        self.folded += context.window.loaded_count < before
+        if context.id in replica.machine.changes.contexts:
+            replica.used[context.id] = None  # more can be folded after the flush

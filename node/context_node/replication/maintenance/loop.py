@@ -1,7 +1,7 @@
 """The background loop that keeps memory, log and databases bounded.
 
 Each round flushes applied changes to the state databases, checkpoints the databases so that the
-state is fsynced, truncates the log below that state, drops unused contexts, and removes the bytes
+state is fsynced, truncates the log below that state, folds unused contexts, and removes the bytes
 of purged contexts.
 
 Invariant: a log is truncated only below an index that the state database has fsynced (P7).
@@ -87,12 +87,10 @@ class Maintenance:
         self._on_error = on_error
         self._flush_schedule = FlushSchedule(limits.flush_age_s, limits.flush_bytes)
         self._checkpoint_schedule = CheckpointSchedule(limits.wal_bytes_max, phase)
-        self._rounds = 0
         self._mark_synced_at = loop.time()
         self._has_changes = False
         self._is_idle = False
         self._progress_seen = (0, 0, 0, 0)
-        self._loaded_seen = ((0, 0, 0, 0), 0)
 
     async def run(self) -> None:
         """Run rounds until cancelled."""
@@ -107,7 +105,6 @@ class Maintenance:
     async def round(self) -> None:
         """Check every shard once and do the work that is due. Other tasks run between two
         shards."""
-        self._rounds += 1
         progress = self._progress()
         # On a node with many idle shards, checking each of them would be the largest cost.
         self._is_idle = progress == self._progress_seen and not self._has_changes
@@ -116,11 +113,7 @@ class Maintenance:
             await self._flush_due()
             await self._checkpoint_due()
             await self._truncate_due()
-        if self._is_idle or self._rounds % IDLE_INTERVALS == 0:
-            loaded = (progress, self.cache.count())
-            if loaded != self._loaded_seen:
-                self._loaded_seen = loaded
-                self.cache.shrink()
+        self.cache.shrink()
         await self.vacuum.step()
         await self._sync_mark()
 

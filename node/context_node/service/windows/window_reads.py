@@ -216,7 +216,7 @@ def rendered(
 ) -> Rendered:
     """The JSON of a context's window at a version."""
     facts = rendered_facts(meta, preamble, window, plan, version, last_seq)
-    return render_window(facts, window.items_from(0))
+    return render_window(facts, window.items)
 
 
 def rendered_facts(
