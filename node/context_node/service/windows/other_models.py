@@ -88,4 +88,4 @@ async def too_large_for(
     if sum(item.tokens for item in items) + extra_tokens(meta) <= wanted.token_budget:
         return None
     preamble = msgspec.structs.replace(preamble, sizes=sizes)
-    return Recounted(meta, preamble, replace(window, items=items))
+    return Recounted(meta, preamble, replace(window, recent=items))
