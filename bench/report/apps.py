@@ -56,8 +56,8 @@ class WithClient:
         self._store = store
 
     def step(self, chat: str, message: Message, format: str) -> Seen:
-        self._store.context(chat).append(message)
-        return self.read(chat, format)
+        window = self._store.context(chat).step(format, message)
+        return Seen(_messages(window), window.body["rewritten_version"])
 
     def read(self, chat: str, format: str) -> Seen:
         window = self._store.context(chat).window(format)

@@ -19,7 +19,7 @@ from context_node.contexts.api.errors import (
     ContextNotFound,
     Unavailable,
 )
-from context_node.contexts.api.requests import Append, Compact, PolicyChoice, PutContext
+from context_node.contexts.api.requests import Append, Compact, PolicyChoice, PutContext, ReadWindow
 from context_node.service import history as node_history
 from support.archive.archive_calls import archived, history, metric
 from support.archive.postgres import PostgresServer
@@ -57,7 +57,7 @@ async def read_everything(service: Any, rng: Random, context_id: str) -> list[An
         )
         seen.append(await service.page(context_id, start, limit, is_descending))
         seen.append(await service.tail(context_id, offset, limit))
-    seen.append((await service.window(context_id, None, None, None)).body)
+    seen.append((await service.window(context_id, ReadWindow())).body)
     seen.append(b"".join([chunk async for chunk in service.export(context_id)]))
     seen.append(await replay(service, context_id, rng.randint(0, 90)))
     return seen
@@ -204,7 +204,7 @@ def test_without_postgres_only_reads_of_trimmed_messages_are_refused(
                 assert error.value.details["first_seq"] <= 25
                 assert own.dsn not in error.value.message
             assert len((await node.service.page("talk", 26, 10, False)).messages) == 5
-            assert (await node.service.window("talk", None, None, None)).body
+            assert (await node.service.window("talk", ReadWindow())).body
             assert (await append(node.service, "talk", "more")).first_seq == 31
             with pytest.raises(ArchiveUnavailable):
                 await node.service.pin("talk", 3, True)

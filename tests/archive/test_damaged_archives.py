@@ -15,7 +15,7 @@ from context_node.archive.errors import ArchiveError
 from context_node.archive.postgres import Postgres, PostgresOptions
 from context_node.archive.rows import ArchivedContext, column_values, message_row
 from context_node.contexts.api.errors import ArchiveUnavailable, ContextNotFound
-from context_node.contexts.api.requests import Compact, PolicyChoice, PutContext
+from context_node.contexts.api.requests import Compact, PolicyChoice, PutContext, ReadWindow
 from context_node.contexts.shard.commands import StoredMessage
 from support.machine.waiting import until
 from support.nodes.archived_nodes import ArchivedNode, archived_node
@@ -289,7 +289,7 @@ def test_no_data_of_a_purged_context_reaches_the_next_with_its_id(
                 assert frame is not None
                 assert frame.event in ("purged", "compaction", "context")
                 subscription.close()
-            response = await service.window("talk", None, None, None)
+            response = await service.window("talk", ReadWindow())
             assert b"message " not in response.body
 
     run(check())

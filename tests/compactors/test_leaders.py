@@ -10,7 +10,13 @@ import pytest
 from aiohttp import web
 
 from context_node.compactors.runner import CompactorOptions, Compactors
-from context_node.contexts.api.requests import PolicyChoice, PutContext, PutPolicy, TakeRanges
+from context_node.contexts.api.requests import (
+    PolicyChoice,
+    PutContext,
+    PutPolicy,
+    ReadWindow,
+    TakeRanges,
+)
 from context_node.replication.shards import shard_for
 from support.compactors.endpoints import Asked, endpoint, json_responder, silence
 from support.nodes.clusters import TestCluster, cluster_admin, until
@@ -35,7 +41,7 @@ def compacting(node: NodeLife) -> "asyncio.Task[None]":
 
 
 async def summaries(node: NodeLife, context_id: str) -> list[Any]:
-    body = (await node.service.window(context_id, None, None, None)).body
+    body = (await node.service.window(context_id, ReadWindow())).body
     assert body is not None
     return [one for one in msgspec.json.decode(body)["messages"] if "covers" in one]
 

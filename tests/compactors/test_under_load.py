@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from context_node.contexts.api.requests import Append
+from context_node.contexts.api.requests import Append, ReadWindow
 from support.compactors.compacting_node import CompactingNode, compacting_node
 from support.compactors.endpoints import Asked, chat, endpoint
 from support.machine.effort import examples
@@ -63,7 +63,7 @@ async def write(node: CompactingNode, context_id: str, count: int, seed: int) ->
         sent = message(f"{number}" + " word" * rng.randrange(40), rng.choice(("user", "assistant")))
         assert (await node.node.service.append(context_id, Append([sent]))).last_seq == number
         if number % 10 == 0:
-            body = (await node.node.service.window(context_id, None, None, None)).body
+            body = (await node.node.service.window(context_id, ReadWindow())).body
             window = msgspec.json.decode(body or b"")
             assert window["used_tokens"] <= BUDGET or window["over_budget"]
 

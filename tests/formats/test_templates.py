@@ -12,9 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from context_node.formats import write_window
-from context_node.http.schema.formatted import window_as
 from formats.replays.chat import Chat, Policy
 from formats.test_stability import conversations
+from support.contexts.written_windows import window_as
 from support.formats.stored_messages import stored
 
 Json = dict[str, Any]

@@ -307,7 +307,8 @@ async def test_every_response_has_a_request_id_that_valid_clients_can_set() -> N
 
 
 async def _window_with(api: Api, accept: str) -> tuple[str | None, bytes, str]:
-    response = await api.get("/v1/contexts/c1/context", {"Accept-Encoding": accept})
+    headers = {"Accept-Encoding": accept, "X-Forwarded-For": "203.0.113.7"}
+    response = await api.get("/v1/contexts/c1/context", headers)
     return response.headers.get("Content-Encoding"), response.body, response.headers["ETag"]
 
 
@@ -333,6 +334,9 @@ async def test_large_responses_are_compressed_if_the_client_accepts_it() -> None
         await api.append("c1", "x" * 200_000)
         coding, body, _ = await _window_with(api, "gzip")
         assert len(gzip.decompress(body)) > 200_000, "compressed in a thread"
+        for path, coding in (("context", None), ("messages", "gzip")):
+            near = await api.get(f"/v1/contexts/c1/{path}", {"Accept-Encoding": "gzip"})
+            assert near.headers.get("Content-Encoding") == coding, "but no window for a near client"
         assert (
             "Content-Encoding"
             not in (await api.get("/health/live", {"Accept-Encoding": "gzip"})).headers

@@ -45,6 +45,7 @@ MORE_REQUESTS: dict[str, list[tuple[str, Any]]] = {
     "appendMessages": [
         ("", {"message": {**QUESTION, "content": "Another text with its id."}}),
         ("", {"message": {"role": "user", "content": "Hi"}, "if_version": 1}),
+        ("", {"message": {"role": "user", "content": "Hi"}, "window": {}}),
     ],
     "compactContext": [
         ("", {"rebuild": True, "dry_run": True, "include_window": True}),

@@ -7,7 +7,7 @@ import pytest
 
 from context_node import tokens
 from context_node.contexts.api.errors import ApiError, Overloaded
-from context_node.contexts.api.requests import Append, PutContext
+from context_node.contexts.api.requests import Append, PutContext, ReadWindow
 from context_node.replication.maintenance.loop import MaintenanceLimits
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.log.log_file import LogOptions
@@ -147,7 +147,7 @@ def test_s2_writes_are_refused_while_the_disk_is_too_slow(tmp_path: Path) -> Non
         assert 40_000 < node.replicas[0].group.log_bytes < 45_000
         with pytest.raises(Overloaded):
             await append(node.service, "c", "refused")
-        assert (await node.service.window("c", None, None, None)).version > 5, "reads continue"
+        assert (await node.service.window("c", ReadWindow())).version > 5, "reads continue"
         reader.close()
         await node.maintenance.round()
         assert node.replicas[0].group.log_bytes < 5_000

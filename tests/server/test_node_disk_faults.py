@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from context_node.contexts.api.errors import ApiError, OutcomeUnknown, Overloaded, Unavailable
-from context_node.contexts.api.requests import Append, PutContext, PutPolicy
+from context_node.contexts.api.requests import Append, PutContext, PutPolicy, ReadWindow
 from context_node.server.node import PROBE_BYTES
 from context_node.storage.errors import DiskFull, StorageFailed
 from context_node.storage.state.state_store import StateOptions
@@ -113,7 +113,7 @@ def test_p10_a_node_with_a_full_disk_serves_reads_and_recovers_by_itself(small_d
             fill(small_disk)
             first = await writer.write(100_000)
             assert isinstance(first, Unavailable | OutcomeUnknown), first
-            window = await node.service.window("c", None, None, None)
+            window = await node.service.window("c", ReadWindow())
             for _ in range(5):
                 with pytest.raises(Unavailable):
                     await append(node.service, "c", "refused")
@@ -123,7 +123,7 @@ def test_p10_a_node_with_a_full_disk_serves_reads_and_recovers_by_itself(small_d
             assert not ready and "disk is full" in reason
             assert len(await history(node.service, "c", limit=5)) >= len(writer.acknowledged)
             assert (await node.service.get_context("other")).last_seq == 0
-            assert (await node.service.window("c", None, None, None)).version == window.version
+            assert (await node.service.window("c", ReadWindow())).version == window.version
             restarts = node.node.restarts
             (small_disk / "ballast").unlink()
             await until(
@@ -191,9 +191,7 @@ def test_p10_a_full_disk_under_a_state_database_stops_writes_until_there_is_spac
         used = sum(len(inode.cached) for inode in disk.names.values())
         disk.space_bytes = used + 50_000
         assert isinstance(await writer.write(1_000), Unavailable | OutcomeUnknown)
-        assert (await node.service.window("c", None, None, None)).version >= len(
-            writer.acknowledged
-        )
+        assert (await node.service.window("c", ReadWindow())).version >= len(writer.acknowledged)
         with pytest.raises(Unavailable):
             await writer.node.service.append("c", Append([message("no")]))
         try:

@@ -22,6 +22,7 @@ from context_node.contexts.api.requests import (
     PolicyChoice,
     PutContext,
     PutPolicy,
+    ReadWindow,
 )
 from context_node.contexts.shard.commands import PutPolicyCommand
 from context_node.replication.shards import SYSTEM_SHARD
@@ -131,9 +132,7 @@ def test_w5_all_reads_are_the_same_after_an_eviction_from_memory(tmp_path: Path)
                 await one.service.append("small", Append([message(f"later {number}")]))
             node.flush_all()
             node.forget_all()
-        windows = [
-            (await one.service.window("small", None, None, None)).body for one in (node, twin)
-        ]
+        windows = [(await one.service.window("small", ReadWindow())).body for one in (node, twin)]
         assert windows[0] == windows[1]
         await node.stop()
         await twin.stop()
@@ -250,7 +249,7 @@ def test_a_stopped_node_refuses_requests(tmp_path: Path) -> None:
         with pytest.raises(Unavailable):
             await append(node.service, "c")
         with pytest.raises(Unavailable):
-            await node.service.window("c", None, None, None)
+            await node.service.window("c", ReadWindow())
 
     run(check())
 
@@ -269,7 +268,7 @@ def test_a_purged_context_is_gone_at_once_and_its_id_can_be_used_again(tmp_path:
             await node.service.purge_context("c")
             for ask in (
                 node.service.get_context("c"),
-                node.service.window("c", None, None, None),
+                node.service.window("c", ReadWindow()),
                 node.service.page("c", 1, 10, False),
                 node.service.append("c", Append([message("x")])),
                 node.service.purge_context("c"),
@@ -304,7 +303,7 @@ def test_w6_an_append_while_a_rebuild_waits_stays_in_the_window(tmp_path: Path) 
             await asyncio.sleep(0)
             await append(node.service, "a", "four")
         await rebuild
-        window = json.loads((await node.service.window("a", None, None, None)).body or b"{}")
+        window = json.loads((await node.service.window("a", ReadWindow())).body or b"{}")
         assert [each["seq"] for each in window["messages"]] == [1, 2, 3, 4]
         await node.stop()
 

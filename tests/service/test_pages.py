@@ -11,7 +11,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from context_node.contexts.api.requests import Append, ListContexts, PutContext
+from context_node.contexts.api.requests import Append, ListContexts, PutContext, ReadWindow
 from context_node.contexts.api.views import Page
 from context_node.service import history, reads
 from support.nodes.running_nodes import (
@@ -307,7 +307,7 @@ def test_h5_a_read_under_load_contains_every_earlier_append(tmp_path: Path) -> N
                     node.forget_all()
                 page = await node.service.page(context_id, -3, 3, False)
                 assert seqs(page) == list(range(max(1, number - 2), number + 1))
-                window = await node.service.window(context_id, None, None, None)
+                window = await node.service.window(context_id, ReadWindow())
                 assert window.version == number
 
         await asyncio.gather(*[one(f"c{number}") for number in range(8)])

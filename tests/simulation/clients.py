@@ -22,6 +22,7 @@ from context_node.contexts.api.requests import (
     PolicyChoice,
     PutContext,
     PutPolicy,
+    ReadWindow,
 )
 from context_node.replication.proposals import OUTLIVE_ELECTIONS
 from context_node.replication.shards import shard_for
@@ -320,7 +321,9 @@ class Clients:
     async def _window(self, life: Life, context: str) -> None:
         """W5: all nodes return the same window for a version."""
         budget = 8000
-        response = await self.ask(life, lambda service: service.window(context, budget, None, None))
+        response = await self.ask(
+            life, lambda service: service.window(context, ReadWindow(budget_tokens=budget))
+        )
         known = self._windows.setdefault((context, response.version, budget), response.body)
         self.validator.check(
             known == response.body,

@@ -21,6 +21,7 @@ from contextstore.core.errors import (
     TooLarge,
     TurnTaken,
     Unavailable,
+    WindowNotRead,
 )
 from contextstore.core.responses import (
     Appended,
@@ -57,4 +58,5 @@ __all__ = [
     "Unavailable",
     "Window",
     "WindowChange",
+    "WindowNotRead",
 ]

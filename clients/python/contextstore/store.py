@@ -7,7 +7,14 @@ from typing import Any, TypeVar, cast
 
 import httpx
 
-from contextstore.core.contexts import ContextCalls, Instructions, Tools, build_settings, listing
+from contextstore.core.contexts import (
+    ContextCalls,
+    Instructions,
+    Tools,
+    WindowRead,
+    build_settings,
+    listing,
+)
 from contextstore.core.errors import Unavailable
 from contextstore.core.exchange import Lost, Response, Send, Steps
 from contextstore.core.following import Follower
@@ -21,6 +28,7 @@ from contextstore.core.responses import (
     WindowChange,
 )
 from contextstore.core.turns import TurnCalls
+from contextstore.core.windows import CACHE_BYTES
 from contextstore.policies import Policy
 
 T = TypeVar("T")
@@ -49,6 +57,7 @@ class Store:
         *,
         timeout_s: float = 10.0,
         retry_s: float = 60.0,
+        window_cache_bytes: int = CACHE_BYTES,
         http: HttpClient | None = None,
     ) -> None:
         """Sends nothing yet.
@@ -59,6 +68,8 @@ class Store:
             api_key: By default `CONTEXTSTORE_API_KEY`.
             timeout_s: Seconds that a node has to respond.
             retry_s: Seconds for which a call is retried after its first failure.
+            window_cache_bytes: Memory for the windows that were read, of which nodes then send only
+                what is new. 0 turns the cache off.
             http: Your own client of httpx or httpx2, for proxies and certificates. `timeout_s`
                 replaces its timeouts, and `close` closes it.
 
@@ -66,7 +77,7 @@ class Store:
             ValueError: A URL or the key is malformed.
             TypeError: `http` is another kind of client.
         """
-        self._shared = shared(url, api_key, timeout_s, retry_s)
+        self._shared = shared(url, api_key, timeout_s, retry_s, window_cache_bytes)
         # httpx2 has the same calls as httpx, but its own errors.
         self._http = Http() if http is None else cast(httpx.Client, http)
         self._transport_error = find_transport_error(self._http, httpx.Client)
@@ -182,8 +193,7 @@ class Store:
 class Context:
     """One conversation, made by `Store.context`.
 
-        chat.append({"role": "user", "content": "Where is my order?"})
-        window = chat.window("openai")
+        window = chat.step("openai", {"role": "user", "content": "Where is my order?"})
         answer = openai.chat.completions.create(model="gpt-5.2", **window)
         chat.append(answer, window=window)
 
@@ -197,7 +207,8 @@ class Context:
         self.id = id
         self._store = store
         self._model = model
-        self._calls = ContextCalls(store._shared.exchange, id, settings, store._shared.applied)
+        common = store._shared
+        self._calls = ContextCalls(common.exchange, id, settings, common.applied, common.windows)
 
     def append(
         self,
@@ -267,15 +278,45 @@ class Context:
             NotFound: The context has not begun.
             Conflict: The window does not have `if_version`.
         """
+        read = WindowRead(format, model or self._model, model_family, budget)
+        return self._store._run(self._calls.window(read, if_version, at_version, explain))
+
+    def step(
+        self,
+        format: str,
+        *messages: Any,
+        window: Window | None = None,
+        model: str | None = None,
+        model_family: str | None = None,
+        budget: int | None = None,
+        explain: bool = False,
+        message_format: str | None = None,
+        if_version: int | None = None,
+        if_seq: int | None = None,
+        key: str | None = None,
+    ) -> Window:
+        """`append` and then `window`, in one request (`POST /contexts/{id}/messages`).
+
+            window = chat.step("openai", answer, *results, window=window)
+
+        The result of the append is the window's `appended`. `format`, `model`, `model_family`,
+        `budget` and `explain` are as in `window`. The other arguments and errors are those of
+        `append`, whose `format` is `message_format` here.
+
+        Raises:
+            WindowNotRead: The messages are appended, but there is no window.
+        """
+        read = WindowRead(format, model or self._model, model_family, budget)
         return self._store._run(
-            self._calls.window(
-                format=format,
-                model=model or self._model,
-                model_family=model_family,
-                budget_tokens=budget,
+            self._calls.step(
+                messages,
+                read,
+                explain,
+                window=window,
+                format=message_format,
                 if_version=if_version,
-                at_version=at_version,
-                explain="true" if explain else None,
+                if_seq=if_seq,
+                key=key,
             )
         )
 
@@ -308,7 +349,7 @@ class Context:
             ValueError: The question has no id, or `answer_s` is not positive.
             Conflict: The id was used for another message.
         """
-        turn = Turn(self._store, TurnCalls(self._calls, question, answer_s))
+        turn = Turn(self._store, TurnCalls(self._calls, question, answer_s), self._model)
         try:
             self._store._run(turn._calls.begin())
         except BaseException as error:
@@ -556,8 +597,9 @@ class Turn:
     If the block fails or is cancelled, another try of the question can go on at once.
     """
 
-    def __init__(self, store: Store, calls: TurnCalls) -> None:
+    def __init__(self, store: Store, calls: TurnCalls, model: str | None) -> None:
         self._store = store
+        self._model = model
         self._calls = calls
 
     @property
@@ -579,6 +621,20 @@ class Turn:
             TurnTaken: Another worker has continued the turn.
         """
         self._store._run(self._calls.append(messages, window))
+
+    def step(
+        self,
+        format: str,
+        *messages: Any,
+        window: Window | None = None,
+        model: str | None = None,
+        model_family: str | None = None,
+        budget: int | None = None,
+    ) -> Window:
+        """As `append`, and return the next window. The arguments and further errors are those of
+        `Context.step`."""
+        read = WindowRead(format, model or self._model, model_family, budget)
+        return self._store._run(self._calls.step(messages, read, window))
 
     def leave(self) -> None:
         """Let another worker answer, if there is no answer yet."""

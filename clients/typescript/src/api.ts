@@ -10,7 +10,8 @@ export interface components {
          *         and `last_seq`. `forced` means that messages had to leave the window to keep the budget,
          *         although the policy leaves compaction to others. `repaired` means that a text had half a
          *         surrogate pair, which is now U+FFFD. Only appends with `create=true` have `token_budget` and
-         *         `tokenizer`.
+         *         `tokenizer`. An append that asked for the window has `window`, or `window_error` if only the
+         *         append has succeeded.
          */
         AppendResponse: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -29,6 +30,215 @@ export interface components {
             forced?: true;
             /** @enum {unknown} */
             repaired?: true;
+            window?: components["schemas"]["WindowResponse"] | components["schemas"]["FormattedWindow"];
+            window_error?: components["schemas"]["Problem"];
+        };
+        /**
+         * WindowResponse
+         * @description The window, the input for the model. `over_budget` is true only if the messages that must
+         *         stay exceed the budget. `instructions` and `tools` are the settings as they were given.
+         */
+        WindowResponse: {
+            /** @description Version of the window. */
+            version: number;
+            last_seq: number;
+            /** @description Maximum size of the window in tokens. */
+            token_budget: number;
+            used_tokens: number;
+            tokenizer: string;
+            token_count: number;
+            needs_compaction: boolean;
+            over_budget: boolean;
+            segments: components["schemas"]["Segment"][];
+            prefix_hash: string;
+            stable_through_seq: number;
+            /** @description `version` after the last rewrite; 0 if there was none. */
+            rewritten_version: number;
+            over_budget_reason?: string | null;
+            forced?: boolean;
+            model?: string;
+            model_family?: string;
+            model_known?: boolean;
+            warnings?: string[];
+            explanation?: components["schemas"]["Explained"][];
+            instructions_tokens?: number;
+            tools_tokens?: number;
+            /** @description Only in a patch: the name of the patched window. */
+            base?: string;
+            /** @description Only in a patch: the members to take from the window that you have. With a number, that many first elements come before those in the patch. With `true`, the whole member is unchanged and not sent. */
+            keep?: {
+                [key: string]: number | boolean;
+            };
+            messages: components["schemas"]["WindowItem"][];
+            /** @description The system prompt: a text, or a list of text blocks. */
+            instructions?: string | Record<string, unknown>[];
+            /** @description Tool definitions in the shape of any SDK: a list, or an object by name. */
+            tools?: Record<string, unknown>[] | {
+                [key: string]: Record<string, unknown> | Record<string, unknown>[];
+            };
+        };
+        /**
+         * Segment
+         * @description A range of the history: `live` in the window, replaced by a `summary`, or a `gap`.
+         */
+        Segment: {
+            /** @enum {string} */
+            type: "gap" | "live" | "summary";
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            from_seq: number;
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            to_seq: number;
+        };
+        /**
+         * Explained
+         * @description What became of a range of messages. `version` is that of the rewrite which led to this state,
+         *         `reason` the limit that the window exceeded, or the kind of the request.
+         */
+        Explained: {
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            from_seq: number;
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            to_seq: number;
+            /** @enum {string} */
+            state: "blank" | "cleared" | "evicted" | "here" | "partial" | "replaced" | "shortened" | "skipped" | "summarized" | "unknown";
+            /** @description Version of the window. */
+            version?: number;
+            reason?: string;
+        };
+        /**
+         * WindowItem
+         * @description A message of the window. `seq` is null for summaries, which have `covers`, and for markers of
+         *         missing tool results.
+         */
+        WindowItem: {
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            seq: number | null;
+            role: string;
+            /** @description Objects with a string `type`, stored unchanged. */
+            parts: components["schemas"]["Part"][];
+            metadata: Record<string, unknown>;
+            token_count: number;
+            covers?: number[];
+            /** @description Long parts lack their middle. The history has it. */
+            shortened?: boolean;
+            /** @description Version of the window. */
+            window_version?: number;
+            /** @description Number of its first parts that answer a window which has changed since. */
+            overtaken?: number;
+            /** @description How an SDK wrote the message, where the parts do not tell it. */
+            source?: Record<string, unknown>;
+            /** @description How often an append replaced the message, if it did. */
+            revision?: number;
+            id?: string;
+            /**
+             * Format: date-time
+             * @description RFC 3339, UTC, with milliseconds.
+             */
+            inserted_at?: string;
+        };
+        /**
+         * Part
+         * @description A part of a message. All parts have a `type`; the documentation lists the known types.
+         */
+        Part: {
+            type: string;
+        } & {
+            [key: string]: unknown;
+        };
+        /**
+         * FormattedWindow
+         * @description The window as the provider's client takes it: its arguments, and the properties of the
+         *         window. A model can answer if `waits_for` is empty and `ends_with` is not `assistant`.
+         */
+        FormattedWindow: {
+            /** @description Version of the window. */
+            version: number;
+            last_seq: number;
+            /** @description Maximum size of the window in tokens. */
+            token_budget: number;
+            used_tokens: number;
+            tokenizer: string;
+            token_count: number;
+            needs_compaction: boolean;
+            over_budget: boolean;
+            segments: components["schemas"]["Segment"][];
+            prefix_hash: string;
+            stable_through_seq: number;
+            /** @description `version` after the last rewrite; 0 if there was none. */
+            rewritten_version: number;
+            over_budget_reason?: string | null;
+            forced?: boolean;
+            model?: string;
+            model_family?: string;
+            model_known?: boolean;
+            warnings?: string[];
+            explanation?: components["schemas"]["Explained"][];
+            instructions_tokens?: number;
+            tools_tokens?: number;
+            /** @description Only in a patch: the name of the patched window. */
+            base?: string;
+            /** @description Only in a patch: the members to take from the window that you have. With a number, that many first elements come before those in the patch. With `true`, the whole member is unchanged and not sent. */
+            keep?: {
+                [key: string]: number | boolean;
+            };
+            omitted: components["schemas"]["Omission"][];
+            /** @description Ids of the calls in `waiting_calls`, as they are in the window. */
+            waits_for: string[];
+            /** @description The tool calls at the end that have no result yet. */
+            waiting_calls: components["schemas"]["WaitingCall"][];
+            /** @enum {string} */
+            ends_with: "" | "assistant" | "system" | "user";
+            /** @description For all formats but `openai-responses` and `gemini`. */
+            messages?: Record<string, unknown>[];
+            /** @description For `anthropic` and `bedrock`. */
+            system?: string | Record<string, unknown>[];
+            /** @description For `openai-responses`. */
+            input?: Record<string, unknown>[];
+            /** @description For `gemini`. */
+            contents?: Record<string, unknown>[];
+            /** @description For `gemini`. */
+            system_instruction?: Record<string, unknown> | null;
+            /** @description For `bedrock`. */
+            toolConfig?: Record<string, unknown>;
+            /** @description For `openai-responses`. */
+            instructions?: string;
+            /** @description Tool definitions in the shape of any SDK: a list, or an object by name. */
+            tools?: Record<string, unknown>[] | {
+                [key: string]: Record<string, unknown> | Record<string, unknown>[];
+            };
+        };
+        /**
+         * Omission
+         * @description Something that is left out, changed or added for the model. `part` is its position in the
+         *         message, or null for the whole message. With `setting`, it is a position in that setting.
+         */
+        Omission: {
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            seq: number | null;
+            part: number | null;
+            why: string;
+            /** @enum {string} */
+            setting?: "instructions" | "tools";
+        };
+        /**
+         * WaitingCall
+         * @description A tool call that waits for its result. Append the result as
+         *         `{"role": "tool", "tool_call_id": id, "content": …}`.
+         */
+        WaitingCall: {
+            id: string;
+            name: string;
+            input: Record<string, unknown>;
+        };
+        /**
+         * Problem
+         * @description The body of every error. `error` is a stable code for programs, `message` explains the
+         *         solution, and `details` has the invalid field or the current state.
+         */
+        Problem: {
+            error: string;
+            message: string;
+            details: Record<string, unknown>;
         };
         /**
          * ContextResponse
@@ -138,191 +348,6 @@ export interface components {
             window?: components["schemas"]["WindowResponse"];
         };
         /**
-         * WindowResponse
-         * @description The window, the input for the model. `over_budget` is true only if the messages that must
-         *         stay exceed the budget. `instructions` and `tools` are the settings as they were given.
-         */
-        WindowResponse: {
-            /** @description Version of the window. */
-            version: number;
-            last_seq: number;
-            /** @description Maximum size of the window in tokens. */
-            token_budget: number;
-            used_tokens: number;
-            tokenizer: string;
-            token_count: number;
-            needs_compaction: boolean;
-            over_budget: boolean;
-            segments: components["schemas"]["Segment"][];
-            prefix_hash: string;
-            stable_through_seq: number;
-            /** @description `version` after the last rewrite; 0 if there was none. */
-            rewritten_version: number;
-            over_budget_reason?: string | null;
-            forced?: boolean;
-            model?: string;
-            model_family?: string;
-            model_known?: boolean;
-            warnings?: string[];
-            explanation?: components["schemas"]["Explained"][];
-            instructions_tokens?: number;
-            tools_tokens?: number;
-            messages: components["schemas"]["WindowItem"][];
-            /** @description The system prompt: a text, or a list of text blocks. */
-            instructions?: string | Record<string, unknown>[];
-            /** @description Tool definitions in the shape of any SDK: a list, or an object by name. */
-            tools?: Record<string, unknown>[] | {
-                [key: string]: Record<string, unknown> | Record<string, unknown>[];
-            };
-        };
-        /**
-         * Segment
-         * @description A range of the history: `live` in the window, replaced by a `summary`, or a `gap`.
-         */
-        Segment: {
-            /** @enum {string} */
-            type: "gap" | "live" | "summary";
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            from_seq: number;
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            to_seq: number;
-        };
-        /**
-         * Explained
-         * @description What became of a range of messages. `version` is that of the rewrite which led to this state,
-         *         `reason` the limit that the window exceeded, or the kind of the request.
-         */
-        Explained: {
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            from_seq: number;
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            to_seq: number;
-            /** @enum {string} */
-            state: "blank" | "cleared" | "evicted" | "here" | "partial" | "replaced" | "shortened" | "skipped" | "summarized" | "unknown";
-            /** @description Version of the window. */
-            version?: number;
-            reason?: string;
-        };
-        /**
-         * WindowItem
-         * @description A message of the window. `seq` is null for summaries, which have `covers`, and for markers of
-         *         missing tool results.
-         */
-        WindowItem: {
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            seq: number | null;
-            role: string;
-            /** @description Objects with a string `type`, stored unchanged. */
-            parts: components["schemas"]["Part"][];
-            metadata: Record<string, unknown>;
-            token_count: number;
-            covers?: number[];
-            /** @description Long parts lack their middle. The history has it. */
-            shortened?: boolean;
-            /** @description Version of the window. */
-            window_version?: number;
-            /** @description Number of its first parts that answer a window which has changed since. */
-            overtaken?: number;
-            /** @description How an SDK wrote the message, where the parts do not tell it. */
-            source?: Record<string, unknown>;
-            /** @description How often an append replaced the message, if it did. */
-            revision?: number;
-            id?: string;
-            /**
-             * Format: date-time
-             * @description RFC 3339, UTC, with milliseconds.
-             */
-            inserted_at?: string;
-        };
-        /**
-         * Part
-         * @description A part of a message. All parts have a `type`; the documentation lists the known types.
-         */
-        Part: {
-            type: string;
-        } & {
-            [key: string]: unknown;
-        };
-        /**
-         * FormattedWindow
-         * @description The window as the provider's client takes it: its arguments, and the properties of the
-         *         window. A model can answer if `waits_for` is empty and `ends_with` is not `assistant`.
-         */
-        FormattedWindow: {
-            /** @description Version of the window. */
-            version: number;
-            last_seq: number;
-            /** @description Maximum size of the window in tokens. */
-            token_budget: number;
-            used_tokens: number;
-            tokenizer: string;
-            token_count: number;
-            needs_compaction: boolean;
-            over_budget: boolean;
-            segments: components["schemas"]["Segment"][];
-            prefix_hash: string;
-            stable_through_seq: number;
-            /** @description `version` after the last rewrite; 0 if there was none. */
-            rewritten_version: number;
-            over_budget_reason?: string | null;
-            forced?: boolean;
-            model?: string;
-            model_family?: string;
-            model_known?: boolean;
-            warnings?: string[];
-            explanation?: components["schemas"]["Explained"][];
-            instructions_tokens?: number;
-            tools_tokens?: number;
-            omitted: components["schemas"]["Omission"][];
-            /** @description Ids of the calls in `waiting_calls`, as they are in the window. */
-            waits_for: string[];
-            /** @description The tool calls at the end that have no result yet. */
-            waiting_calls: components["schemas"]["WaitingCall"][];
-            /** @enum {string} */
-            ends_with: "" | "assistant" | "system" | "user";
-            /** @description For all formats but `openai-responses` and `gemini`. */
-            messages?: Record<string, unknown>[];
-            /** @description For `anthropic` and `bedrock`. */
-            system?: string | Record<string, unknown>[];
-            /** @description For `openai-responses`. */
-            input?: Record<string, unknown>[];
-            /** @description For `gemini`. */
-            contents?: Record<string, unknown>[];
-            /** @description For `gemini`. */
-            system_instruction?: Record<string, unknown> | null;
-            /** @description For `bedrock`. */
-            toolConfig?: Record<string, unknown>;
-            /** @description For `openai-responses`. */
-            instructions?: string;
-            /** @description Tool definitions in the shape of any SDK: a list, or an object by name. */
-            tools?: Record<string, unknown>[] | {
-                [key: string]: Record<string, unknown> | Record<string, unknown>[];
-            };
-        };
-        /**
-         * Omission
-         * @description Something that is left out, changed or added for the model. `part` is its position in the
-         *         message, or null for the whole message. With `setting`, it is a position in that setting.
-         */
-        Omission: {
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            seq: number | null;
-            part: number | null;
-            why: string;
-            /** @enum {string} */
-            setting?: "instructions" | "tools";
-        };
-        /**
-         * WaitingCall
-         * @description A tool call that waits for its result. Append the result as
-         *         `{"role": "tool", "tool_call_id": id, "content": …}`.
-         */
-        WaitingCall: {
-            id: string;
-            name: string;
-            input: Record<string, unknown>;
-        };
-        /**
          * Message
          * @description A stored message.
          */
@@ -401,16 +426,6 @@ export interface components {
             window?: components["schemas"]["WindowResponse"];
         };
         /**
-         * Problem
-         * @description The body of every error. `error` is a stable code for programs, `message` explains the
-         *         solution, and `details` has the invalid field or the current state.
-         */
-        Problem: {
-            error: string;
-            message: string;
-            details: Record<string, unknown>;
-        };
-        /**
          * TicketResponse
          * @description A short-lived ticket for one stream, for clients that cannot set headers. Send it as
          *         `?ticket=`.
@@ -437,10 +452,6 @@ export interface components {
     pathItems: never;
 }
 export type AppendResponse = components['schemas']['AppendResponse'];
-export type ContextResponse = components['schemas']['ContextResponse'];
-export type PolicyResponse = components['schemas']['PolicyResponse'];
-export type CompactionResponse = components['schemas']['CompactionResponse'];
-export type DryRunResponse = components['schemas']['DryRunResponse'];
 export type WindowResponse = components['schemas']['WindowResponse'];
 export type Segment = components['schemas']['Segment'];
 export type Explained = components['schemas']['Explained'];
@@ -449,11 +460,15 @@ export type Part = components['schemas']['Part'];
 export type FormattedWindow = components['schemas']['FormattedWindow'];
 export type Omission = components['schemas']['Omission'];
 export type WaitingCall = components['schemas']['WaitingCall'];
+export type Problem = components['schemas']['Problem'];
+export type ContextResponse = components['schemas']['ContextResponse'];
+export type PolicyResponse = components['schemas']['PolicyResponse'];
+export type CompactionResponse = components['schemas']['CompactionResponse'];
+export type DryRunResponse = components['schemas']['DryRunResponse'];
 export type Message = components['schemas']['Message'];
 export type MessagesResponse = components['schemas']['MessagesResponse'];
 export type PolicyPreviewResponse = components['schemas']['PolicyPreviewResponse'];
 export type PolicyTrialResponse = components['schemas']['PolicyTrialResponse'];
-export type Problem = components['schemas']['Problem'];
 export type TicketResponse = components['schemas']['TicketResponse'];
 export type VersionResponse = components['schemas']['VersionResponse'];
 export type $defs = Record<string, never>;

@@ -10,7 +10,7 @@ import type {
   VersionResponse,
   WindowResponse,
 } from "./api.js";
-import { NotFound } from "./errors.js";
+import { type ContextStoreError, NotFound, WindowNotRead } from "./errors.js";
 import { newKey, read, type Received, type Request, type RequestOptions } from "./exchange.js";
 import { follow, type FollowOptions } from "./following.js";
 import { encode, extractMessages, withBytes } from "./messages.js";
@@ -52,6 +52,9 @@ export interface WindowOptions {
   explain?: boolean;
 }
 
+/** Those of `append`, and those that say which window follows. */
+export type StepOptions = AppendOptions & Omit<WindowOptions, "ifVersion" | "atVersion">;
+
 export interface CompactOptions {
   /** The first and the last seq of the messages that are replaced. */
   covers?: [number, number];
@@ -84,8 +87,7 @@ export type Page<F extends Format = "parts"> = Omit<MessagesResponse, "messages"
 /**
  * One conversation, made by `Store.context`.
  *
- *     await chat.append({ role: "user", content: "Where is my order?" });
- *     const window = await chat.window("openai");
+ *     const window = await chat.step("openai", { role: "user", content: "Where is my order?" });
  *     const answer = await openai.chat.completions.create({ model, ...window.request });
  *     await chat.append(answer, { window });
  *
@@ -126,7 +128,44 @@ export class Context {
    * @throws `TooLarge` if a message or the batch exceeds a limit of the server.
    * @throws `TypeError` for something that is no message, and for an unknown option.
    */
-  async append(messages: object, options: AppendOptions = {}): Promise<AppendResponse> {
+  append(messages: object, options: AppendOptions = {}): Promise<AppendResponse> {
+    return this.post(messages, options);
+  }
+
+  /**
+   * `append` and then `window`, in one request (`POST /contexts/{id}/messages`).
+   *
+   *     window = await chat.step("openai", [answer, ...results], { window });
+   *
+   * @param format - That of the window. `options.format` is that of the messages.
+   * @returns The window, with the result of the append in `appended`.
+   * @throws `WindowNotRead` if the messages are appended but there is no window, and the errors of
+   *   `append`.
+   */
+  async step<F extends Format>(
+    format: F,
+    messages: object,
+    options: StepOptions = {},
+  ): Promise<Window<F> & { appended: AppendResponse }> {
+    const { model, modelFamily, budget, explain, ...others } = options;
+    const wanted = { model, modelFamily, budget, explain };
+    const { fields, key, held } = this.prepareRead(format, wanted);
+    const asked = { ...fields, explain, base: held?.base };
+    const { window: patch, ...appended } = await this.post(messages, others, asked);
+    const window = patch
+      ? this.warned(toWindow(format, this.shared.windows.complete(key, held, patch)))
+      : await this.window(format, wanted).catch((error: ContextStoreError) => {
+          throw new WindowNotRead(appended, error);
+        });
+    return { ...window, appended };
+  }
+
+  /** Append. `asked` has the options of a window that the response shall have. */
+  private async post(
+    messages: object,
+    options: AppendOptions,
+    asked?: object,
+  ): Promise<AppendResponse> {
     const found = extractMessages(messages);
     const { window, format, ifVersion, ifSeq, key = newKey(), tokenCount, ...others } = options;
     for (const name in others) {
@@ -142,6 +181,7 @@ export class Context {
         window_version: window?.version,
         if_version: ifVersion,
         if_seq: ifSeq,
+        window: asked,
       },
       key,
     });
@@ -168,18 +208,39 @@ export class Context {
    * @throws `Conflict` if the window does not have `ifVersion`.
    */
   async window<F extends Format>(format: F, options: WindowOptions = {}): Promise<Window<F>> {
+    return this.warned(await this.readWindow(format, options));
+  }
+
+  /** @internal As `window`, without its warning. */
+  async readWindow<F extends Format>(format: F, options: WindowOptions = {}): Promise<Window<F>> {
+    await this.configure();
+    const { fields, key, held } = this.prepareRead(format, options);
     const query = {
+      ...fields,
+      if_version: options.ifVersion,
+      at_version: options.atVersion,
+      explain: options.explain ? "true" : undefined,
+      base: held?.base,
+    };
+    const patch = read(await this.send("GET", "/context", { query }));
+    return toWindow(format, this.shared.windows.complete(key, held, patch));
+  }
+
+  /** The fields of the API that say which window is wanted, and what the cache has of it. */
+  private prepareRead(format: Format, options: WindowOptions) {
+    const fields = {
       format,
       model: options.model ?? this.model,
       model_family: options.modelFamily,
       budget_tokens: options.budget,
-      if_version: options.ifVersion,
-      at_version: options.atVersion,
-      explain: options.explain ? "true" : undefined,
     };
-    await this.configure();
-    const body = read(await this.send("GET", "/context", { query }));
-    const window = parseWindow(format, withBytes(body, format));
+    // Windows of different budgets share one place.
+    const key = this.id + buildQuery({ ...fields, budget_tokens: options.budget && 1 });
+    const held = options.atVersion === undefined ? this.shared.windows.get(key) : undefined;
+    return { fields, key, held };
+  }
+
+  private warned<F extends Format>(window: Window<F>): Window<F> {
     if (window.over_budget) {
       const { used_tokens, token_budget, over_budget_reason } = window;
       console.warn(
@@ -389,6 +450,7 @@ export class Context {
       if (!isMissing(error)) throw error; // One that does not exist is deleted already.
     }
     this.shared.applied.delete(this.id);
+    this.shared.windows.forget(this.id);
   }
 
   /** The window with its messages as they are stored. */
@@ -460,6 +522,10 @@ export class Context {
 export function buildQuery(fields: Record<string, string | number | undefined>): string {
   const given = Object.entries(fields).filter(([, value]) => value !== undefined);
   return given.length ? `?${new URLSearchParams(given as [string, string][])}` : "";
+}
+
+function toWindow<F extends Format>(format: F, body: object): Window<F> {
+  return parseWindow(format, withBytes(body, format));
 }
 
 function buildRewrite(replacement: object, options: CompactOptions): object {

@@ -1,6 +1,6 @@
 /** The errors of the client. Each says what to do about it. */
 
-import type { Problem } from "./api.js";
+import type { AppendResponse, Problem } from "./api.js";
 
 /**
  * An error of a call. `code`, `status` and `details` are those of the response, if there was one.
@@ -72,6 +72,22 @@ export class TurnTaken extends Conflict {
 export class Unavailable extends ContextStoreError {
   override name = "Unavailable";
   key?: string;
+}
+
+/**
+ * `step` has appended its messages, as `appended` says, but got no window. Do not append them
+ * again; call `window`.
+ */
+export class WindowNotRead extends ContextStoreError {
+  override name = "WindowNotRead";
+
+  constructor(
+    readonly appended: AppendResponse,
+    { message, code, status, details, requestId }: ContextStoreError,
+  ) {
+    const text = `The messages are appended, but the window was not read: ${message}`;
+    super(text, code, status, details, requestId);
+  }
 }
 
 /** The server failed. Its log has the reason under `requestId`. */

@@ -18,7 +18,7 @@ export type {
   PolicyPreviewResponse,
   VersionResponse,
 } from "./api.js";
-export type { Context, AppendOptions, CompactOptions, Page } from "./context.js";
+export type { Context, AppendOptions, CompactOptions, Page, StepOptions } from "./context.js";
 export * from "./errors.js";
 export type * from "./policies.js";
 export type { Settings } from "./settings.js";

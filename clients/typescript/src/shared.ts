@@ -1,5 +1,6 @@
 /** What all contexts of a client share. */
 
+import type { WindowCache } from "./cache.js";
 import type { Exchange } from "./exchange.js";
 
 /** Number of contexts whose settings a client remembers, so that it does not send them again. */
@@ -11,6 +12,7 @@ export class Shared {
 
   constructor(
     readonly exchange: Exchange,
+    readonly windows: WindowCache,
     readonly ticket?: (contextId: string) => Promise<string>,
   ) {}
 

@@ -1,6 +1,7 @@
 /** The client of a Context Store. */
 
 import type { ContextResponse } from "./api.js";
+import { WindowCache } from "./cache.js";
 import { Context, buildQuery } from "./context.js";
 import { Exchange, read, type Runtime } from "./exchange.js";
 import type { Settings } from "./settings.js";
@@ -20,6 +21,11 @@ export interface StoreOptions {
   timeoutMs?: number;
   /** Milliseconds for which a call is retried after its first failure; by default 60,000. */
   retryMs?: number;
+  /**
+   * Memory for the windows that were read, of which nodes then send only what is new; by default
+   * 64 MiB. 0 turns the cache off.
+   */
+  windowCacheBytes?: number;
   /** Your own `fetch`, for proxies and certificates. */
   fetch?: typeof fetch;
 }
@@ -45,7 +51,12 @@ export class Store {
    * @throws `TypeError` if a URL or the key is malformed.
    */
   constructor(options: StoreOptions = {}) {
-    const { timeoutMs = 10_000, retryMs = 60_000, ticket } = options;
+    const {
+      timeoutMs = 10_000,
+      retryMs = 60_000,
+      windowCacheBytes = 64 * 2 ** 20,
+      ticket,
+    } = options;
     const given = options.baseUrl ?? variable("CONTEXTSTORE_URL") ?? "http://127.0.0.1:4000";
     const urls = (typeof given === "string" ? given.split(",") : given).map((url) =>
       url.trim().replace(/\/*(\/v1)?\/*$/, ""),
@@ -57,7 +68,8 @@ export class Store {
     }
     const headers: Record<string, string> = key ? { Authorization: `Bearer ${key}` } : {};
     const runtime: Partial<Runtime> = options.fetch ? { fetch: options.fetch } : {};
-    this.shared = new Shared(new Exchange(urls, headers, timeoutMs, retryMs, runtime), ticket);
+    const exchange = new Exchange(urls, headers, timeoutMs, retryMs, runtime);
+    this.shared = new Shared(exchange, new WindowCache(windowCacheBytes), ticket);
   }
 
   /**

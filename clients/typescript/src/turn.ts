@@ -12,9 +12,11 @@
  */
 
 import type { Message, MessagesResponse, Part } from "./api.js";
-import { Conflict, TurnTaken } from "./errors.js";
+import type { WindowOptions } from "./context.js";
+import { Conflict, TurnTaken, WindowNotRead } from "./errors.js";
 import { newKey, read, type Received, type RequestOptions, toHex } from "./exchange.js";
 import { extractMessages, withMetadata } from "./messages.js";
+import type { Format, Window } from "./window.js";
 
 /** Time between two polls for the answer of another worker. */
 const POLL_INTERVAL_MS = 500;
@@ -27,9 +29,17 @@ export interface TurnAppendOptions {
   window?: { version: number };
 }
 
+export type TurnStepOptions = TurnAppendOptions &
+  Pick<WindowOptions, "model" | "modelFamily" | "budget">;
+
 /** The calls that a turn makes on its context. */
 interface ContextCalls {
   append(messages: object, options?: TurnAppendOptions & { key: string }): Promise<{ seq: number }>;
+  step<F extends Format>(
+    format: F,
+    messages: object,
+    options: TurnStepOptions & { key: string },
+  ): Promise<Window<F>>;
   send(method: string, path: string, options: RequestOptions): Promise<Received>;
 }
 
@@ -100,11 +110,31 @@ export class Turn {
    * @throws `TurnTaken` if another worker has continued the turn.
    */
   async append(messages: object, options: TurnAppendOptions = {}): Promise<void> {
+    await this.write(messages, (marked, key) => this.context.append(marked, { ...options, key }));
+  }
+
+  /** As `append`, and return the next window. See `Context.step`. */
+  step<F extends Format>(
+    format: F,
+    messages: object,
+    options: TurnStepOptions = {},
+  ): Promise<Window<F>> {
+    return this.write(messages, (marked, key) =>
+      this.context.step(format, marked, { ...options, key }),
+    );
+  }
+
+  private async write<T>(
+    messages: object,
+    send: (marked: object, key: string) => Promise<T>,
+  ): Promise<T> {
     const key = `${this.name}-${this.newest.seq}`;
     const marked = extractMessages(messages).map((each) => withMetadata(each, { [MARK]: this.id }));
+    let result: T;
     try {
-      await this.context.append(marked, { ...options, key });
+      result = await send(marked, key);
     } catch (error) {
+      if (error instanceof WindowNotRead) await this.noteAppended();
       if (!isKeyUsed(error)) throw error;
       throw new TurnTaken(
         "Another worker has continued this turn. Begin it again to get the answer.",
@@ -114,6 +144,11 @@ export class Turn {
         error.requestId,
       );
     }
+    await this.noteAppended();
+    return result;
+  }
+
+  private async noteAppended(): Promise<void> {
     await this.poll();
     this.claims = [this.key(0, 0)];
   }

@@ -1,7 +1,6 @@
 """Renders a window as the JSON object of GET `/contexts/{id}/context`, from the JSON of its items.
 
-Invariant: equal windows give equal bytes (W5). `REVISION` is part of every ETag: change it with the
-shape.
+Invariant: equal windows give equal bytes (W5).
 """
 
 from collections.abc import Mapping, Sequence
@@ -14,8 +13,6 @@ from context_node.contexts.window.items import Item
 from context_node.contexts.window.parts import encode_json
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
 from context_node.contexts.window.window import Window
-
-REVISION = 1
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,7 +22,6 @@ from context_node.http.metrics import HttpMetrics
 from context_node.http.middlewares import Middlewares
 from context_node.http.routes import all_routes
 from context_node.http.routing import add_routes
-from context_node.http.schema.formatted import WindowCache
 from context_node.http.tickets import Tickets
 from context_node.service.service import Service
 
@@ -80,7 +79,6 @@ def build_app(
     own_key, boot_id = random(32), random(6).hex()
     app = web.Application()
     app[ENVIRONMENT] = environment = Environment(
-        windows=WindowCache(limits.window_cache_bytes),
         service=service,
         limits=limits,
         metrics=metrics,

@@ -17,7 +17,6 @@ from context_node.http.limits import HttpLimits
 from context_node.http.metrics import HttpMetrics
 from context_node.http.pages import StaticPage
 from context_node.http.routing import Route
-from context_node.http.schema.formatted import WindowCache
 from context_node.http.tickets import Tickets
 from context_node.security.api_keys import Identity, Scope
 from context_node.service.service import Service
@@ -130,7 +129,6 @@ class Environment:
     """None for a standalone node."""
     overview: ClusterAdmin | StandaloneStatus | None = None
     """None only in tests."""
-    windows: WindowCache = field(default_factory=WindowCache)
     is_draining: bool = field(default=False, init=False)
 
     def drain(self) -> None:

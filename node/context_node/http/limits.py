@@ -48,8 +48,6 @@ class HttpLimits:
     """Size of a stream's socket buffer above which the stream waits for its client."""
     ticket_ttl_s: float = 60.0
     """Validity of a stream ticket."""
-    window_cache_bytes: int = 16 << 20
-    """Maximum size of the cache of written windows."""
     compression: bool = True
     """Whether to compress responses for clients that accept it."""
     compression_bytes_min: int = KIB

@@ -120,7 +120,8 @@ def message_routes() -> tuple[Route, ...]:
             scope=Scope.WRITE, is_frequent=True,
             is_write=True, is_keyed=True, summary="Append one message, or several atomically",
             description="201 means that the messages are in the fsynced log of a majority of the "
-            "replicas, and applied. An `Idempotency-Key` or message `id`s make retries safe.",
+            "replicas, and applied. An `Idempotency-Key` or message `id`s make retries safe. With "
+            "`window`, the response has the window after the append.",
             handler=messages.append, query=queries.AppendQuery, body=bodies.AppendBody,
             responses={201: responses.AppendResponse},
             errors=WRITE_ERRORS,
@@ -179,7 +180,7 @@ def window_routes() -> tuple[Route, ...]:
             scope=Scope.READ, is_frequent=True,
             summary="Read the window, the input for the model",
             description="Send the last `ETag` as `If-None-Match` to get 304 if the window is "
-            "unchanged.",
+            "unchanged. With `base`, the response has only what is new.",
             handler=window.get, query=queries.WindowQuery,
             responses={200: responses.WindowResponse | responses.FormattedWindow, 304: None},
             errors=(400, 401, 403, 404, 409, 422, 503),

@@ -76,12 +76,12 @@ class ReplicaStore:
         worker: Worker,
         on_event: Callable[[Replica, Event], None],
         on_compared: Callable[[Replica, str], None],
-        on_purge: Callable[[], None],
+        on_purge: Callable[[int], None],
         level: Callable[[], int],
     ) -> None:
         """- `worker`: runs all disk work except the commits of the log.
         - `on_event`, `on_compared`: see `Replica`.
-        - `on_purge`: called when files may hold bytes of a purged context that no event reports.
+        - `on_purge`: called with a shard that may have a purged context which no event reports.
         - `level`: returns the cluster's feature level.
         """
         self.directory = directory
@@ -347,7 +347,7 @@ class ReplicaStore:
             return
         if replica.group.poisoned or replica.group.last_index:
             # This node will not apply later purges of the shard.
-            self._on_purge()
+            self._on_purge(shard)
         engine.remove(replica, "This node does not hold that shard any more; try again shortly.")
         del engine.replicas[shard]
         engine.with_log(lambda log: log.remove(shard))
@@ -370,7 +370,7 @@ class ReplicaStore:
                 await engine.log_job(lambda log: None)
             if engine.is_failed:
                 return
-            self._on_purge()
+            self._on_purge(shard)
             for path in self.quarantined.pop(shard):
                 remove_database(path, self.directory.disk)
             if not self.quarantined:
@@ -382,7 +382,7 @@ class ReplicaStore:
         if engine.replicas.get(shard) is not replica:
             return
         status = replica.group.status()
-        self._on_purge()
+        self._on_purge(shard)
         engine.remove(replica, "This replica starts over; try again shortly.")
 
         def keep_vote(log: LogStore) -> None:
@@ -442,7 +442,7 @@ class ReplicaStore:
         incoming.is_named = True
         if status.last_index:
             # The snapshot may include a purge of data that is in the log here.
-            self._on_purge()
+            self._on_purge(manifest.shard)
         engine.remove(old, "This replica is being replaced by a snapshot; try again shortly.")
         engine.with_log(
             lambda log: log.install(

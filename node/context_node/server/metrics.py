@@ -126,6 +126,18 @@ class NodeMetrics(Collector):
             "Contexts removed from memory; the next use reads them from disk.",
             maintenance.cache.evicted,
         )
+        windows = node.windows.counts
+        yield gauge("window_cache_bytes", "Memory of the written windows.", node.windows.size_bytes)
+        yield counter("window_hits", "Reads that wrote only new messages, or none.", windows.hits)
+        yield counter(
+            "window_writes_from_nothing",
+            "Reads that wrote a whole window: the first, and after a rewrite or an eviction.",
+            windows.writes_from_nothing,
+        )
+        yield counter("window_patches", "Windows that were sent as patches.", windows.patches)
+        yield counter(
+            "windows_evicted", "Written windows that were dropped to make room.", windows.evictions
+        )
         yield counter(
             "flushes", "Writes of applied changes to a state database.", maintenance.flushes
         )

@@ -27,6 +27,8 @@ class NodeOptions:
     state: StateOptions = field(default_factory=StateOptions)
     disk: DiskAccess = REAL_DISK
     """File system calls for all files, also those of `log` and `state`."""
+    window_cache_bytes: int = 64 << 20
+    """Maximum size of the cache of written windows."""
     state_cache_bytes: int = 64 << 20
     """Cache that all state databases share."""
     queued_bytes_per_shard_max: int = 8 << 20

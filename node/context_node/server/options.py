@@ -145,6 +145,7 @@ def node_options(
         ),
         log=LogOptions(wal_bytes_max=settings.wal_bytes_max),
         state_cache_bytes=caches.pages,
+        window_cache_bytes=caches.windows,
         counting_threads=settings.counting_threads,
         stream_lag_max=settings.stream_lag_messages_max,
         queued_bytes_per_shard_max=settings.proposal_queue_bytes_max,
@@ -209,7 +210,6 @@ def http_limits(settings: Settings, connections_max: int) -> HttpLimits:
         streams_max=settings.streams_max,
         heartbeat_s=settings.heartbeat_s,
         stream_buffer_bytes=settings.stream_buffer_bytes,
-        window_cache_bytes=cache_sizes(settings).windows,
         compression=settings.compression,
         compression_bytes_min=settings.compression_bytes_min,
     )

@@ -30,6 +30,7 @@ from context_node.service.preparation import MessagePreparer
 from context_node.service.routing import OperationRouter
 from context_node.service.service import NodeState, Service
 from context_node.service.streams.subscriptions import notify_subscriptions
+from context_node.service.windows.cache import WindowCache
 from context_node.storage.data_directory import DataDirectory
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.worker import Worker
@@ -65,6 +66,7 @@ class NodeParts:
         self._maintenance_worker = make_worker(self._loop, "checkpoint")
         self._archive_note: Callable[[Replica, Event], None] | None = None
         self._archive_health: Callable[[], ArchiveView | None] = lambda: None
+        self.windows = WindowCache(options.window_cache_bytes)
         self.store = self._make_store()
         self.shards = self.store.shards
         self.health = self._make_health()
@@ -112,7 +114,7 @@ class NodeParts:
             worker=self._maintenance_worker,
             on_event=self._on_event,
             on_compared=self._on_compared,
-            on_purge=self._note_purge,
+            on_purge=self._on_unreported_purge,
             level=self._level,
         )
 
@@ -170,6 +172,7 @@ class NodeParts:
             shards=self.shards,
             histories=self.histories,
             preparer=MessagePreparer(options.counting_threads),
+            windows=self.windows,
             leases=Leases(self.runs, self.shards),
             router=router,
             rules=options.rules,
@@ -223,6 +226,7 @@ class NodeParts:
             self._note_purge()
             if event.kind == "erased":
                 return
+            self.windows.forget(event.context_id)
             if self.histories.cold is not None:
                 self.histories.cold.forget(event.context_id)
         if self._archive_note is not None:
@@ -242,6 +246,10 @@ class NodeParts:
             )
         except ApiError:
             return False
+
+    def _on_unreported_purge(self, shard: int) -> None:
+        self.windows.forget_shard(shard)
+        self._note_purge()
 
     def _note_purge(self) -> None:
         if self.maintenance is not None:

@@ -2,7 +2,7 @@
 
     await service.put_context("chat-1", PutContext(token_budget=8_000))
     appended = await service.append("chat-1", Append([NewMessage("user", parts)]))
-    window = await service.window("chat-1", budget_tokens=None, if_version=None, etag=None)
+    window = await service.window("chat-1", ReadWindow("openai"))
 
 An operation is one method. Its signature is its request and its response, and its decorator says
 where it runs (`routing`). `service.Service` has all of them. `appends`, `writes`, `forks` and

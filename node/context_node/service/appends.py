@@ -36,7 +36,9 @@ class Appends(Operations):
         Raises `ContextNotFound`, `ContextTombstoned`, `VersionConflict` for `if_version` and
         `if_seq`, `IdempotencyConflict`, and `OutcomeUnknown` if they may still be appended.
         """
-        replica = self._shards.replica_for(context_id)
+        return await self._append(self._shards.replica_for(context_id), context_id, request)
+
+    async def _append(self, replica: Replica, context_id: str, request: Append) -> Appended:
         create = (
             defaults_for(request.model, self._parts.defaults, request.model_family)
             if request.create

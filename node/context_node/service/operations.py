@@ -9,6 +9,7 @@ from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.history import HistoryReader
 from context_node.service.preparation import MessagePreparer
 from context_node.service.routing import OperationRouter
+from context_node.service.windows.cache import WindowCache
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,6 +19,7 @@ class ServiceParts:
     shards: ShardDirectory
     histories: HistoryReader
     preparer: MessagePreparer
+    windows: WindowCache
     leases: Leases
     router: OperationRouter | None
     """None on a node without a cluster."""

@@ -14,6 +14,7 @@ from context_node.contexts.shard.prepared_messages import PreparedMessage, prepa
 from context_node.contexts.window.cuts import WHOLE_TOKENS_MAX, all_cuts
 from context_node.contexts.window.items import Item
 from context_node.contexts.window.parts import shown_part, with_short_arguments
+from context_node.tokens.measures import may_block
 
 
 class MessagePreparer:
@@ -44,6 +45,10 @@ class MessagePreparer:
     ) -> tuple[Recount, ...]:
         """New part costs for items of a window. With `keeps_given`, a message with a `token_count`
         from its client gets none."""
+        size = sum(len(item.original) for item in items)
+        is_long = size > tokens.THREAD_CHARS_MIN or any(may_block(item.original) for item in items)
+        if not is_long and tokens.is_loaded(tokenizer):
+            return _recount(items, tokenizer, model, keeps_given)
         async with self._free:
             return await asyncio.to_thread(_recount, items, tokenizer, model, keeps_given)
 

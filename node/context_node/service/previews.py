@@ -47,7 +47,7 @@ from context_node.replication.replica import Replica
 from context_node.service.models import model_members
 from context_node.service.preambles import count_preamble
 from context_node.service.routing import On, read
-from context_node.service.windows.window_reads import rendered
+from context_node.service.windows.sources import rendered_facts
 from context_node.service.writes import Writes
 
 REPLAYED_MAX = 10_000
@@ -85,7 +85,8 @@ class Previews(Writes):
         if has_window:
             plan = replica.machine.live_plan(after, self._rules.window_items_max)
             preamble = replica.machine.preamble(meta.config, context.preamble)
-            body = rendered(meta, preamble, after.window, plan, meta.version, meta.last_seq).body
+            facts = rendered_facts(meta, preamble, after.window, plan, meta.version, meta.last_seq)
+            body = render_window(facts, after.window.items).body
         return WindowChange(
             version=context.meta.version,
             tokens_before=max(0, context.window.tokens + extra_tokens(meta)),

@@ -1,13 +1,13 @@
 """All operations of a node in one object, and whether the node serves."""
 
 from context_node.health.conditions import Readiness
-from context_node.service.appends import Appends
 from context_node.service.forks import Forks
 from context_node.service.operations import ServiceParts
 from context_node.service.policies import NamedPolicies
 from context_node.service.previews import Previews
 from context_node.service.reads import Reads
 from context_node.service.restores import Restores
+from context_node.service.steps import Steps
 from context_node.service.streams.streams import StreamReads
 from context_node.service.workers import Workers
 
@@ -33,9 +33,9 @@ class NodeState:
         self.is_ready, self._reason = False, reason
 
 
-class Service(Appends, Previews, Forks, Restores, Reads, StreamReads, NamedPolicies, Workers):
-    """The operations of all groups. `Previews` brings those of `Writes`, and `StreamReads` those of
-    `WindowReads`. In a cluster it also handles the calls of other nodes."""
+class Service(Steps, Previews, Forks, Restores, Reads, StreamReads, NamedPolicies, Workers):
+    """The operations of all groups. `Previews` brings those of `Writes`, and `Steps` those of
+    `Appends` and `WindowReads`. In a cluster it also handles the calls of other nodes."""
 
     def __init__(self, parts: ServiceParts, node: NodeState) -> None:
         super().__init__(parts)

@@ -13,6 +13,11 @@ MEASURES_MAX: Final = 16_384
 _measures: dict[bytes, int] = {}
 
 
+def may_block(messages: bytes) -> bool:
+    """Whether this JSON has the beginning of a PDF in base64. Even a small one may take long."""
+    return b"JVBERi0" in messages
+
+
 def measure(media: Media) -> int:
     """The longer side of an inline image in pixels, or the pages of an inline PDF; 0 if unknown.
     Call it in a worker thread: reading a file takes up to the time that `files` allows."""

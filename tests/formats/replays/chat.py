@@ -9,17 +9,18 @@ from typing import Any, NamedTuple
 import msgspec
 
 from context_node.contexts.api.results import ErrorResult
+from context_node.contexts.render import render_window
 from context_node.contexts.shard.commands import AppendMessages, Defaults, RewriteWindow
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.http.handlers.new_messages import new_messages
 from context_node.http.limits import HttpLimits
-from context_node.http.schema.formatted import window_as
 from context_node.service.models import defaults_for
 from context_node.service.preambles import preamble_change
 from context_node.service.preparation import prepare_all
-from context_node.service.windows.window_reads import rendered
+from context_node.service.windows.sources import rendered_facts
 from formats.validators import Submission
 from support.contexts.window_messages import RULES
+from support.contexts.written_windows import window_as
 from support.disks.stored_shard import StoredShard
 
 Message = dict[str, Any]
@@ -84,9 +85,9 @@ class Chat(StoredShard):
         context = self.context("c")
         assert context is not None
         meta, plan = context.meta, self.machine.live_plan(context, RULES.window_items_max)
-        return rendered(
-            meta, context.preamble, context.window, plan, meta.version, meta.last_seq
-        ).body
+        window = context.window
+        facts = rendered_facts(meta, context.preamble, window, plan, meta.version, meta.last_seq)
+        return render_window(facts, window.items).body
 
     def asked(self, format: str, model: str | None) -> Submission:
         """The window as a provider's client gets it."""

@@ -18,6 +18,7 @@ import msgspec
 
 from context_node.admin import balancer
 from context_node.contexts.api.errors import ApiError, Unavailable
+from context_node.contexts.api.requests import ReadWindow
 from context_node.placement.planner import MOVES_MAX
 from context_node.replication.maintenance.loop import MaintenanceLimits
 from context_node.replication.maintenance.scrub import ScrubOptions
@@ -212,7 +213,7 @@ class _ClusterRun:
         try:
             for chat, texts in self._acknowledged.items():
                 assert message_texts(await history(node.service, chat)) == texts
-                window = await node.service.window(chat, None, None, None)
+                window = await node.service.window(chat, ReadWindow())
                 shown = message_texts(msgspec.json.decode(window.body or b"")["messages"])
                 assert shown == texts[-len(shown) :]
         except ApiError as error:

@@ -29,6 +29,7 @@ from context_node.contexts.api.requests import (
     PolicyChoice,
     PutContext,
     PutPolicy,
+    ReadWindow,
     Usage,
 )
 from context_node.replication.engine import Engine
@@ -247,7 +248,7 @@ class Fleet:
 
     async def _see(self, service: Service, context_id: str) -> None:
         """W5: a window at a version never changes."""
-        response = await service.window(context_id, None, None, None)
+        response = await service.window(context_id, ReadWindow())
         assert response.body is not None
         if self.windows.setdefault((context_id, response.version), response.body) != response.body:
             raise Broken(f"the window of {context_id} at version {response.version} changed (W5)")

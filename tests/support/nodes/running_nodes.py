@@ -17,7 +17,7 @@ import msgspec
 import uvloop
 
 from context_node.contexts.api.errors import ContextNotFound
-from context_node.contexts.api.requests import Append, ListContexts, NewMessage
+from context_node.contexts.api.requests import Append, ListContexts, NewMessage, ReadWindow
 from context_node.contexts.api.results import Appended
 from context_node.replication.engine import Engine
 from context_node.replication.maintenance.loop import Maintenance, MaintenanceLimits
@@ -250,8 +250,10 @@ async def everything(service: Service, ids: Iterable[str] | None = None) -> dict
         except ContextNotFound:
             seen[context_id] = None
             continue
-        window = await service.window(context_id, None, None, None)
-        small = await service.window(context_id, max(1, view.used_tokens // 2), None, None)
+        window = await service.window(context_id, ReadWindow())
+        small = await service.window(
+            context_id, ReadWindow(budget_tokens=max(1, view.used_tokens // 2))
+        )
         pages = [(await service.page(context_id, start, 7, start < 0)) for start in (1, 5, -1)]
         tail = await service.tail(context_id, 2, 5)
         export = b"".join([chunk async for chunk in service.export(context_id)])

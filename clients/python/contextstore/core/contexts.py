@@ -5,12 +5,12 @@ import uuid
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from types import EllipsisType
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from contextstore.core.errors import Conflict, NotFound
+from contextstore.core.errors import Conflict, ContextStoreError, NotFound, WindowNotRead
 from contextstore.core.exchange import Exchange, Request, Response, Steps, logger
-from contextstore.core.messages import encode, extract_messages, with_bytes
+from contextstore.core.messages import JsonObject, encode, extract_messages, with_bytes
 from contextstore.core.responses import (
     Appended,
     ContextInfo,
@@ -20,6 +20,7 @@ from contextstore.core.responses import (
     WindowChange,
     parse_response,
 )
+from contextstore.core.windows import Key, WindowCache
 
 Instructions = str | Sequence[Mapping[str, Any]]
 """A system prompt: a text, or text blocks such as Anthropic's with `cache_control`."""
@@ -30,6 +31,19 @@ APPLIED_MAX = 10_000
 """Number of contexts whose settings a client remembers, so that it does not send them again."""
 BUDGET_MAX = 10_000_000
 """The largest budget that the server takes, in tokens."""
+
+
+class WindowRead(NamedTuple):
+    """Which window a call wants, by the names of the API."""
+
+    format: str
+    model: str | None
+    model_family: str | None
+    budget_tokens: int | None
+
+    def key(self, context_id: str) -> Key:
+        """For the cache. Windows of different budgets share one place."""
+        return context_id, self.format, self.model, self.model_family, bool(self.budget_tokens)
 
 
 def new_key() -> str:
@@ -85,6 +99,7 @@ class ContextCalls:
         context_id: str,
         settings: Mapping[str, Any],
         applied: dict[str, int],
+        windows: WindowCache,
     ) -> None:
         """`applied` has a hash of the settings of each context that need not be sent again."""
         self.exchange = exchange
@@ -93,23 +108,56 @@ class ContextCalls:
         self._settings = settings
         self._hash = hash(encode(settings)) if settings else 0
         self._applied = applied
+        self._windows = windows
 
-    def append(
+    def append(self, messages: Iterable[Any], **options: Any) -> Steps[Appended]:
+        """`options` are those of `_append`."""
+        return parse_response(Appended, (yield from self._append(messages, **options)))
+
+    def step(
+        self, messages: Iterable[Any], read: WindowRead, explain: bool = False, **options: Any
+    ) -> Steps[Window]:
+        """Append messages, and get the window in the same response."""
+        key = read.key(self._id)
+        held = self._windows.get(key)
+        asked = _given({**read._asdict(), "explain": explain or None, "base": held and held.base})
+        body = yield from self._append(messages, read=asked, **options)
+        patch = body.pop("window", None)
+        appended = parse_response(Appended, body)
+        if patch is not None:
+            return self._window(self._windows.complete(key, held, patch), read.format, appended)
+        try:
+            window = yield from self.window(read, explain=explain)
+        except ContextStoreError as cause:
+            error = WindowNotRead(
+                f"The messages are appended, but the window was not read: {cause.message}",
+                code=cause.code,
+                status=cause.status,
+                details=cause.details,
+                request_id=cause.request_id,
+            )
+            error.appended = appended
+            raise error from cause
+        return Window(window.body, appended)
+
+    def _append(
         self,
         messages: Iterable[Any],
         *,
+        read: Mapping[str, Any] | None = None,
         window: Window | None = None,
         format: str | None = None,
         if_version: int | None = None,
         if_seq: int | None = None,
         key: str | None = None,
-    ) -> Steps[Appended]:
+    ) -> Steps[Any]:
         found = extract_messages(messages)
         body = {"message": found[0]} if len(found) == 1 else {"messages": found}
         options = {
             "window_version": None if window is None else window.version,
             "if_version": if_version,
             "if_seq": if_seq,
+            "window": read,
         }
         yield from self._configure(may_create=True)
         # With settings, only `_configure` may create it.
@@ -130,13 +178,30 @@ class ContextCalls:
             self._applied.pop(self._id, None)
             yield from self._configure(may_create=True)
             response = yield from self.exchange.send(request)
-        return parse_response(Appended, response.json())
+        return response.json()
 
-    def window(self, **query: Any) -> Steps[Window]:
-        """`query` has the parameters of the API."""
+    def window(
+        self,
+        read: WindowRead,
+        if_version: int | None = None,
+        at_version: int | None = None,
+        explain: bool = False,
+    ) -> Steps[Window]:
         yield from self._configure()
+        key = read.key(self._id)
+        held = self._windows.get(key) if at_version is None else None
+        query = {
+            **read._asdict(),
+            "if_version": if_version,
+            "at_version": at_version,
+            "explain": "true" if explain else None,
+            "base": held and held.base,
+        }
         response = yield from self._send("GET", "/context", query=query)
-        window = Window(with_bytes(response.json(), query["format"]))
+        return self._window(self._windows.complete(key, held, response.json()), read.format)
+
+    def _window(self, body: JsonObject, format: str, appended: Appended | None = None) -> Window:
+        window = Window(with_bytes(body, format), appended)
         if window.over_budget:
             logger.warning(
                 "The window of %s has %d tokens, but a budget of %d (%s). Shorten the messages "
@@ -248,6 +313,7 @@ class ContextCalls:
         except NotFound:
             pass
         self._applied.pop(self._id, None)
+        self._windows.forget(self._id)
 
     def get(self, path: str, query: Mapping[str, Any]) -> Steps[Response]:
         return self._send("GET", path, query=query)

@@ -4,6 +4,8 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
+from contextstore.core.responses import Appended
+
 
 class ContextStoreError(Exception):
     """An error of a call. `code`, `status` and `details` are those of the response, if there was
@@ -69,6 +71,13 @@ class Unavailable(ContextStoreError):
     Repeat it with the same `key`, and it takes effect only once."""
 
     key: str | None = None
+
+
+class WindowNotRead(ContextStoreError):
+    """`step` has appended its messages, as `appended` says, but got no window. Do not append them
+    again; call `window`."""
+
+    appended: Appended | None = None
 
 
 class ServerError(ContextStoreError):

@@ -12,6 +12,7 @@ from weakref import WeakSet
 import httpx
 
 from contextstore.core.exchange import Exchange, Nodes
+from contextstore.core.windows import WindowCache
 
 URL = "http://127.0.0.1:4000"
 CONNECT_TIMEOUT_S = 5.0
@@ -86,11 +87,16 @@ class Shared:
     exchange: Exchange
     timeout: Timeout
     stream_timeout: Timeout
+    windows: WindowCache
     applied: dict[str, int] = field(default_factory=dict)
 
 
 def shared(
-    url: str | Sequence[str] | None, api_key: str | None, timeout_s: float, retry_s: float
+    url: str | Sequence[str] | None,
+    api_key: str | None,
+    timeout_s: float,
+    retry_s: float,
+    window_cache_bytes: int,
 ) -> Shared:
     """Options that are None come from the environment."""
     given = url or os.environ.get("CONTEXTSTORE_URL") or URL
@@ -108,6 +114,7 @@ def shared(
         Exchange(nodes, headers, retry_s),
         (connect_s, timeout_s, timeout_s, timeout_s),
         (connect_s, STREAM_TIMEOUT_S, timeout_s, timeout_s),
+        WindowCache(window_cache_bytes),
     )
 
 

@@ -107,9 +107,11 @@ class Window(Mapping[str, Any]):
     `docs/using/windows.md` explains the attributes.
     """
 
-    def __init__(self, body: dict[str, Any]) -> None:
+    def __init__(self, body: dict[str, Any], appended: Appended | None = None) -> None:
         self.body = body
-        """The whole response."""
+        """The whole window as the HTTP API has it."""
+        self.appended = appended
+        """The result of the append, if `step` returned the window."""
         names = ("system", "instructions", "messages", "input", "tools", "toolConfig")
         self._arguments: dict[str, Any] = {name: body[name] for name in names if name in body}
         if "contents" in body:

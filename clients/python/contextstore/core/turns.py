@@ -14,13 +14,14 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime, timezone
 from email.utils import parsedate_to_datetime
+from functools import partial
 from hashlib import sha256
 from typing import Any, TypeVar
 
-from contextstore.core.contexts import ContextCalls
-from contextstore.core.errors import Conflict, TurnTaken
+from contextstore.core.contexts import ContextCalls, WindowRead
+from contextstore.core.errors import Conflict, TurnTaken, WindowNotRead
 from contextstore.core.exchange import Pause, Steps
-from contextstore.core.messages import JsonObject, extract_messages, with_metadata
+from contextstore.core.messages import extract_messages, with_metadata
 from contextstore.core.responses import Window
 
 T = TypeVar("T")
@@ -74,15 +75,24 @@ class TurnCalls:
 
     def append(self, messages: Iterable[Any], window: Window | None) -> Steps[None]:
         """Append the next messages of the turn. Raises `TurnTaken` if another worker did."""
+        yield from self._continue(messages, partial(self._context.append, window=window))
+
+    def step(
+        self, messages: Iterable[Any], read: WindowRead, window: Window | None
+    ) -> Steps[Window]:
+        """As `append`, and get the window."""
+        return self._continue(messages, partial(self._context.step, read=read, window=window))
+
+    def _continue(self, messages: Iterable[Any], send: Callable[..., Steps[T]]) -> Steps[T]:
         key = f"{self._name}-{self._newest['seq']}"
         marked = [with_metadata(each, {MARK: self._id}) for each in extract_messages(messages)]
-        yield from self._write(lambda: self._append(marked, window, key))
+        return self._write(lambda: self._append(send(marked, key=key)))
 
     def leave(self) -> Steps[None]:
         """Let another worker answer. An interrupted write is repeated first, to learn which claims
         this worker has."""
         if self._interrupted is not None:
-            with suppress(TurnTaken):
+            with suppress(TurnTaken, WindowNotRead):
                 yield from self._write(self._interrupted)
         if self.answer is None:
             for key in self._claims:
@@ -99,9 +109,12 @@ class TurnCalls:
         self._interrupted = None
         return result
 
-    def _append(self, messages: list[JsonObject], window: Window | None, key: str) -> Steps[None]:
+    def _append(self, steps: Steps[T]) -> Steps[T]:
         try:
-            yield from self._context.append(messages, window=window, key=key)
+            result = yield from steps
+        except WindowNotRead:
+            yield from self._note_appended()
+            raise
         except Conflict as error:
             if error.code != "idempotency_conflict":
                 raise
@@ -112,6 +125,10 @@ class TurnCalls:
                 details=error.details,
                 request_id=error.request_id,
             ) from error
+        yield from self._note_appended()
+        return result
+
+    def _note_appended(self) -> Steps[None]:
         yield from self._poll()
         self._claims = [self._key(0, 0)]
 

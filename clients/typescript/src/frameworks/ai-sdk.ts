@@ -222,8 +222,7 @@ async function beginAgain(
     const marks = { [REPLACES]: replaces };
     try {
       const first = unfinished(answer, marks);
-      const { token_estimate } = await chat.append(first, { ifVersion: before.version });
-      const window = await chat.window("ai-sdk");
+      const window = await chat.step("ai-sdk", first, { ifVersion: before.version });
       // The window has ended denied calls. The SDK must do that itself, or the page never knows.
       const decided = answer.parts
         .filter(isToolUIPart)
@@ -232,7 +231,7 @@ async function beginAgain(
         if (decided.some(({ toolCallId }) => toolCallId === part.toolCallId))
           part.state = "approval-responded";
       }
-      return { answer, marks, window, tokens: token_estimate };
+      return { answer, marks, window, tokens: window.appended.token_estimate };
     } catch (error) {
       unlessEnded(error);
     }

@@ -10,8 +10,7 @@ import {
 } from "ai";
 import type { Context } from "../context.js";
 import { Conflict } from "../errors.js";
-import { read } from "../exchange.js";
-import { type Window, parseWindow } from "../window.js";
+import type { Window } from "../window.js";
 import { MARK, marked, storable, unfinished, without } from "./forms.js";
 
 /** Time between two saves of a growing answer. */
@@ -119,8 +118,7 @@ export class AnswerWriter {
     }
     if (!step || !isSaving()) return {};
     // Not `window`: it would warn of a size that the steps below correct.
-    const query = { format: "ai-sdk" };
-    const window = parseWindow("ai-sdk", read(await this.chat.send("GET", "/context", { query })));
+    const window = await this.chat.readWindow("ai-sdk");
     const answer: UIMessage | undefined = window.messages.at(-1);
     const isRewritten = window.rewritten_version > this.begun.window.version;
     if (answer?.id !== this.newest.id || !(isRewritten || window.over_budget)) return {};

@@ -56,6 +56,29 @@ class Append(msgspec.Struct, frozen=True, gc=False):
     model_family: str | None = None
 
 
+class ReadWindow(msgspec.Struct, frozen=True, gc=False):
+    """Read a window."""
+
+    format: str = "parts"
+    """One of `formats.FORMATS`."""
+    model: str | None = None
+    """The model that gets the window; None for the context's own."""
+    model_family: str | None = None
+    """The real name of `model`, if that is an alias."""
+    budget_tokens: int | None = None
+    """Fit the window to this budget, for this read only."""
+    explain: bool = False
+    base: str | None = None
+    """The name of the window that the client has. With it the result is a patch."""
+    etag: str | None = None
+    """The client's If-None-Match header."""
+    if_version: int | None = None
+    at_version: int | None = None
+    """None for the present window."""
+    local: int | None = None
+    """See `find_context`."""
+
+
 class PolicyChoice(msgspec.Struct, frozen=True):
     """The policy that compacts a window: either `strategy` with its `config`, or `ref`, the name of
     a policy."""

@@ -127,13 +127,18 @@ class Page:
     next_seq: int | None
 
 
-@dataclass(frozen=True, slots=True)
-class RenderedWindow:
-    """A window as JSON with its ETag. `body` is None if the caller has this version already."""
+class RenderedWindow(msgspec.Struct, frozen=True, array_like=True):
+    """A window or a patch, with the window's ETag."""
 
-    body: bytes | None
+    pieces: list[bytes] | None
+    """The JSON, not joined because it may be large. None if the caller has this ETag."""
     etag: str
     version: int
+
+    @property
+    def body(self) -> bytes | None:
+        """The JSON in one piece."""
+        return None if self.pieces is None else b"".join(self.pieces)
 
 
 class WindowChange(msgspec.Struct, frozen=True):

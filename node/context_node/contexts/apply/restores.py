@@ -269,7 +269,7 @@ def _finish(
     )
     context.window.replace_items(items)
     context.rewritten, context.rewritten_floor = window.rewritten, window.rewritten_floor
-    context.plan = context.rendered = context.fitted = None
+    context.plan = context.fitted = None
     state.follow(context, None, ref)
     context.preamble = parse_preamble(end.preamble)
     if context.meta.preamble_revision or context.preamble:

@@ -7,6 +7,7 @@ plan. So its beginning stays the same from read to read, as that of the stored w
 from collections.abc import Callable, Sequence
 
 from context_node.contexts.compaction.plan import NOTHING, Plan, compact, is_due
+from context_node.contexts.window.extents import add_extents, to_extents
 from context_node.contexts.window.items import Item
 from context_node.contexts.window.units import link
 from context_node.contexts.window.window import Window
@@ -31,6 +32,8 @@ class Fitting:
         self.window = Window(rewritten_version=stored.rewritten_version)
         self.items: list[Item] = []
         """The stored items that have joined."""
+        self.epoch = object()
+        """Another object after each change of `window` that is not at its end."""
         self._plan = plan
         self._joined = joined
         self._rewritten_version, self._stable_seq = stored.rewritten_version, stored.stable_seq
@@ -53,7 +56,15 @@ class Fitting:
             or self._may_repeat(new)
         ):
             return False
+        window = self.window
+        before = window.items[:]
+        extents, window.extents = window.extents or to_extents(before), None
         self._join(new)
+        if window.items[: len(before)] == before:
+            add_extents(extents, window.items[len(before) :])
+            window.extents = extents
+        else:
+            self.epoch = object()
         return True
 
     def _may_repeat(self, new: Sequence[Item]) -> bool:

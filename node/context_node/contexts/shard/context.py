@@ -30,7 +30,7 @@ from context_node.contexts.window.extents import (
 )
 from context_node.contexts.window.folds import Fold, Totals
 from context_node.contexts.window.items import Item, info_decoder
-from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleMark
+from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleMark, Sizes
 from context_node.contexts.window.ranges import Range
 from context_node.contexts.window.window import Window
 
@@ -250,6 +250,18 @@ class KeyRow(msgspec.Struct, frozen=True, array_like=True):
     result: CommandResult
 
 
+class Recounted(NamedTuple):
+    """What the last read for a model that takes less has counted, for the next such read."""
+
+    model: str
+    digest: bytes
+    """Of the preamble that has these `sizes`."""
+    sizes: Sizes
+    items: dict[Item, Item]
+    """The window's items, and the same as the model counts them."""
+    fitting: Fitting | None = None
+
+
 class Epoch(NamedTuple):
     """While a context's epoch is the same, the first `sealed_count` items of its window have only
     grown at their end. All replicas agree on it, also after a restart."""
@@ -272,12 +284,9 @@ class Context:
     fresh_ids: dict[str, IdRow] = field(default_factory=dict)
     fresh_keys: dict[str, KeyRow] = field(default_factory=dict)
     tail: list[MessageRow] = field(default_factory=list)
-    rendered: tuple[int, str, bytes] | None = None
-    """The rendered window for reads: generation of the context's policy, ETag and body."""
     fitted: Fitting | None = None
     """The window of the last read with another budget, for the next such read."""
-    recounted: tuple[str, dict[Item, Item]] | None = None
-    """The model of the last read for another one, and the window's items as that counts them."""
+    recounted: Recounted | None = None
     plan: Plan | None = None
     unstored_seq: int = 0
     """Messages up to here can only be read after the next flush: a fork shares them with a context
@@ -368,7 +377,7 @@ class Context:
 
     def fold(self, rows: Rows) -> None:
         """Drop from memory what an append does not need, as far as `rows` can read it again."""
-        self.rendered = self.fitted = self.recounted = None
+        self.fitted = self.recounted = None
         self.window.fold_closed(self.meta.open_seq)
         self.window.release(partial(_read_items, self.window_extents(), self.meta.sources, rows))
 

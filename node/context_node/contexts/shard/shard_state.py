@@ -269,7 +269,6 @@ class ShardState:
         """Count a change of the context, and note that its record must be stored."""
         context.meta.revision += 1
         context.meta.updated_at_ms = self.clock_ms
-        context.rendered = None
         self.changes.touch(context)
 
 

@@ -9,20 +9,23 @@ import msgspec
 from aiohttp import web
 
 from context_node.contexts.api.errors import ApiError, InvalidRequest
-from context_node.contexts.api.requests import Append, NewMessage
+from context_node.contexts.api.requests import Append, NewMessage, ReadWindow
+from context_node.http.auth import require
 from context_node.http.environment import ENVIRONMENT, Environment
 from context_node.http.handlers.new_messages import new_messages, read_message
+from context_node.http.handlers.window_bodies import window_response
 from context_node.http.limits import HttpLimits
 from context_node.http.requests import (
+    IDENTITY,
     check_content_type,
     read_body,
     read_context_id,
     read_idempotency_key,
     read_query,
 )
-from context_node.http.responses import json_response
+from context_node.http.responses import encode_error, json_response
 from context_node.http.schema import json_body
-from context_node.http.schema.bodies import AppendBody
+from context_node.http.schema.bodies import AppendBody, WindowBody
 from context_node.http.schema.fields import SEQ_MAX
 from context_node.http.schema.formatted import check_format, history_as, message_as
 from context_node.http.schema.queries import (
@@ -34,6 +37,7 @@ from context_node.http.schema.queries import (
     TailQuery,
     local_version,
 )
+from context_node.security.api_keys import Scope
 
 logger = logging.getLogger("contextstore.http")
 _APPEND = msgspec.json.Decoder(AppendBody)
@@ -63,7 +67,13 @@ async def append(request: web.Request) -> web.Response:
         model=query.model,
         model_family=query.model_family,
     )
-    result = await environment.service.append(context_id, operation)
+    service = environment.service
+    if body.window is None:
+        result = await service.append(context_id, operation)
+    else:
+        read = _window_read(request, body.window)
+        stepped = await service.step(context_id, operation, read, limits.request_timeout_s / 2)
+        result = stepped.appended
     text = b'{"seq":%d,"version":%d,"token_estimate":%d' % (
         result.last_seq,
         result.version,
@@ -80,8 +90,23 @@ async def append(request: web.Request) -> web.Response:
         text += b',"forced":true'
     if is_repaired:
         text += b',"repaired":true'
-    return json_response(
-        201, text + b"}", (("X-Context-Leader", environment.service.leader_name(context_id)),)
+    headers = (("X-Context-Leader", service.leader_name(context_id)),)
+    if body.window is not None:
+        if stepped.window is not None:
+            pieces = [text, b',"window":', *(stepped.window.pieces or ()), b"}"]
+            return window_response(request, 201, pieces, headers)
+        if (error := stepped.error) is not None:
+            text += b',"window_error":%b' % encode_error(error.code, error.message, error.details)
+    return json_response(201, text + b"}", headers)
+
+
+def _window_read(request: web.Request, wanted: WindowBody) -> ReadWindow:
+    require(request[IDENTITY], Scope.READ, "An append that returns the window also")
+    format = "parts" if wanted.format is None else wanted.format
+    check_format(format, "window.format")
+    explain = wanted.explain is True
+    return ReadWindow(
+        format, wanted.model, wanted.model_family, wanted.budget_tokens, explain, wanted.base
     )
 
 

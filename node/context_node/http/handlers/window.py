@@ -1,21 +1,16 @@
-"""Handlers for the window: read it, and replace messages in it.
-
-The service returns the window as encoded JSON. It is sent unchanged, unless the client asks for the
-format of an SDK.
-"""
-
-import asyncio
+"""Handlers for the window: read it, and replace messages in it."""
 
 import msgspec
 from aiohttp import web
 
 from context_node.contexts.api.errors import InvalidRequest, Unprocessable
-from context_node.contexts.api.requests import Compact
-from context_node.contexts.api.views import RenderedWindow, WindowChange
+from context_node.contexts.api.requests import Compact, ReadWindow
+from context_node.contexts.api.views import WindowChange
 from context_node.http.auth import require
-from context_node.http.environment import ENVIRONMENT, Environment
+from context_node.http.environment import ENVIRONMENT
 from context_node.http.handlers.contexts import check_min_version
 from context_node.http.handlers.new_messages import new_messages
+from context_node.http.handlers.window_bodies import window_response
 from context_node.http.requests import (
     IDENTITY,
     check_content_type,
@@ -27,89 +22,48 @@ from context_node.http.requests import (
 from context_node.http.responses import json_response
 from context_node.http.schema import json_body
 from context_node.http.schema.bodies import CompactBody
-from context_node.http.schema.formatted import Tags, check_format, window_as
+from context_node.http.schema.formatted import check_format
 from context_node.http.schema.queries import NoQuery, WindowQuery, local_version
 from context_node.http.schema.responses import DryRunResponse
 from context_node.security.api_keys import Scope
 
-_PDF_BASE64 = b"JVBERi0"
-"""The beginning of a PDF. Even a small one may take long to measure."""
-
 _COMPACT = msgspec.json.Decoder(CompactBody)
 _ENCODE = msgspec.json.Encoder().encode
-THREAD_ABOVE_BYTES = 64 * 1024
-"""Larger windows are converted in a thread, not on the event loop."""
 CACHE_CONTROL = ("Cache-Control", "no-cache")
 
 
 async def get(request: web.Request) -> web.Response:
     """GET /v1/contexts/{id}/context"""
-    environment = request.app[ENVIRONMENT]
+    service = request.app[ENVIRONMENT].service
     context_id = read_context_id(request)
     query = read_query(request, WindowQuery)
-    # The service gets the client's ETag, so that it need not render an unchanged window.
-    known = request.headers.get("If-None-Match")
-    if query.format != "parts":
-        return await _formatted(environment, context_id, query, known)
-    result = await _window(environment, context_id, query, known)
-    return _window_response(environment, context_id, result.etag, result.body)
-
-
-async def _window(
-    environment: Environment, context_id: str, query: WindowQuery, known: str | None
-) -> RenderedWindow:
-    """The window in the store's own shape. `known` is the If-None-Match header for it."""
-    service, model = environment.service, query.model_family or query.model
-    if query.at_version is not None or query.explain:
-        if query.if_version is not None:
-            name = "explain" if query.at_version is None else "at_version"
-            raise InvalidRequest(
-                f"if_version cannot be combined with {name}; omit one of them.", field=name
-            )
-        return await service.past_window(
-            context_id, query.at_version, query.budget_tokens, known, query.explain, model
+    check_format(query.format)
+    is_about_past = query.at_version is not None or query.explain
+    if is_about_past and query.if_version is not None:
+        name = "explain" if query.at_version is None else "at_version"
+        raise InvalidRequest(
+            f"if_version cannot be combined with {name}; omit one of them.", field=name
         )
-    result = await service.window(
-        context_id, query.budget_tokens, query.if_version, known, local_version(query), model
+    read = ReadWindow(
+        format=query.format,
+        model=query.model,
+        model_family=query.model_family,
+        budget_tokens=query.budget_tokens,
+        explain=query.explain,
+        base=query.base,
+        etag=request.headers.get("If-None-Match"),
+        if_version=query.if_version,
+        at_version=query.at_version,
+        local=None if is_about_past else local_version(query),
     )
-    check_min_version(query.min_version, result.version)
-    return result
-
-
-async def _formatted(
-    environment: Environment, context_id: str, query: WindowQuery, known: str | None
-) -> web.Response:
-    """The window as the provider of `query.model` accepts it."""
-    format, model, family = query.format, query.model, query.model_family
-    check_format(format)
-    tags = Tags(format, model, environment.version, family)
-    result = await _window(environment, context_id, query, tags.inner(known))
-    etag = tags.outer(result.etag)
-    if result.body is None:
-        return _window_response(environment, context_id, etag, None)
-    body = environment.windows.get((context_id, etag))
-    if body is None:
-        if len(result.body) > THREAD_ABOVE_BYTES or _PDF_BASE64 in result.body:
-            body = await asyncio.to_thread(window_as, result.body, format, model, family)
-        else:
-            body = window_as(result.body, format, model, family)
-        environment.windows.put((context_id, etag), body)
-    return _window_response(environment, context_id, etag, body)
-
-
-def _window_response(
-    environment: Environment, context_id: str, etag: str, body: bytes | None
-) -> web.Response:
-    headers = (
-        ("ETag", etag),
-        CACHE_CONTROL,
-        ("X-Context-Leader", environment.service.leader_name(context_id)),
-    )
-    return (
-        web.Response(status=304, headers=headers)
-        if body is None
-        else json_response(200, body, headers)
-    )
+    window = await service.window(context_id, read)
+    if not is_about_past:
+        check_min_version(query.min_version, window.version)
+    leader = service.leader_name(context_id)
+    headers = ("ETag", window.etag), CACHE_CONTROL, ("X-Context-Leader", leader)
+    if window.pieces is None:
+        return web.Response(status=304, headers=headers)
+    return window_response(request, 200, window.pieces, headers)
 
 
 async def compact(request: web.Request) -> web.Response:

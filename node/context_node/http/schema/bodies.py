@@ -13,6 +13,7 @@ from msgspec import Meta
 from context_node.http.schema.fields import (
     MESSAGE,
     SEQ_MAX,
+    Base,
     Budget,
     Instructions,
     JsonObject,
@@ -27,6 +28,7 @@ from context_node.http.schema.fields import (
     Tools,
     Version,
 )
+from context_node.http.schema.queries import Format
 
 
 class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -77,6 +79,18 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
     ) = None
 
 
+class WindowBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """The window that an append returns. The fields are the parameters of a read of the window.
+    The key also needs the scope `read`."""
+
+    format: Format | None = None
+    model: Annotated[str, Meta(max_length=200)] | None = None
+    model_family: ModelFamily | None = None
+    budget_tokens: Budget | None = None
+    explain: bool | None = None
+    base: Base | None = None
+
+
 class AppendBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """Either `message`, or `messages` for an atomic batch."""
 
@@ -103,6 +117,7 @@ class AppendBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fal
         ]
         | None
     ) = None
+    window: WindowBody | None = None
 
 
 class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -74,7 +74,17 @@ MESSAGE = {
 """The schema of a message in a request. `client_messages` decodes it, in any format."""
 
 
+Base = Annotated[
+    str,
+    Meta(
+        max_length=1024,
+        description="Asks for a patch: the `base` of the window that you have, or `none`. The"
+        " response has `keep` and the next `base`.",
+    ),
+]
+
 WINDOW = {"$ref": "#/components/schemas/WindowResponse"}
+ANY_WINDOW = {"anyOf": [WINDOW, {"$ref": "#/components/schemas/FormattedWindow"}]}
 
 
 # Response bodies. Some handlers write the JSON themselves; tests validate it against these types.

@@ -15,7 +15,7 @@ from msgspec import Meta, inspect
 
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.formats import FORMATS
-from context_node.http.schema.fields import SEQ_MAX, Budget, ModelFamily
+from context_node.http.schema.fields import SEQ_MAX, Base, Budget, ModelFamily
 from context_node.http.schema.json_body import invalid_parameter
 
 Q = TypeVar("Q")
@@ -191,6 +191,7 @@ class WindowQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         | None
     ) = None
     model_family: ModelFamily | None = None
+    base: Base | None = None
     consistency: Consistency = "linearizable"
     min_version: MinVersion | None = None
 

@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from context_node.http.schema.fields import (
+    ANY_WINDOW,
     WINDOW,
     Budget,
     Count,
@@ -36,7 +37,8 @@ class AppendResponse(msgspec.Struct, frozen=True):
     and `last_seq`. `forced` means that messages had to leave the window to keep the budget,
     although the policy leaves compaction to others. `repaired` means that a text had half a
     surrogate pair, which is now U+FFFD. Only appends with `create=true` have `token_budget` and
-    `tokenizer`."""
+    `tokenizer`. An append that asked for the window has `window`, or `window_error` if only the
+    append has succeeded."""
 
     seq: Seq
     version: Version
@@ -47,6 +49,10 @@ class AppendResponse(msgspec.Struct, frozen=True):
     last_seq: Seq | msgspec.UnsetType = msgspec.UNSET
     forced: Literal[True] | msgspec.UnsetType = msgspec.UNSET
     repaired: Literal[True] | msgspec.UnsetType = msgspec.UNSET
+    window: Annotated[msgspec.Raw, Meta(extra_json_schema=ANY_WINDOW)] | msgspec.UnsetType = (
+        msgspec.UNSET
+    )
+    window_error: "Problem | msgspec.UnsetType" = msgspec.UNSET
 
 
 class VersionResponse(msgspec.Struct, frozen=True):
@@ -299,6 +305,21 @@ class WindowFacts(msgspec.Struct, frozen=True, kw_only=True):
     explanation: list[Explained] | msgspec.UnsetType = msgspec.UNSET
     instructions_tokens: Count | msgspec.UnsetType = msgspec.UNSET
     tools_tokens: Count | msgspec.UnsetType = msgspec.UNSET
+    base: (
+        Annotated[str, Meta(description="Only in a patch: the name of the patched window.")]
+        | msgspec.UnsetType
+    ) = msgspec.UNSET
+    keep: (
+        Annotated[
+            dict[str, int | bool],
+            Meta(
+                description="Only in a patch: the members to take from the window that you have."
+                " With a number, that many first elements come before those in the patch. With"
+                " `true`, the whole member is unchanged and not sent."
+            ),
+        ]
+        | msgspec.UnsetType
+    ) = msgspec.UNSET
 
 
 class WindowResponse(WindowFacts, frozen=True, kw_only=True):

@@ -24,8 +24,6 @@ def context_bytes(context: Context) -> int:
     loaded = window.loaded_bytes + ITEM_BYTES * window.loaded_count
     size = CONTEXT_BYTES + loaded + EXTENT_BYTES * len(window.extents or ())
     size += len(context.preamble.instructions) + len(context.preamble.tools)
-    if context.rendered is not None:
-        size += len(context.rendered[2])
     if context.recounted is not None:
         size += loaded
     return size

@@ -18,7 +18,7 @@ from context_node.service.streams.remote_subscriptions import (
     SubscriptionServer,
 )
 from context_node.service.streams.subscriptions import BYTES_PER_PULL, Subscription
-from context_node.service.windows.window_reads import WindowReads
+from context_node.service.window_reads import WindowReads
 
 
 class FrameSource(Protocol):

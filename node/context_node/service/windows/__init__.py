@@ -1,1 +1,1 @@
-"""Reads of windows: the present one, those of earlier times, and explanations."""
+"""The parts of a read of a window. `service/window_reads.py` puts them together."""

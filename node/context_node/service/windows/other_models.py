@@ -3,22 +3,29 @@
 The window is fitted only if it is above that model's budget, by that model's way of counting.
 """
 
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import NamedTuple
 
 import msgspec
 
 from context_node.contexts.apply.machine import recounted_item
 from context_node.contexts.shard.commands import Defaults
-from context_node.contexts.shard.context import Config, Context, ContextMeta, extra_tokens
+from context_node.contexts.shard.context import (
+    Config,
+    Context,
+    ContextMeta,
+    Recounted,
+    extra_tokens,
+    messages_budget,
+)
 from context_node.contexts.window.items import MARKER, Item
-from context_node.contexts.window.preambles import Preamble
-from context_node.contexts.window.window import Window
+from context_node.contexts.window.preambles import Sizes
 from context_node.formats.acceptance import model_named
 from context_node.formats.names import plain_name
 from context_node.service.models import defaults_for
 from context_node.service.preambles import count_preamble
 from context_node.service.preparation import MessagePreparer
+from context_node.service.windows.sources import Source, fitted
 
 GROWTH_MAX = 16
 """A window is counted again only above this fraction of the model's budget. Text takes at most
@@ -26,22 +33,71 @@ three times as many tokens with another model, and a page of a PDF twelve times.
 the context's model does not read cost almost nothing, so many bytes have the same effect."""
 
 
-class Recounted(NamedTuple):
-    """A context as if it had another model, and that model's budget."""
-
-    meta: ContextMeta
-    preamble: Preamble
-    window: Window
-
-
-def may_exceed(meta: ContextMeta, window: Window, model: str | None) -> bool:
+def may_exceed(source: Source, model: str | None) -> bool:
     """Whether a window may be too large for the model of a read. The context's own budget holds for
     its own model, and for one of unknown size."""
-    if not model or _is_own(meta.config, model):
+    if not model or _is_own(source.meta.config, model):
         return False
     budget = model_named(model).budget_tokens
-    tokens = window.tokens + max(0, extra_tokens(meta))
-    return 0 < budget < max(GROWTH_MAX * tokens, window.size_bytes)
+    tokens = source.window.tokens + max(0, extra_tokens(source.meta))
+    return 0 < budget < max(GROWTH_MAX * tokens, source.window.size_bytes)
+
+
+class OtherCount:
+    """The size of a growing window for one other model. Each sealed item is counted once, and none
+    stays in memory."""
+
+    def __init__(self) -> None:
+        self._epoch: object = None
+        self._position = self._tokens = 0
+        self._has_exceeded = False
+        self._preamble = b"", Sizes()
+        """The digest of the instructions and tools, and their sizes."""
+
+    def exceeds(self, source: Source) -> bool:
+        """Whether the window was too large before, and has only grown since."""
+        return self._has_exceeded and source.epoch == self._epoch
+
+    async def fits(self, source: Source, model: str, preparer: MessagePreparer) -> bool:
+        """Whether the window fits `model`, as it is at the call."""
+        if source.epoch != self._epoch:
+            self._epoch, self._position, self._tokens = source.epoch, 0, 0
+        meta, wanted = msgspec.structs.replace(source.meta), defaults_for(model, Defaults())
+        items = await _recounted(source.window.items_from(self._position), wanted, preparer)
+        if meta.preamble.digest != self._preamble[0]:
+            sizes = await count_preamble(source.preamble, wanted.tokenizer)
+            self._preamble = meta.preamble.digest, sizes
+        tokens = self._tokens + sum(item.tokens for item in items)
+        sealed = items[: max(0, source.sealed_count - self._position)]
+        self._position += len(sealed)
+        self._tokens += sum(item.tokens for item in sealed)
+        self._has_exceeded = tokens > messages_budget(_as_if(meta, wanted, self._preamble[1]))
+        return not self._has_exceeded
+
+
+async def fitted_to_model(
+    source: Source, model: str, preparer: MessagePreparer, context: Context
+) -> Source:
+    """The source if it fits `model`; otherwise fitted to it, with that model's counts. The context
+    keeps the counts, so that the next read counts and fits only new messages."""
+    source, wanted, last = source.copy(), defaults_for(model, Defaults()), context.recounted
+    if last is None or (last.model, last.digest) != (model, source.meta.preamble.digest):
+        sizes = await count_preamble(source.preamble, wanted.tokenizer)
+        last = Recounted(model, source.meta.preamble.digest, sizes, {})
+    new = [item for item in source.window.items if item not in last.items]
+    fresh = dict(zip(new, await _recounted(new, wanted, preparer), strict=True))
+    counted = {item: fresh.get(item) or last.items[item] for item in source.window.items}
+    context.recounted = last = last._replace(items=counted)
+    meta = _as_if(source.meta, wanted, last.sizes)
+    items = [counted[item] for item in source.window.items]
+    if sum(item.tokens for item in items) <= messages_budget(meta):
+        return source
+    source.meta, source.preamble = meta, msgspec.structs.replace(source.preamble, sizes=last.sizes)
+    source.plan = replace(source.plan, budget=messages_budget(meta))
+    source.window = replace(source.window, recent=items)
+    source, fitting = await fitted(source, None, last.fitting)
+    context.recounted = last._replace(fitting=fitting)
+    return source
 
 
 def _is_own(config: Config, model: str) -> bool:
@@ -51,30 +107,19 @@ def _is_own(config: Config, model: str) -> bool:
     return is_same and model_named(model).budget_tokens == model_named(config.model).budget_tokens
 
 
-async def too_large_for(
-    model: str,
-    preparer: MessagePreparer,
-    context: Context,
-    meta: ContextMeta,
-    preamble: Preamble,
-    window: Window,
-) -> Recounted | None:
-    """A window of the context with the counts of `model`, or None if it fits that model. The
-    context keeps the counts, so that the next read counts only new messages."""
-    wanted = defaults_for(model, Defaults())
-    meta, window = msgspec.structs.replace(meta), window.copy()
-    counted = context.recounted[1] if context.recounted and context.recounted[0] == model else {}
-    new = [item for item in window.items if item.kind != MARKER and item not in counted]
-    recounts = await preparer.recount(new, wanted.tokenizer, model) if new else ()
-    fresh = {item: recounted_item(item, [each]) for item, each in zip(new, recounts, strict=True)}
-    kept: dict[Item, Item] = {
-        item: fresh.get(item) or counted.get(item) or item for item in window.items
-    }
-    context.recounted = model, kept
+async def _recounted(
+    items: Sequence[Item], wanted: Defaults, preparer: MessagePreparer
+) -> list[Item]:
+    counted = [item for item in items if item.kind != MARKER]
+    recounts = iter(await preparer.recount(counted, wanted.tokenizer, wanted.model))
+    return [
+        item if item.kind == MARKER else recounted_item(item, [next(recounts)]) for item in items
+    ]
 
-    sizes = await count_preamble(preamble, wanted.tokenizer)
-    meta.preamble = msgspec.structs.replace(meta.preamble, sizes=sizes)
-    meta.config = msgspec.structs.replace(
+
+def _as_if(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMeta:
+    """A context as if it had the other model, and that model's budget."""
+    config = msgspec.structs.replace(
         meta.config,
         token_budget=wanted.token_budget,
         tokenizer=wanted.tokenizer,
@@ -82,10 +127,6 @@ async def too_large_for(
     )
     # Reports may stand for tools that every model gets. That a count was too high does not carry
     # over.
-    first, second, third = (max(0, extra) for extra in meta.extras)
-    meta.extras = first, second, third
-    items = [kept[item] for item in window.items]
-    if sum(item.tokens for item in items) + extra_tokens(meta) <= wanted.token_budget:
-        return None
-    preamble = msgspec.structs.replace(preamble, sizes=sizes)
-    return Recounted(meta, preamble, replace(window, recent=items))
+    extras = tuple(max(0, extra) for extra in meta.extras)
+    preamble = msgspec.structs.replace(meta.preamble, sizes=sizes)
+    return msgspec.structs.replace(meta, config=config, extras=extras, preamble=preamble)
