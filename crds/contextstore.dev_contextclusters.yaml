@@ -415,7 +415,7 @@ spec:
                     prometheusRule: {type: boolean, default: false, description: Whether to create a PrometheusRule with the alerts.}
                     grafanaDashboard: {type: boolean, default: false, description: "Whether to create a ConfigMap with the dashboard, labelled `grafana_dashboard: \"1\"` for Grafana's sidecar."}
                 resources:
-                  description: Resources of a node's container.
+                  description: Resources of a node's container. The node sizes its caches from the memory limit, and assumes 512Mi without one.
                   type: object
                   properties:
                     requests: {type: object, additionalProperties: {x-kubernetes-int-or-string: true}, description: Reserved resources.}

@@ -8,6 +8,7 @@ import pytest
 from context_node import tokens
 from context_node.contexts.api.errors import ApiError, Overloaded
 from context_node.contexts.api.requests import Append, PutContext, ReadWindow
+from context_node.replication.maintenance import context_cache
 from context_node.replication.maintenance.loop import MaintenanceLimits
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.log.log_file import LogOptions
@@ -204,6 +205,56 @@ def test_the_least_recently_used_contexts_are_dropped_from_memory(tmp_path: Path
         assert ids[-1] in hot and ids[0] not in hot, "the oldest went first"
         for context_id in ids:
             assert (await append(node.service, context_id, "again")).last_seq == 2
+        await node.stop()
+
+    run(check())
+
+
+def test_windows_are_folded_before_contexts_are_dropped(tmp_path: Path) -> None:
+    async def check() -> None:
+        limits = MaintenanceLimits(flush_age_s=1e6, hot_bytes_max=40_000, interval_s=1e6)
+        node = await life(tmp_path, maintenance=limits).start()
+        ids, cache = [f"c{number}" for number in range(8)], node.maintenance.cache
+        for context_id in ids:
+            await append(node.service, context_id, "words " * 5_000)
+        follower = await node.service.subscribe(ids[0], -1)
+        cache.shrink()
+        assert cache.folded == 0 and cache.bytes > 240_000, "unstored messages stay"
+
+        node.flush_all()
+        await append(node.service, ids[1], "unstored")
+        cache.shrink()
+
+        loaded = {
+            context.id: context.window.loaded_count
+            for replica in node.replicas
+            for context in replica.machine.contexts.values()
+        }
+        assert cache.bytes <= 40_000 and cache.contexts == len(loaded) == 8
+        assert loaded[ids[0]] == 0, "a followed context is folded too"
+        follower.close()
+        await node.stop()
+
+    run(check())
+
+
+def test_the_cache_measures_only_contexts_that_were_used(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def check() -> None:
+        node = await life(tmp_path, maintenance=MaintenanceLimits(interval_s=1e6)).start()
+        for number in range(20):
+            await append(node.service, f"c{number}", "words")
+        node.maintenance.cache.shrink()
+        measured: list[str] = []
+        monkeypatch.setattr(
+            context_cache, "context_bytes", lambda one: measured.append(one.id) or 1
+        )
+
+        await append(node.service, "c7", "words")
+        node.maintenance.cache.shrink()
+
+        assert measured == ["c7"] and node.maintenance.cache.contexts == 20
         await node.stop()
 
     run(check())

@@ -8,6 +8,7 @@ READ_INDEX = "context_node.replication.read_index"
 ENGINE = "context_node.replication.engine"
 ENDPOINT = "context_node.cluster.endpoint"
 COMMAND_NEEDS = "context_node.replication.command_needs"
+WINDOW = "context_node.contexts.window.window"
 CONTEXT_CACHE = "context_node.replication.maintenance.context_cache"
 
 MUTANTS = (
@@ -188,6 +189,17 @@ MUTANTS = (
                 CONTEXT_CACHE,
                 "elif context_id not in dirty and context_id not in replica.followed:",
                 "elif context_id not in replica.followed:",
+            ),
+        ),
+    ),
+    Mutant(
+        "folded messages leave memory before they are stored",
+        "W5",
+        (
+            (
+                WINDOW,
+                "released(min(self.stored_count, self.fold.totals.count),",
+                "released(self.fold.totals.count,",
             ),
         ),
     ),

@@ -130,7 +130,10 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
         return not self.is_plain and self._has_only(RESULT)
 
     def _has_only(self, kind: int) -> bool:
-        return all(mark.kind == kind or mark.is_unseen() for _, mark in self.active_marks())
+        for _, mark in self.active_marks():
+            if mark.kind != kind and not mark.is_unseen():
+                return False
+        return True
 
     def is_blank(self) -> bool:
         """Whether no part is left that a model gets. A window has no such items."""
