@@ -71,8 +71,14 @@ class Replay:
         for message in messages:
             body = msgspec.json.encode(message)
             try:
-                read = new_messages(
-                    [msgspec.Raw(body)], self.exchange.format, "messages", len(body), HttpLimits()
+                read = list(
+                    new_messages(
+                        [msgspec.Raw(body)],
+                        self.exchange.format,
+                        "messages",
+                        len(body),
+                        HttpLimits(),
+                    )
                 )
             except ApiError as error:
                 return Outcome(

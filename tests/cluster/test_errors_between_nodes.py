@@ -11,6 +11,7 @@ import aiohttp
 import msgspec
 import pytest
 
+from context_node.admission.fair_queue import AdmissionLimits, Lane
 from context_node.cluster import rpc
 from context_node.cluster.connections import MemberConnections
 from context_node.contexts.api.errors import ApiError, OutcomeUnknown, Overloaded, Unavailable
@@ -110,6 +111,29 @@ def test_a_forwarded_write_is_unknown_after_an_error_and_refused_by_a_busy_leade
         for each in cluster_parts(leader).connections.transport._open:
             each.handling = 0
         assert message_texts(await history(other.service, "c")) == ["kept"]
+        await cluster.stop()
+
+    run(check())
+
+
+def test_a_leader_admits_forwarded_calls_as_requests_of_their_client(tmp_path: Path) -> None:
+    async def check() -> None:
+        limits = AdmissionLimits(queue_wait_s=0.01)
+        cluster = await TestCluster(tmp_path, shards=1, admission=limits).start(3)
+        leader = await cluster.leader(0)
+        other = next(node for node in cluster.nodes if node is not leader)
+        heavy = await leader.node.admission.admit(("heavy", Lane.WRITES), 40 << 20)
+
+        with await other.node.admission.admit(("heavy", Lane.WRITES)):
+            with pytest.raises(Overloaded, match="nothing was written") as caught:
+                await append(other.service, "c", "refused")
+            await append(other.service, "c", "a later call of a request")
+        with await other.node.admission.admit(("light", Lane.WRITES)):
+            await append(other.service, "c", "light")
+
+        assert error_response(caught.value).headers["Retry-After"] == "1"
+        assert len(await history(other.service, "c")) == 2
+        heavy.end()
         await cluster.stop()
 
     run(check())

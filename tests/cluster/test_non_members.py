@@ -20,7 +20,9 @@ from support.nodes.clusters import SECRETS, TestCluster, cluster_admin, cluster_
 from support.nodes.running_nodes import NodeLife, append, run
 
 GET_CONTEXT = rpc.RemoteCall(
-    "service.get_context", {"id": str, "local": int | None, "return": object}, is_write=False
+    "service.get_context",
+    {"caller": None, "id": str, "local": int | None, "return": object},
+    is_write=False,
 )
 
 
@@ -78,7 +80,7 @@ def test_s5_a_removed_node_with_the_secret_is_refused(tmp_path: Path, claims: st
         async with claiming(number, identity.store, member, cluster.ports[1]) as non_member:
             requests = (
                 (rpc.describe, rpc.describe.encode()),
-                (GET_CONTEXT, GET_CONTEXT.encode("c", None)),
+                (GET_CONTEXT, GET_CONTEXT.encode(None, "c", None)),
                 (rpc.nodes, rpc.nodes.encode()),
                 (rpc.mark_node, rpc.mark_node.encode(0, 2, None, True, None)),
             )

@@ -4,49 +4,141 @@ import asyncio
 import importlib
 import logging
 import pkgutil
+import socket
 from collections.abc import Iterator
+from contextlib import ExitStack
 
 import msgspec
 import pytest
+import uvloop
 from prometheus_client import CollectorRegistry
 
 import context_node
+from context_node.admission.fair_queue import REQUEST_BYTES, AdmissionLimits
+from context_node.admission.scheduler import Admission
 from context_node.contexts.api.errors import ApiError, Overloaded, Unavailable
-from context_node.http import responses
-from context_node.http.limits import HttpLimits
+from context_node.http import connections, responses
+from context_node.http.limits import MIB, HttpLimits
 from context_node.replication.shards import NotShardLeader
 from context_node.security.api_keys import KeyRing, keys_from_environment
 from context_node.telemetry.logs import ConsoleFormatter, JsonFormatter
 from support.machine.waiting import until
 from support.nodes.controlled_service import ControlledService
-from support.nodes.http_api import http_api
+from support.nodes.http_api import Response, http_api
+
+KEYS = {name: f"cs_{name}_" + "x" * 43 for name in ("heavy", "other")}
+APPEND = {"message": {"role": "user", "content": "hello"}}
+SMALL = AdmissionLimits(in_flight_bytes_max=MIB)
+SEATS = MIB // 2 // REQUEST_BYTES - 1
+"""Number of small requests of one flow that `SMALL` lets run at once."""
 
 
-async def test_s2_requests_above_the_limit_get_503_and_probes_still_work() -> None:
-    """S2: the node rejects them immediately, with Retry-After."""
-    service = ControlledService()
-    gate = asyncio.Event()
+def key_ring() -> KeyRing:
+    return KeyRing(None, keys_from_environment(KEYS.values()))
+
+
+def bearer(name: str) -> dict[str, str]:
+    return {"Authorization": f"Bearer {KEYS[name]}"}
+
+
+async def test_s2_a_key_that_overloads_the_node_gets_503_while_others_and_probes_are_served() -> (
+    None
+):
+    """S2: with Retry-After, before anything is written, and before a body is read."""
+    service, gate, now_s = ControlledService(), asyncio.Event(), [0.0]
+    admission = Admission(SMALL, lambda: now_s[0])
 
     async def wait() -> None:
         await gate.wait()
 
-    service.before = wait
-    async with http_api(service, limits=HttpLimits(requests_in_flight_max=2)) as api:
-        waiting = [asyncio.create_task(api.append(f"c{n}")) for n in range(2)]
-        await until(
-            lambda: api.server.environment.metrics.in_flight == 2, "two requests to be in flight"
+    async with http_api(service, admission=admission, keyring=key_ring()) as api:
+
+        async def append(key: str) -> Response:
+            path = f"/v1/contexts/{key}/messages?create=true"
+            return await api.call("POST", path, APPEND, bearer(key))
+
+        service.before = wait
+        running = [asyncio.create_task(append("heavy")) for _ in range(SEATS)]
+        await until(lambda: api.server.environment.metrics.in_flight == SEATS, "the appends")
+        service.before = None
+        without_body = asyncio.create_task(
+            api.raw(
+                b"POST /v1/contexts/heavy/messages HTTP/1.1\r\nHost: localhost\r\nExpect:"
+                b" 100-continue\r\nContent-Length: 9999\r\nAuthorization: Bearer %b\r\n\r\n"
+                % KEYS["heavy"].encode()
+            )
         )
-        refused = await api.append("c3")
-        assert (refused.status, refused.error, refused.headers["Retry-After"]) == (
-            503,
-            "overloaded",
-            "1",
-        )
-        assert (await api.get("/health/live")).status == 200
-        assert b"contextstore_http_refused_overload_total 1.0" in (await api.get("/metrics")).body
+        waiting = asyncio.create_task(append("heavy"))
+        await until(lambda: admission.queue.waiting == 2, "two requests to wait")
+
+        assert (await append("other")).status == 201
+        assert (await api.get("/v1/contexts/other", bearer("heavy"))).status == 200
+        assert (await api.get("/health/ready")).status == 200
+        now_s[0] += 60
+        refused = await waiting
+
+        assert (refused.status, refused.error) == (503, "overloaded")
+        assert refused.headers["Retry-After"] == "1"
+        assert "nothing was written" in refused.json["message"]
+        assert (await without_body).startswith(b"HTTP/1.1 503 ")
+        assert b"contextstore_http_refused_overload_total 2.0" in (await api.get("/metrics")).body
         gate.set()
-        assert [(await one).status for one in waiting] == [201, 201]
-        assert (await api.append("c3")).status == 201
+        assert {(await one).status for one in running} == {201}
+        assert (await append("heavy")).json["seq"] == SEATS + 1
+        assert admission.queue.held_bytes == 0
+
+
+async def test_long_polls_hold_no_memory_while_they_wait() -> None:
+    admission = Admission(SMALL)
+    async with http_api(admission=admission) as api:
+        polls = [
+            asyncio.create_task(api.get("/v1/compactions?wait_s=20")) for _ in range(2 * SEATS)
+        ]
+        await until(lambda: api.server.environment.metrics.in_flight == len(polls), "the polls")
+        assert (await api.append("c1")).status == 201
+        assert (admission.queue.held_bytes, admission.queue.waiting) == (0, 0)
+        for poll in polls:
+            poll.cancel()
+        await asyncio.wait(polls)
+
+
+async def test_a_client_that_does_not_read_is_disconnected_once_others_need_its_memory(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(connections, "SLOW_READ_S", 0.01)
+    admission = Admission(SMALL, lambda: 0.0)
+    async with http_api(admission=admission) as api:
+        metrics, path = api.server.environment.metrics, "/v1/contexts/c1/messages"
+        message = {"role": "user", "parts": [{"type": "text", "text": "a"}, {"type": "x"}]}
+        message["parts"][1]["data"] = "1 " * 400_000
+        await api.call("POST", path + "?create=true", {"message": message})
+        with socket.socket() as slow:
+            slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            slow.connect((api.server.host, api.server.port))
+            # More than the kernel takes.
+            slow.sendall(b"GET %b HTTP/1.1\r\nHost: localhost\r\n\r\n" % path.encode() * 12)
+            await until(lambda: admission.queue.held_bytes > MIB // 2, "a response to be stuck")
+            assert metrics.slow_readers == 0
+
+            assert (await api.get("/v1/contexts/c1")).status == 200
+
+            assert metrics.slow_readers == 1
+
+
+def test_a_turn_of_uvloop_accepts_many_connections() -> None:
+    async def count() -> int:
+        async with http_api() as api:
+            metrics, turns = api.server.environment.metrics, 0
+            address = (api.server.host, api.server.port)
+            with ExitStack() as sockets:
+                for _ in range(100):
+                    sockets.enter_context(socket.create_connection(address))
+                while metrics.connections < 100:
+                    await asyncio.sleep(0)
+                    turns += 1
+            return turns
+
+    assert uvloop.run(count()) < 20
 
 
 async def test_timeouts_are_outcome_unknown_for_writes_and_unavailable_for_reads() -> None:

@@ -19,7 +19,13 @@ from context_node.replication.proposals import outcome_unknown
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import NotShardLeader
-from context_node.transport.frames import PeerBusy, PeerLost, PeerRefused, PeerUnavailable
+from context_node.transport.frames import (
+    WRITE_LOW_BYTES,
+    PeerBusy,
+    PeerLost,
+    PeerRefused,
+    PeerUnavailable,
+)
 from context_node.transport.handshake import PeerIdentity
 
 Arguments = TypeVarTuple("Arguments")
@@ -68,12 +74,14 @@ class Endpoint:
         if node == self._members.number:
             result: Result = await self._handlers[call](*arguments)
             return result
+        request = call.encode(*arguments)
         try:
             response = await self._connections.transport.request(
                 node,
-                call.encode(*arguments),
+                request,
                 self.timeout_s if timeout_s is None else timeout_s,
-                bulk=call.name == rpc.snapshot_chunk.name,
+                # Raft's messages overtake the bulk lane.
+                bulk=len(request) >= WRITE_LOW_BYTES or call.name == rpc.snapshot_chunk.name,
             )
         except PeerUnavailable as error:
             raise NotShardLeader(

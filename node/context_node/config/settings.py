@@ -214,10 +214,15 @@ class Settings:
         reason="time after which a request fails with 503; a write may still succeed, so retry it "
         "with an idempotency key",
     )
-    requests_in_flight_max: int = setting(
-        1024, group=LIMITS, unit="requests", low=1, high=100_000,
-        reason="maximum number of concurrent requests; the node rejects more immediately, with 503 "
-        "and Retry-After",
+    queue_wait_s: float = setting(
+        0.5, group=LIMITS, unit="s", low=0.01, high=60,
+        reason="longest time that a client's requests may regularly wait to start; a burst may "
+        "wait four times as long. Above it, the node refuses the excess with 503 and Retry-After",
+    )
+    in_flight_bytes_max: int = setting(
+        64 * MIB, group=LIMITS, unit="bytes", low=MIB, high=16384 * MIB,
+        reason="maximum size of the requests in progress, each with 32 KiB beyond its body, and of "
+        "unsent responses; one client gets half at most, and further requests wait",
     )
     connections_max: int = setting(
         8192, group=LIMITS, unit="connections", low=1, high=1_000_000,

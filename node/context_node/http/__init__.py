@@ -7,8 +7,8 @@
 
 `server` listens, and `connections` limits what clients can send before a key is checked. `routes`
 is the table from which `app` fills aiohttp's router. `middlewares` give a request its id, and check
-its key (`auth`) and the `limits`. One of the `handlers` parses it into the types of `schema`, and
-calls the service. `responses` maps each error to a status.
+its key (`auth`), and wait for `admission`. One of the `handlers` parses it into the types of
+`schema`, and calls the service. `responses` maps each error to a status.
 
 Only validated values reach the service. `schema.json_body` is the only parser of clients' JSON. No
 response carries a stack trace. aiohttp is used only through its public API.

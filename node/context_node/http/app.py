@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
+from context_node.admission.scheduler import Admission
 from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.status.standalone import StandaloneStatus
 from context_node.http import openapi, pages
@@ -35,6 +36,7 @@ def build_app(
     version: str,
     node_name: str = "node-0",
     limits: HttpLimits | None = None,
+    admission: Admission | None = None,
     keyring: KeyVerifier | None = None,
     open_mode: bool = False,
     registry: CollectorRegistry | None = None,
@@ -56,9 +58,9 @@ def build_app(
     `ticket_keys` sign stream tickets. Nodes that share one of these keys accept each other's
     tickets; without `ticket_keys`, a ticket is valid only on this node. `host` is the address to
     listen on. In open mode, `host` and `allowed_hosts` limit the accepted `Host` headers (`Hosts`).
-    `registry` gets the API's metrics, and is what `/metrics` returns. With a `tracer`, requests
-    have spans. `admin` is None on a standalone node. `clock` returns monotonic seconds, and `now`
-    seconds since the epoch.
+    `admission` is the node's, which calls of other nodes pass too. `registry` gets the API's
+    metrics, and is what `/metrics` returns. With a `tracer`, requests have spans. `admin` is None
+    on a standalone node. `clock` returns monotonic seconds, and `now` seconds since the epoch.
 
     Raises `ValueError` for neither or both of `keyring` and `open_mode`, and if `cors_origins`
     contains `*` in open mode.
@@ -72,7 +74,8 @@ def build_app(
     limits = limits if limits is not None else HttpLimits()
     registry = registry if registry is not None else CollectorRegistry()
     routes = all_routes()
-    metrics = HttpMetrics(registry)
+    admission = admission if admission is not None else Admission()
+    metrics = HttpMetrics(registry, admission)
     streams = OpenStreams(limits.streams_max, metrics)
     if keyring is not None:
         keyring.on_change(lambda: streams.stop_revoked(access.still_allows))
@@ -81,6 +84,7 @@ def build_app(
     app[ENVIRONMENT] = environment = Environment(
         service=service,
         limits=limits,
+        admission=admission,
         metrics=metrics,
         registry=registry,
         streams=streams,

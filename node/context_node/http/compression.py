@@ -4,12 +4,13 @@ The lowest levels are used: zstd compresses a window of 16 KiB in well under 0.1
 and all request bodies are processed in a thread, not on the event loop. Streams are not compressed.
 """
 
-import asyncio
 import gzip
 import zlib
 
 import zstandard
 from aiohttp import web
+
+from context_node.admission.scheduler import in_thread
 
 ZSTD_LEVEL = 1
 GZIP_LEVEL = 1
@@ -24,27 +25,25 @@ GZIP_MEMBERS_MAX = 16
 one. Each member costs a copy of the remaining data."""
 
 
-async def compress_response(response: web.Response, body: bytes, accept_encoding: str) -> bytes:
+async def compress_response(response: web.Response, body: bytes, accept_encoding: str) -> None:
     """Compress the response's `body` if the client accepts a supported coding and it shrinks.
-    Returns the body that is sent.
 
     aiohttp's `enable_compression` has no zstd, no level, and ignores the weights of codings."""
     response.headers.add("Vary", "Accept-Encoding")
     coding = choose(accept_encoding) if accept_encoding else ""
     if not coding:
-        return body
+        return
     if len(body) > THREAD_ABOVE_BYTES:
-        compressed = await asyncio.to_thread(compress, coding, body)
+        compressed = await in_thread(compress, coding, body)
     else:
         compressed = compress(coding, body)
     if len(compressed) >= len(body):
-        return body
+        return
     response.body = compressed
     response.headers["Content-Encoding"] = coding
     # The compressed body is another representation, so a strong ETag would be wrong.
     if etag := response.headers.get("ETag"):
         response.headers["ETag"] = "W/" + etag.removeprefix("W/")
-    return compressed
 
 
 def compress(coding: str, body: bytes) -> bytes:
@@ -91,7 +90,7 @@ async def decompress(coding: str, data: bytes, bytes_max: int) -> bytes:
     """
     work = _unzstd if coding == "zstd" else _inflate
     # In a thread: a few thousand bytes can expand to the limit, which takes milliseconds.
-    return await asyncio.get_running_loop().run_in_executor(None, work, coding, data, bytes_max + 1)
+    return await in_thread(work, coding, data, bytes_max + 1)
 
 
 def _unzstd(_: str, data: bytes, output_bytes_max: int) -> bytes:

@@ -17,6 +17,8 @@ from aiohttp import StreamReader, web
 from aiohttp.http_exceptions import HttpProcessingError
 from aiohttp.typedefs import Handler
 
+from context_node.admission.fair_queue import Flow
+from context_node.admission.scheduler import Admission
 from context_node.http.limits import HttpLimits
 from context_node.http.metrics import HttpMetrics
 from context_node.http.responses import encode_error
@@ -32,6 +34,9 @@ DISCARD_BYTES_MAX = 16 * 1024 * 1024
 the response instead of a connection reset."""
 DISCARD_S = 3.0
 """Maximum time spent on discarding the rest of a rejected request."""
+SLOW_READ_S, SLOW_READ_BYTES = 1.0, 64 * 1024
+"""A client that takes fewer bytes of a response in this time is disconnected, but only if other
+requests wait for memory."""
 END_OF_HEADERS = b"\r\n\r\n"
 
 
@@ -46,6 +51,7 @@ async def track_request(request: web.Request, handler: Handler) -> web.StreamRes
     if not body.is_eof() and "Expect" in request.headers:
         # The client may omit the body that it announced, so its next bytes are ambiguous.
         response.force_close()
+    connection.response_bytes = response.content_length or 0
     await response.prepare(request)
     await response.write_eof()
     connection.is_busy = False
@@ -57,7 +63,8 @@ async def track_request(request: web.Request, handler: Handler) -> web.StreamRes
 class ClientConnections:
     """The open connections of one server, at most `limits.connections_max`."""
 
-    def __init__(self, limits: HttpLimits, metrics: HttpMetrics) -> None:
+    def __init__(self, limits: HttpLimits, metrics: HttpMetrics, admission: Admission) -> None:
+        self.admission = admission
         self.limits = limits
         self.metrics = metrics
         self._unauthenticated: OrderedDict[ClientConnection, None] = OrderedDict()
@@ -114,9 +121,7 @@ class ClientConnections:
             connection.disconnect()
 
     def _evict_idle(self, among: "OrderedDict[ClientConnection, None]") -> bool:
-        # The other limits keep the number of busy connections below this bound.
-        checks_max = self.limits.streams_max + self.limits.requests_in_flight_max + 1
-        for _ in range(min(checks_max, len(among))):
+        for _ in range(len(among)):
             connection = next(iter(among))
             if not connection.is_busy:
                 self.metrics.closed_idle += 1
@@ -139,6 +144,10 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
         """Whether a request is in progress."""
         self.is_upgraded = False
         """Whether the connection is a WebSocket, so that no headers follow."""
+        self.flow: Flow | None = None
+        """The flow of the request in progress, if it was admitted."""
+        self.response_bytes = 0
+        """The size of its response, if known. All of it stays in memory until its end is sent."""
         self._connections = connections
         self._handler = create_handler()
         self._timer: asyncio.TimerHandle | None = None
@@ -155,10 +164,12 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
         self._last_bytes = b""
         """The end of those bytes, as `END_OF_HEADERS` may be split between two reads."""
         self._is_paused_by_handler = False
+        self._unsent: _Unsent | None = None
 
     def begin_request(self, body: StreamReader) -> None:
         was_paused = self._pending_bytes > HEADERS_BYTES_MAX
         self.is_busy, self._body = True, body
+        self.flow, self.response_bytes = None, 0
         self._pending_bytes, self._last_bytes = 0, b""
         if self._pending_requests:
             self._pending_requests -= 1
@@ -200,11 +211,15 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
 
     def pause_writing(self) -> None:
         self._handler.pause_writing()
+        if self.flow is not None:
+            self._unsent = _Unsent(self._connections, self._socket, self.flow, self.response_bytes)
 
     def resume_writing(self) -> None:
+        self._release_unsent()
         self._handler.resume_writing()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self._release_unsent()
         if self._timer is not None:
             self._timer.cancel()
         if self._is_admitted:
@@ -242,6 +257,11 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
 
     def abort(self) -> None:
         self._socket.abort()
+
+    def _release_unsent(self) -> None:
+        if self._unsent is not None:
+            self._unsent.release()
+            self._unsent = None
 
     def _count_pending(self, data: bytes) -> None:
         recent = self._last_bytes + data
@@ -284,6 +304,34 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
     def _time_out(self) -> None:
         self._connections.metrics.header_timeouts += 1
         self.disconnect()
+
+
+class _Unsent:
+    """A response that waits for its client, and counts as memory of its flow until `release`."""
+
+    def __init__(
+        self, connections: ClientConnections, socket: asyncio.Transport, flow: Flow, size: int
+    ) -> None:
+        self._admission = connections.admission
+        self._metrics = connections.metrics
+        self._socket = socket
+        self._flow = flow
+        self._left_bytes = socket.get_write_buffer_size()
+        self._size = max(size, self._left_bytes)
+        self._admission.add_unsent(flow, self._size)
+        self._timer = asyncio.get_running_loop().call_later(SLOW_READ_S, self._check)
+
+    def release(self) -> None:
+        self._timer.cancel()
+        self._admission.add_unsent(self._flow, -self._size)
+
+    def _check(self) -> None:
+        before, self._left_bytes = self._left_bytes, self._socket.get_write_buffer_size()
+        if before - self._left_bytes < SLOW_READ_BYTES and self._admission.queue.lacks_memory():
+            self._metrics.slow_readers += 1
+            self._socket.abort()
+        else:
+            self._timer = asyncio.get_running_loop().call_later(SLOW_READ_S, self._check)
 
 
 def _bad_http_response(why: str) -> bytes:

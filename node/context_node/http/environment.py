@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from aiohttp import WSCloseCode, web
 from prometheus_client import CollectorRegistry
 
+from context_node.admission.scheduler import Admission
 from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.status.standalone import StandaloneStatus
 from context_node.contexts.api.errors import Overloaded, Unavailable
@@ -73,7 +74,7 @@ class OpenStreams:
                 retry_after_s=RETRY_S,
             )
         if len(self._slots) >= self._streams_max:
-            self._metrics.refused_overload += 1
+            self._metrics.refused_streams += 1
             raise Overloaded(
                 "The node has too many streams; retry shortly.",
                 retry_after_s=RETRY_S,
@@ -107,6 +108,7 @@ class Environment:
 
     service: Service
     limits: HttpLimits
+    admission: Admission
     metrics: HttpMetrics
     registry: CollectorRegistry
     """The metrics that `/metrics` returns."""

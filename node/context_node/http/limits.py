@@ -28,8 +28,6 @@ class HttpLimits:
     """Maximum nesting of objects and arrays in a body."""
     page_messages_max: int = 1000
     """Maximum `limit` of a page of messages or contexts."""
-    requests_in_flight_max: int = 1024
-    """Maximum number of concurrent requests. The node rejects more immediately."""
     request_timeout_s: float = 30.0
     """Time after which a request fails with 503."""
     connections_max: int = 8192

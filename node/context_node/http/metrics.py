@@ -8,6 +8,8 @@ from prometheus_client import CollectorRegistry, Histogram, disable_created_metr
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from context_node.admission.scheduler import Admission
+
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 NO_ROUTE = "none"
 PREFIX = "contextstore_http"
@@ -18,7 +20,8 @@ class HttpMetrics(Collector):
 
     Counters and gauges are plain numbers, because the limits read some of them."""
 
-    def __init__(self, registry: CollectorRegistry) -> None:
+    def __init__(self, registry: CollectorRegistry, admission: Admission) -> None:
+        self._admission = admission
         self.in_flight = 0
         self.connections = 0
         self.streams = 0
@@ -26,7 +29,8 @@ class HttpMetrics(Collector):
         self.closed_idle = 0
         self.header_timeouts = 0
         self.rejected_headers = 0
-        self.refused_overload = 0
+        self.refused_streams = 0
+        self.slow_readers = 0
         self.stream_frames = 0
         self.bytes_in = 0
         self.bytes_out = 0
@@ -41,6 +45,10 @@ class HttpMetrics(Collector):
         )
         self._durations = cache(durations.labels)  # `labels` checks its arguments at each call.
         registry.register(self)
+
+    @property
+    def refused_overload(self) -> int:
+        return self._admission.refused + self.refused_streams
 
     def observe(self, route: str, status: int, seconds: float) -> None:
         """Record a completed request. `route` is the path with its placeholders."""
@@ -57,6 +65,13 @@ class HttpMetrics(Collector):
             requests.add_metric([route, f"{status_class}xx"], count)
         yield requests
         yield _gauge("requests_in_flight", "Requests in progress.", self.in_flight)
+        queue = self._admission.queue
+        yield _gauge("requests_waiting", "Requests that wait to start.", queue.waiting)
+        yield _gauge(
+            "in_flight_bytes",
+            "Size of requests in progress and unsent responses.",
+            queue.held_bytes,
+        )
         yield _gauge("connections", "Open connections.", self.connections)
         yield _gauge("streams", "Open streams.", self.streams)
         yield _counter(
@@ -80,8 +95,13 @@ class HttpMetrics(Collector):
             self.rejected_headers,
         )
         yield _counter(
+            "closed_slow_readers",
+            "Connections closed because their unread responses held memory that others needed.",
+            self.slow_readers,
+        )
+        yield _counter(
             "refused_overload",
-            "Requests and streams rejected because a limit was reached.",
+            "Requests, streams and calls of other nodes rejected because of overload.",
             self.refused_overload,
         )
         yield _counter("stream_frames", "Frames sent on streams.", self.stream_frames)

@@ -7,15 +7,18 @@ body is read before the key is checked.
 import asyncio
 import logging
 import re
+from contextlib import nullcontext
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from context_node.contexts.api.errors import ApiError, OutcomeUnknown, Overloaded, Unavailable
+from context_node.admission.fair_queue import FlowId, Lane
+from context_node.contexts.api.errors import ApiError, OutcomeUnknown, Unavailable
 from context_node.http import auth, compression
 from context_node.http.auth import ANYONE
 from context_node.http.connections import ClientConnection
 from context_node.http.environment import ENVIRONMENT, Environment
+from context_node.http.limits import KIB, HttpLimits
 from context_node.http.metrics import NO_ROUTE
 from context_node.http.requests import IDENTITY, REQUEST_ID, TICKET, read_query
 from context_node.http.responses import (
@@ -25,12 +28,16 @@ from context_node.http.responses import (
     RouteNotFound,
     error_response,
 )
+from context_node.http.routing import Route
 from context_node.http.schema.queries import StreamQuery
 from context_node.http.tickets import Ticket, ticket_in
+from context_node.security.api_keys import Identity
 
 logger = logging.getLogger("contextstore.http")
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._:/+=-]{1,128}\Z")
-OVERLOADED_RETRY_S = 1
+UPLOAD_ABOVE_BYTES = 64 * KIB
+UNKNOWN_BODY_BYTES = 512 * KIB
+"""What a body without a length counts while it arrives."""
 INTERNAL_ERROR = "Internal error; search the node's log for this request's id."
 
 
@@ -43,7 +50,7 @@ class Middlewares:
 
     @web.middleware
     async def respond(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Give the request its id, turn errors into responses, compress, and record metrics."""
+        """Give the request its id, turn errors into responses, and record metrics."""
         environment = self._environment
         metrics, started = environment.metrics, environment.clock()
         given = request.headers.get("X-Request-Id")
@@ -63,16 +70,13 @@ class Middlewares:
         if environment.access_log:
             _log_access(request, response.status, seconds)
         if type(response) is web.Response and isinstance(body := response.body, bytes):
-            limits = environment.limits
-            if limits.compression and len(body) >= limits.compression_bytes_min:
-                accepted = request.headers.get("Accept-Encoding", "")
-                body = await compression.compress_response(response, body, accepted)
             metrics.bytes_out += len(body)
         return response
 
     @web.middleware
     async def admit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Check the host name, the load and the key, and run the handler within the timeout."""
+        """Check the host name and the key, wait for admission, run the handler within the timeout,
+        and compress its response."""
         environment = self._environment
         environment.access.check_host(request)
         route = environment.routes.get(request.match_info.route)
@@ -80,32 +84,53 @@ class Middlewares:
             return await handler(request)
         if "%" in request.rel_url.raw_path:
             _check_literal_segments(route.path, request.rel_url.raw_path)
-        if not route.is_exempt:
-            _check_load(environment)
         ticket = _verify_ticket(environment, request) if route.query is StreamQuery else None
         ticket_key = None
         if ticket is not None:
             request[TICKET], ticket_key = ticket, ticket.key_id
-        request[IDENTITY] = environment.access.identify(
+        request[IDENTITY] = identity = environment.access.identify(
             request, route.scope, is_stream=route.is_stream, ticket_key=ticket_key
         )
-        if route.scope is not None and isinstance(
-            connection := request.transport, ClientConnection
-        ):
+        connection = request.transport
+        if not isinstance(connection, ClientConnection):  # The client has disconnected.
+            connection = None
+        elif route.scope is not None:
             connection.mark_authenticated()
-        if route.is_stream:
-            return await handler(request)
-        task = asyncio.current_task()
-        assert task is not None
-        environment.deadlines.begin(task)
-        try:
-            return await handler(request)
-        except asyncio.CancelledError:
-            if environment.deadlines.has_expired(task):
-                raise _timeout_error(route.is_write, environment.limits.request_timeout_s) from None
-            raise
-        finally:
-            environment.deadlines.end(task)
+        admitted = None
+        if not route.is_exempt:
+            body_bytes = _body_bytes(request, environment.limits)
+            flow = _flow(request, identity, route, body_bytes)
+            admitted = await environment.admission.admit(flow, body_bytes, not route.is_waiting)
+            if route.is_waiting:
+                admitted.end()
+                admitted = None
+            elif connection is not None:
+                connection.flow = admitted.ticket.flow
+        with admitted or nullcontext():
+            if route.is_stream:
+                return await handler(request)
+            task = asyncio.current_task()
+            assert task is not None
+            environment.deadlines.begin(task)
+            try:
+                response = await handler(request)
+            except asyncio.CancelledError:
+                if environment.deadlines.has_expired(task):
+                    timeout_s = environment.limits.request_timeout_s
+                    raise _timeout_error(route.is_write, timeout_s) from None
+                raise
+            finally:
+                environment.deadlines.end(task)
+            limits = environment.limits
+            if (
+                limits.compression
+                and type(response) is web.Response
+                and isinstance(body := response.body, bytes)
+                and len(body) >= limits.compression_bytes_min
+            ):
+                accepted = request.headers.get("Accept-Encoding", "")
+                await compression.compress_response(response, body, accepted)
+            return response
 
     async def add_headers(self, request: web.Request, response: web.StreamResponse) -> None:
         """For `on_response_prepare`, which also sees streams before their headers are sent."""
@@ -179,14 +204,19 @@ def _check_literal_segments(pattern: str, raw_path: str) -> None:
             raise web.HTTPNotFound
 
 
-def _check_load(environment: Environment) -> None:
-    metrics = environment.metrics
-    if metrics.in_flight - metrics.streams > environment.limits.requests_in_flight_max:
-        metrics.refused_overload += 1
-        raise Overloaded(
-            "The node has too many concurrent requests; retry shortly.",
-            retry_after_s=OVERLOADED_RETRY_S,
-        )
+def _body_bytes(request: web.Request, limits: HttpLimits) -> int:
+    """The size of a body as it is sent, without reading it. `read_body` corrects it."""
+    if request.content.is_eof():
+        return request.content.total_bytes if request.body_exists else 0
+    announced = request.content_length
+    return UNKNOWN_BODY_BYTES if announced is None else min(announced, limits.batch_bytes_max)
+
+
+def _flow(request: web.Request, identity: Identity, route: Route, body_bytes: int) -> FlowId:
+    client = (request.remote or "") if identity is ANYONE else identity.key_id
+    if body_bytes > UPLOAD_ABOVE_BYTES:
+        return client, Lane.UPLOADS
+    return client, Lane.WRITES if route.is_write else Lane.READS
 
 
 def _verify_ticket(environment: Environment, request: web.Request) -> Ticket | None:

@@ -10,6 +10,7 @@ import msgspec
 from aiohttp import HttpVersion11, StreamReader, web
 from aiohttp.http_exceptions import HttpProcessingError
 
+from context_node.admission.scheduler import hold_body, take_turn
 from context_node.contexts.api.errors import InvalidRequest, TooLarge
 from context_node.http.compression import REQUEST_CODINGS, decompress
 from context_node.http.environment import ENVIRONMENT
@@ -113,8 +114,9 @@ async def read_body(request: web.Request, bytes_max: int) -> bytes:
     if "Expect" in headers:
         _send_continue(request)
     content = request.content
+    has_arrived = content.is_eof()
     try:
-        data = content.read_nowait() if content.is_eof() else await _read_chunks(content, bytes_max)
+        data = content.read_nowait() if has_arrived else await _read_chunks(content, bytes_max)
     except (HttpProcessingError, web.RequestPayloadError, ConnectionError) as error:
         why = type(error).__name__
         raise InvalidRequest("The body is incomplete; retry.", field="body", why=why) from None
@@ -127,6 +129,9 @@ async def read_body(request: web.Request, bytes_max: int) -> bytes:
     if len(data) > bytes_max:
         raise _too_large(bytes_max)
     request.app[ENVIRONMENT].metrics.bytes_in += len(data)
+    if coding or not has_arrived:
+        hold_body(len(data))
+        await take_turn()
     return data
 
 

@@ -1,5 +1,6 @@
 """The table of all HTTP routes. The router and the OpenAPI document are generated from it."""
 
+from dataclasses import replace
 from typing import Any
 
 from context_node.health.cluster_view import ClusterView, SelfView, ShardComparison
@@ -31,7 +32,7 @@ def all_routes() -> tuple[Route, ...]:
         *window_routes(),
         *stream_routes(),
         *policy_routes(),
-        *cluster_routes(),
+        *(replace(route, is_exempt=True) for route in cluster_routes()),
         *health_routes(),
     )
 
@@ -211,7 +212,7 @@ def stream_routes() -> tuple[Route, ...]:
     return (
         Route(
             method="GET", path=CONTEXT + "/stream", name="streamContext", tag="Streams",
-            scope=Scope.READ, is_stream=True,
+            scope=Scope.READ, is_stream=True, is_waiting=True,
             summary="Follow a context: replay from a cursor, then live",
             description="A WebSocket, or Server-Sent Events with `Accept: text/event-stream`. "
             "Events: message, context, compaction, tombstoned, purged, gap, heartbeat, closing. "
@@ -275,7 +276,7 @@ def policy_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="GET", path="/v1/compactions", name="takeCompactions", tag="Policies",
-            scope=Scope.WRITE, is_write=True,
+            scope=Scope.WRITE, is_write=True, is_waiting=True,
             summary="Take ranges that your own worker replaces",
             description="For contexts with a `worker` policy. Each range is reserved for the "
             "caller until `until`. The key needs the scopes `read` and `write`.",

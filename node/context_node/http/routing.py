@@ -40,7 +40,9 @@ class Route:
     is_stream: bool = False
     """Whether the request timeout does not apply."""
     is_exempt: bool = False
-    """Whether the limit on concurrent requests does not apply. Probes must work under load."""
+    """Whether it bypasses admission control. Probes and administration must work under load."""
+    is_waiting: bool = False
+    """Whether a request mostly waits for events, so that it is not counted as in progress."""
     is_frequent: bool = False
     """Whether the router tries this path first. It tries one path after the other."""
     description: str = ""

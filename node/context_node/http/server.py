@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import ssl
+from functools import partial
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
@@ -23,7 +24,12 @@ first."""
 SHUTDOWN_TIMEOUT_S = 10.0
 TLS_HANDSHAKE_S = 10.0
 """Maximum duration of a TLS handshake. No other limit covers a connection before its end."""
-BACKLOG = 1024
+BACKLOG = 4096
+ACCEPTS_PER_TURN = 32
+"""Number of listeners on one socket. Each accepts one connection in a turn of uvloop, so with one
+listener a probe would wait a turn for each new client before it."""
+READ_AHEAD_BYTES = 64 * 1024
+"""aiohttp stops reading a socket when twice this much of a body is unread."""
 STOP_REASON = "the node is stopping"
 
 
@@ -44,26 +50,33 @@ async def serve(
         shutdown_timeout=SHUTDOWN_TIMEOUT_S,
         lingering_time=0,  # It has no limit on bytes; `track_request` replaces it.
         auto_decompress=False,  # It would run before the key check, and on the event loop.
+        read_bufsize=READ_AHEAD_BYTES,
         max_line_size=HEADERS_BYTES_MAX,
         max_field_size=FIELD_BYTES_MAX,
     )
     await runner.setup()
     create_handler = runner.server
     assert create_handler is not None
-    connections = ClientConnections(app[ENVIRONMENT].limits, app[ENVIRONMENT].metrics)
+    environment = app[ENVIRONMENT]
+    connections = ClientConnections(environment.limits, environment.metrics, environment.admission)
+    listen = partial(
+        asyncio.get_running_loop().create_server,
+        lambda: ClientConnection(connections, create_handler),
+        backlog=BACKLOG,
+        ssl=tls,
+        ssl_handshake_timeout=None if tls is None else TLS_HANDSHAKE_S,
+    )
+    listeners: list[asyncio.Server] = []
     try:
-        listener = await asyncio.get_running_loop().create_server(
-            lambda: ClientConnection(connections, create_handler),
-            host,
-            port,
-            backlog=BACKLOG,
-            ssl=tls,
-            ssl_handshake_timeout=None if tls is None else TLS_HANDSHAKE_S,
-        )
+        listeners.append(await listen(host, port))
+        for bound in list(listeners[0].sockets) * (ACCEPTS_PER_TURN - 1):
+            listeners.append(await listen(sock=bound.dup()))
     except BaseException:
+        for listener in listeners:
+            listener.close()
         await runner.cleanup()
         raise
-    server = HttpServer(runner, listener, connections, "http" if tls is None else "https")
+    server = HttpServer(runner, listeners, connections, "http" if tls is None else "https")
     logger.info("listening", extra={"event": "listening", "url": server.url})
     return server
 
@@ -74,16 +87,16 @@ class HttpServer:
     def __init__(
         self,
         runner: web.AppRunner,
-        listener: asyncio.Server,
+        listeners: list[asyncio.Server],
         connections: ClientConnections,
         scheme: str,
     ) -> None:
         self._runner = runner
-        self._listener = listener
+        self._listeners = listeners
         self._connections = connections
         self.environment = runner.app[ENVIRONMENT]
-        self.host: str = listener.sockets[0].getsockname()[0]
-        self.port: int = listener.sockets[0].getsockname()[1]
+        self.host: str = listeners[0].sockets[0].getsockname()[0]
+        self.port: int = listeners[0].sockets[0].getsockname()[1]
         host = f"[{self.host}]" if ":" in self.host else self.host
         self.url = f"{scheme}://{host}:{self.port}"
 
@@ -94,7 +107,8 @@ class HttpServer:
         if drain_s > 0:
             await asyncio.sleep(drain_s)
         self.environment.streams.close(STOP_REASON)
-        self._listener.close()
+        for listener in self._listeners:
+            listener.close()
         if self._runner.server is not None:
             await self._runner.cleanup()
         self._connections.close()

@@ -137,6 +137,7 @@ def build_http_api(
         version=__version__,
         node_name=settings.node_name,
         limits=http_limits(settings, connections_max(settings)),
+        admission=node.admission,
         keyring=keyring,
         open_mode=settings.open_mode,
         registry=registry,

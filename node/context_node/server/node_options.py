@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field
 
+from context_node.admission.fair_queue import AdmissionLimits
 from context_node.cluster.options import ClusterOptions
 from context_node.contexts.shard.commands import NEWEST, Defaults, Rules
 from context_node.replication.maintenance.loop import MaintenanceLimits
@@ -22,6 +23,7 @@ class NodeOptions:
     rules: Rules = field(default_factory=Rules)
     defaults: Defaults = field(default_factory=Defaults)
     maintenance: MaintenanceLimits = field(default_factory=MaintenanceLimits)
+    admission: AdmissionLimits = field(default_factory=AdmissionLimits)
     scrub: ScrubOptions = field(default_factory=ScrubOptions)
     log: LogOptions = field(default_factory=LogOptions)
     state: StateOptions = field(default_factory=StateOptions)

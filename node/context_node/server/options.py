@@ -11,6 +11,7 @@ from typing import NamedTuple
 import msgspec
 
 from context_node import __version__
+from context_node.admission.fair_queue import AdmissionLimits
 from context_node.archive import uris
 from context_node.archive.archiver import ArchiverOptions
 from context_node.archive.batches import BatchLimits
@@ -147,6 +148,9 @@ def node_options(
         state_cache_bytes=caches.pages,
         window_cache_bytes=caches.windows,
         counting_threads=settings.counting_threads,
+        admission=AdmissionLimits(
+            queue_wait_s=settings.queue_wait_s, in_flight_bytes_max=settings.in_flight_bytes_max
+        ),
         stream_lag_max=settings.stream_lag_messages_max,
         queued_bytes_per_shard_max=settings.proposal_queue_bytes_max,
         scrub=ScrubOptions(settings.scrub_interval_s, settings.scrub_rate_bytes),
@@ -203,7 +207,6 @@ def http_limits(settings: Settings, connections_max: int) -> HttpLimits:
         parts_max=settings.parts_max,
         json_depth_max=settings.json_depth_max,
         page_messages_max=settings.page_messages_max,
-        requests_in_flight_max=settings.requests_in_flight_max,
         request_timeout_s=settings.request_timeout_s,
         connections_max=connections_max,
         header_timeout_s=settings.header_timeout_s,

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
+from context_node.admission.scheduler import Admission
 from context_node.cluster.consistency_check import note_comparison
 from context_node.cluster.membership import StoreRemoved
 from context_node.cluster.options import ClusterOptions
@@ -80,6 +81,7 @@ class NodeParts:
         self._policies = PolicyCopier(self.shards, now_ms)
         self.runs = Scheduler(self.store, options.rules, now_ms)
         """For the compactors, which the caller runs."""
+        self.admission = Admission(options.admission)
         self.service = self._make_service()
         self._recovery = Recovery(self.store, self.cluster, self.health, options, now_ms)
 
@@ -166,7 +168,7 @@ class NodeParts:
         options, cluster, router = self.options, self.cluster, None
         if cluster is not None:
             router = OperationRouter(
-                self.shards, cluster.members, cluster.reports, cluster.endpoint
+                self.shards, cluster.members, cluster.reports, cluster.endpoint, self.admission
             )
         parts = ServiceParts(
             shards=self.shards,

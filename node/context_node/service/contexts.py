@@ -4,6 +4,7 @@ import asyncio
 
 import msgspec
 
+from context_node.admission.scheduler import take_turn
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.api.views import CompactionView, ContextView, PolicyView
 from context_node.contexts.compaction.plan import resolve_ratios
@@ -39,6 +40,7 @@ async def find_context(
     replica = shards.replica_for(context_id)
     if local is None:
         await replica.read_barrier()
+        await take_turn()
     elif replica.failure is not None:
         raise Unavailable(replica.failure)
     context = replica.context(context_id)

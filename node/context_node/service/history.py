@@ -5,13 +5,13 @@ Trimmed messages are always read from the archive, also if the window still hold
 boundary is a single seq. A read that needs no trimmed message never waits for the archive.
 """
 
-import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Protocol
 
 import msgspec
 
+from context_node.admission.scheduler import next_slice
 from context_node.contexts.api.errors import ArchiveUnavailable, Unavailable
 from context_node.contexts.apply.evicted_units import UNIT_REACH, find_unit, newest_callers
 from context_node.contexts.shard.commands import FoundCall, StoredMessage
@@ -133,7 +133,7 @@ class HistoryReader:
                 found += [StoredMessage(*row) for row in rows]
                 first = high + 1
                 if first <= last:
-                    await asyncio.sleep(0)  # let other requests run
+                    await next_slice()
                 continue
             high = min(cold_seq, first + ROWS_PER_READ - 1)
             cold = await self._cold(replica, present, first, high)

@@ -4,13 +4,13 @@ A policy is counted only with the tokenizers of its contexts, because each vocab
 So each shard keeps the sizes of its own copy (`Policy.sizes`).
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
 import msgspec
 
 from context_node import tokens
+from context_node.admission.scheduler import in_thread
 from context_node.contexts.api.errors import Unavailable, accepted
 from context_node.contexts.shard.commands import CopyPolicy, PolicyRecord
 from context_node.contexts.shard.context import Context
@@ -42,7 +42,7 @@ async def count_preamble(preamble: Preamble, tokenizer: str) -> Sizes:
         return Sizes()
     size = len(preamble.instructions) + len(preamble.tools)
     if size > tokens.THREAD_CHARS_MIN or not tokens.is_loaded(tokenizer):
-        return await asyncio.to_thread(preamble_sizes, preamble, tokenizer)
+        return await in_thread(preamble_sizes, preamble, tokenizer)
     return preamble_sizes(preamble, tokenizer)
 
 

@@ -3,23 +3,27 @@ log."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from context_node import formats, tokens
+from context_node.admission.scheduler import next_slice, thread_job
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.shard.commands import Recount
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
 from context_node.contexts.window.cuts import WHOLE_TOKENS_MAX, all_cuts
 from context_node.contexts.window.items import Item
 from context_node.contexts.window.parts import shown_part, with_short_arguments
-from context_node.tokens.measures import may_block
+
+STEP_MESSAGES_MAX = 32
+"""Number of short messages that are prepared in one step, in about a millisecond."""
 
 
 class MessagePreparer:
     """Makes prepared messages. One client cannot stall the others: long messages are counted in at
-    most `counting_threads` threads, and long batches in several turns of the event loop."""
+    most `counting_threads` threads, and long batches and recounts in slices."""
 
     def __init__(self, counting_threads: int) -> None:
         self._free = asyncio.Semaphore(counting_threads)
@@ -29,28 +33,33 @@ class MessagePreparer:
     ) -> tuple[PreparedMessage, ...]:
         """The messages as prepared messages. `has_key`: whether the request has an idempotency
         key."""
-        if are_long(messages, tokenizer):
-            if len(messages) > 1 and tokens.is_loaded(tokenizer):
-                # A thread would wait for the interpreter's lock after each new word.
-                half = len(messages) // 2
-                first = await self.make(messages[:half], tokenizer, has_key, model)
-                await asyncio.sleep(0)  # other clients are served between the halves
-                return first + await self.make(messages[half:], tokenizer, has_key, model)
-            async with self._free:
-                return await asyncio.to_thread(prepare_all, messages, tokenizer, has_key, model)
-        return prepare_all(messages, tokenizer, has_key, model)
+        if len(messages) <= STEP_MESSAGES_MAX and not are_long(messages, tokenizer):
+            return prepare_all(messages, tokenizer, has_key, model)
+        if len(messages) > 1 and tokens.is_loaded(tokenizer):
+            # A thread would wait for the interpreter's lock after each new word.
+            half = len(messages) // 2
+            first = await self.make(messages[:half], tokenizer, has_key, model)
+            await next_slice()
+            return first + await self.make(messages[half:], tokenizer, has_key, model)
+        async with thread_job(), self._free:
+            return await asyncio.to_thread(prepare_all, messages, tokenizer, has_key, model)
 
     async def recount(
         self, items: Sequence[Item], tokenizer: str, model: str, keeps_given: bool = True
     ) -> tuple[Recount, ...]:
         """New part costs for items of a window. With `keeps_given`, a message with a `token_count`
         from its client gets none."""
-        size = sum(len(item.original) for item in items)
-        is_long = size > tokens.THREAD_CHARS_MIN or any(may_block(item.original) for item in items)
-        if not is_long and tokens.is_loaded(tokenizer):
-            return _recount(items, tokenizer, model, keeps_given)
-        async with self._free:
-            return await asyncio.to_thread(_recount, items, tokenizer, model, keeps_given)
+        recounts = []
+        for item in tuple(items):
+            message = msgspec.json.decode(item.original)
+            work = partial(_recount, item, message, tokenizer, model, keeps_given)
+            if tokens.is_loaded(tokenizer) and not tokens.needs_thread(message["parts"]):
+                recounts.append(work())
+                await next_slice()
+            else:
+                async with thread_job(), self._free:
+                    recounts.append(await asyncio.to_thread(work))
+        return tuple(recounts)
 
 
 def are_long(messages: Sequence[NewMessage], tokenizer: str) -> bool:
@@ -149,19 +158,14 @@ def _count_arguments(
 
 
 def _recount(
-    items: Sequence[Item], tokenizer: str, model: str, keeps_given: bool
-) -> tuple[Recount, ...]:
-    recounts = []
-    for item in items:
-        message = msgspec.json.decode(item.original)
-        # Only the server's count has an overhead.
-        is_given = message["token_count"] == sum(mark.tokens for mark in item.marks)
-        if keeps_given and is_given and item.counts is None and item.tokens:
-            recounts.append(Recount(item.kind, item.seq, ()))
-            continue
-        parts = [shown_part(part) for part in message["parts"]]
-        counts = tokens.count_parts(tokenizer, parts, model)
-        beside = _add_sent_beside(counts, message, tokenizer, model)
-        cuts = _count_cuts(tokenizer, parts, counts, counts, beside, model)
-        recounts.append(Recount(item.kind, item.seq, tuple(counts), cuts))
-    return tuple(recounts)
+    item: Item, message: Mapping[str, Any], tokenizer: str, model: str, keeps_given: bool
+) -> Recount:
+    # Only the server's count has an overhead.
+    is_given = message["token_count"] == sum(mark.tokens for mark in item.marks)
+    if keeps_given and is_given and item.counts is None and item.tokens:
+        return Recount(item.kind, item.seq, ())
+    parts = [shown_part(part) for part in message["parts"]]
+    counts = tokens.count_parts(tokenizer, parts, model)
+    beside = _add_sent_beside(counts, message, tokenizer, model)
+    cuts = _count_cuts(tokenizer, parts, counts, counts, beside, model)
+    return Recount(item.kind, item.seq, tuple(counts), cuts)

@@ -3,9 +3,9 @@
 Messages are returned as the bytes in which they were stored.
 """
 
-import asyncio
 from collections.abc import AsyncIterator, Iterable
 
+from context_node.admission.scheduler import next_slice
 from context_node.contexts.api.errors import ContextNotFound, MessageNotFound
 from context_node.contexts.api.requests import ListContexts
 from context_node.contexts.api.views import ContextPage, ContextView, Listed, Page
@@ -138,7 +138,7 @@ class Reads(Operations):
         pages = []
         for shard in range(self._shards.count):
             # A filter with few matches reads the whole shard; let other requests run in between.
-            await asyncio.sleep(0)
+            await next_slice()
             pages.append(await self.list_shard(shard, request))
         return merged_page(pages, request)
 

@@ -10,16 +10,19 @@ parameter has a type that msgspec can decode, and none is keyword-only. Nodes of
 each other: the name and the parameters of a released operation never change.
 
 A method without a decorator runs on the node that is asked. A call from another node is handled or
-refused, never forwarded again. A write whose response was lost is never sent again (P13).
+refused, never forwarded again. A write whose response was lost is never sent again (P13). A call
+names the client for which it is made, and passes admission control as that client's request.
 """
 
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import nullcontext
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, get_type_hints
 
+from context_node.admission.scheduler import Admission, Caller, next_caller
 from context_node.cluster.endpoint import Endpoint
 from context_node.cluster.members import Members
 from context_node.cluster.reports import Reports
@@ -85,7 +88,8 @@ _OPERATIONS: list[_Operation] = []
 
 def _declare(method: Method[Self, P, Result], on: On, *, is_write: bool) -> Method[Self, P, Result]:
     name, signature = f"service.{method.__name__}", inspect.signature(method)
-    operation = _Operation(on, RemoteCall(name, get_type_hints(method), is_write=is_write), method)
+    types = {"caller": Caller | None, **get_type_hints(method)}
+    operation = _Operation(on, RemoteCall(name, types, is_write=is_write), method)
     _OPERATIONS.append(operation)
     count = len(signature.parameters) - 1
 
@@ -107,8 +111,14 @@ class OperationRouter:
     """Runs each operation on the node of a cluster that its declaration names."""
 
     def __init__(
-        self, shards: ShardDirectory, members: Members, reports: Reports, endpoint: Endpoint
+        self,
+        shards: ShardDirectory,
+        members: Members,
+        reports: Reports,
+        endpoint: Endpoint,
+        admission: Admission,
     ) -> None:
+        self._admission = admission
         self._shards = shards
         self._members = members
         self._reports = reports
@@ -117,7 +127,7 @@ class OperationRouter:
     async def run(self, operation: _Operation, service: Routed, arguments: tuple[Any, ...]) -> Any:
         """The result of an operation. Raises its errors, and those of `Endpoint.call_leader`."""
         if operation.on is On.NODE:
-            return await self._endpoint.call(arguments[0], operation.call, *arguments)
+            return await self._endpoint.call(arguments[0], operation.call, None, *arguments)
         shard = self._shard(operation, arguments)
         replica = self._shards.held(shard)
         needs_leader = operation.on in (On.SHARD_LEADER, On.SYSTEM_LEADER)
@@ -130,17 +140,26 @@ class OperationRouter:
                 # A partitioned replica serves local reads, but gets no read index for others.
                 if needs_leader or not _is_partitioned(replica):
                     raise
-        return await self._endpoint.call_leader(shard, operation.call, *arguments)
+        return await self._endpoint.call_leader(shard, operation.call, next_caller(), *arguments)
 
     def serve(self, service: Routed) -> None:
         """Run the operations that other nodes send on `service`."""
         for operation in _OPERATIONS:
             self._endpoint.serve(operation.call, partial(self._handle, operation, service))
 
-    async def _handle(self, operation: _Operation, service: Routed, *arguments: Any) -> Any:
-        if operation.on is not On.NODE:
-            self._endpoint.require_leader(self._shard(operation, arguments))
-        return await operation.method(service, *arguments)
+    async def _handle(
+        self, operation: _Operation, service: Routed, caller: Caller | None, *arguments: Any
+    ) -> Any:
+        admitted = None
+        if caller is not None:
+            flow, is_new = caller
+            # The calling node counts the body, and so bounds the memory here too.
+            admitted = await self._admission.admit(flow, is_new=is_new)
+            admitted.may_be_refused = False
+        with admitted or nullcontext():
+            if operation.on is not On.NODE:
+                self._endpoint.require_leader(self._shard(operation, arguments))
+            return await operation.method(service, *arguments)
 
     def _shard(self, operation: _Operation, arguments: tuple[Any, ...]) -> int:
         if operation.on in (On.SYSTEM_LEADER, On.SYSTEM_REPLICA):

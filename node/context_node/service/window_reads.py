@@ -4,11 +4,11 @@ In `windows/`, `sources` finds the items, `written` writes the new ones in the r
 `cache` keeps the result, and `patches` makes the response.
 """
 
-import asyncio
 from dataclasses import replace
 
 import msgspec
 
+from context_node.admission.scheduler import in_thread
 from context_node.contexts.api.errors import ContextNotFound, VersionConflict
 from context_node.contexts.api.requests import ReadWindow
 from context_node.contexts.api.views import RenderedWindow
@@ -97,7 +97,7 @@ class WindowReads(Operations):
                 source = source.copy()
                 rendered = await _explained_facts(replica, context, source)
             elif request.at_version is not None:
-                rendered = await asyncio.to_thread(source.facts)  # It hashes the whole prefix.
+                rendered = await in_thread(source.facts)  # It hashes the whole prefix.
             else:
                 rendered = source.facts()
             facts = Facts(rendered, request.format, request.model, request.model_family)
@@ -184,11 +184,11 @@ def _checked_context(replica: Replica, context_id: str, if_version: int | None) 
 
 async def _explained_facts(replica: Replica, context: Context, source: Source) -> bytes:
     """The facts with `explanation`: what became of each message."""
-    explanation = await asyncio.to_thread(Explanation, source.window.items, source.last_seq)
+    explanation = await in_thread(Explanation, source.window.items, source.last_seq)
     if source.window is not source.stored:
         explanation.leave_out(source.stored.items)
     ranges = await explain_window(replica, context, source.version, explanation)
-    return b'%b,"explanation":%b}' % ((await asyncio.to_thread(source.facts))[:-1], ranges)
+    return b'%b,"explanation":%b}' % ((await in_thread(source.facts))[:-1], ranges)
 
 
 def _stamp(replica: Replica, context: Context, budget_tokens: int | None) -> object:

@@ -11,6 +11,7 @@ from typing import cast
 
 from msgspec.structs import replace
 
+from context_node.admission.scheduler import next_slice
 from context_node.contexts.api.errors import (
     MessageNotFound,
     PolicyDeleted,
@@ -292,6 +293,7 @@ class Writes(Operations):
             spent += sum(stored_tokens(row.info) for row in rows)
             size += sum(len(row.body) for row in rows)
             last = first - 1
+            await next_slice()
         key = key_use(request.key, encode_json(["rebuild", request.if_version]))
         return RebuildWindow(
             context.id,

@@ -76,8 +76,9 @@ class TransportLimits:
     """Time without received bytes after which a side closes the connection."""
     frame_s: float = 30.0
     """Time after which an incomplete frame closes the connection."""
-    requests_max: int = 1024
-    """Maximum number of requests that are handled at once for one connection."""
+    requests_max: int = 8192
+    """Maximum number of requests that are handled at once for one connection. It is a last resort:
+    unlike admission control, it does not tell clients apart."""
     handshakes_max: int = 256
     """Number of unfinished handshakes at which new connections are refused."""
 

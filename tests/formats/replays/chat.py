@@ -108,7 +108,7 @@ def prepare_messages(
 ) -> tuple[PreparedMessage, ...]:
     """What the leader makes of a client's messages. Without a format, their shapes tell it."""
     bodies = [msgspec.Raw(msgspec.json.encode(each)) for each in messages]
-    read = new_messages(bodies, format, "messages", 0, LIMITS)
+    read = list(new_messages(bodies, format, "messages", 0, LIMITS))
     if window_version is not None:
         read = [msgspec.structs.replace(each, window_version=window_version) for each in read]
     return prepare_all(read, defaults.tokenizer, False, defaults.model)

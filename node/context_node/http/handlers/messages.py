@@ -1,6 +1,5 @@
 """Handlers for messages: append, page, tail, pin, export."""
 
-import asyncio
 import logging
 from collections.abc import AsyncIterator, Sequence
 from urllib.parse import unquote
@@ -8,6 +7,7 @@ from urllib.parse import unquote
 import msgspec
 from aiohttp import web
 
+from context_node.admission.scheduler import in_slices, in_thread
 from context_node.contexts.api.errors import ApiError, InvalidRequest
 from context_node.contexts.api.requests import Append, NewMessage, ReadWindow
 from context_node.http.auth import require
@@ -54,7 +54,7 @@ async def append(request: web.Request) -> web.Response:
     check_content_type(request, ("application/json",))
     data = await read_body(request, limits.batch_bytes_max)
     body, is_repaired = json_body.decode_repaired(data, _APPEND, limits.json_depth_max)
-    messages = _new_messages(body, query.format, len(data), limits)
+    messages = await _new_messages(body, query.format, len(data), limits)
     if body.window_version is not None:
         messages = [_with_window_version(message, body.window_version) for message in messages]
     operation = Append(
@@ -116,7 +116,7 @@ def _with_window_version(message: NewMessage, window_version: int) -> NewMessage
     return msgspec.structs.replace(message, window_version=window_version)
 
 
-def _new_messages(
+async def _new_messages(
     body: AppendBody, format: str | None, body_bytes: int, limits: HttpLimits
 ) -> Sequence[NewMessage]:
     if body.message is not msgspec.UNSET and bytes(body.message) != b"null":
@@ -125,7 +125,7 @@ def _new_messages(
         return (read_message(body.message, format, "message", body_bytes, limits),)
     if body.messages is None:
         raise InvalidRequest("message is required (or messages, for a batch).", field="message")
-    return new_messages(body.messages, format, "messages", body_bytes, limits)
+    return await in_slices(new_messages(body.messages, format, "messages", body_bytes, limits))
 
 
 async def page(request: web.Request) -> web.Response:
@@ -167,7 +167,7 @@ async def by_id(request: web.Request) -> web.Response:
     result = await environment.service.page(context_id, seq, 1, False, local)
     (message,) = result.messages
     if query.format != "parts":
-        message = await asyncio.to_thread(message_as, message, query.format)
+        message = await in_thread(message_as, message, query.format)
     return json_response(
         200,
         message,
@@ -206,7 +206,7 @@ async def _page_response(
 ) -> web.Response:
     ends = sorted((_read_seq(messages[0]), _read_seq(messages[-1]))) if messages else [1, last_seq]
     if format != "parts":
-        messages = await asyncio.to_thread(history_as, messages, format)
+        messages = await in_thread(history_as, messages, format)
     # Messages are stored as JSON, so a page only joins them.
     body = b'{"messages":[%b],"last_seq":%d,"previous":%b,"next":%b}' % (
         b",".join(messages),
@@ -287,7 +287,7 @@ async def export(request: web.Request) -> web.StreamResponse:
 async def _formatted(chunks: AsyncIterator[bytes], format: str) -> AsyncIterator[bytes]:
     """The lines of an export in another format. Each chunk has whole lines."""
     async for chunk in chunks:
-        lines = await asyncio.to_thread(history_as, chunk.splitlines(), format)
+        lines = await in_thread(history_as, chunk.splitlines(), format)
         yield b"".join([line + b"\n" for line in lines])
 
 

@@ -1,6 +1,6 @@
 """Reads the messages of a request. Those that reach the service respect every limit."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -22,24 +22,24 @@ def new_messages(
     field: str,
     body_bytes: int,
     limits: HttpLimits,
-) -> list[NewMessage]:
-    """Read and validate the messages of one request. Raises `TooLarge`, `InvalidRequest`, or
-    `Unprocessable` if two messages have the same id."""
+) -> Iterator[NewMessage]:
+    """Read and validate the messages of one request, one by one. Raises `TooLarge`,
+    `InvalidRequest`, or `Unprocessable` if two messages have the same id."""
     if len(bodies) > limits.batch_messages_max:
         raise TooLarge(
             f"A batch may have at most {limits.batch_messages_max} messages; this one has"
             f" {len(bodies)}.",
             field=field,
         )
-    messages = [
-        read_message(one, format, f"{field}[{index}]", body_bytes, limits)
-        for index, one in enumerate(bodies)
-    ]
-    ids = [one.id for one in messages if one.id is not None]
+    ids = []
+    for index, body in enumerate(bodies):
+        message = read_message(body, format, f"{field}[{index}]", body_bytes, limits)
+        if message.id is not None:
+            ids.append(message.id)
+        yield message
     if len(set(ids)) != len(ids):
         twice = sorted({one for one in ids if ids.count(one) > 1}) if len(ids) <= 100 else []
         raise Unprocessable(f"{field} contains the same id twice.", field=field, ids=twice)
-    return messages
 
 
 def read_message(

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 import msgspec
 from aiohttp import web
 
+from context_node.admission.scheduler import in_slices
 from context_node.contexts.api import views
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.api.requests import PreviewPolicy, PutContext, PutPolicy
@@ -116,7 +117,7 @@ async def preview(request: web.Request) -> web.Response:
             policy=None if body.policy is None else policy_choice(body.policy),
             model=body.model,
         ),
-        new_messages(body.messages or (), None, "messages", len(data), limits),
+        await in_slices(new_messages(body.messages or (), None, "messages", len(data), limits)),
         body.include_window is True,
     )
     preview = await environment.service.preview_policy(body.context or "", operation)

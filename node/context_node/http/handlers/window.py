@@ -3,6 +3,7 @@
 import msgspec
 from aiohttp import web
 
+from context_node.admission.scheduler import in_slices
 from context_node.contexts.api.errors import InvalidRequest, Unprocessable
 from context_node.contexts.api.requests import Compact, ReadWindow
 from context_node.contexts.api.views import WindowChange
@@ -75,8 +76,9 @@ async def compact(request: web.Request) -> web.Response:
     check_content_type(request, ("application/json",))
     data = await read_body(request, limits.batch_bytes_max)
     body, is_repaired = json_body.decode_repaired(data, _COMPACT, limits.json_depth_max)
+    replacement = new_messages(body.replacement or (), None, "replacement", len(data), limits)
     operation = Compact(
-        replacement=new_messages(body.replacement or (), None, "replacement", len(data), limits),
+        replacement=await in_slices(replacement),
         covers=_covers(body),
         through_seq=body.through_seq,
         if_version=body.if_version,

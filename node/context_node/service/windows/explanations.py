@@ -1,7 +1,6 @@
 """Explains a window: what became of each message, and why."""
 
-import asyncio
-
+from context_node.admission.scheduler import next_slice
 from context_node.contexts.compaction.explanations import Explanation
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.past_windows import RewriteRecord, read_rewrite
@@ -31,7 +30,7 @@ async def explain_window(
         explanation.read(found.version, rewrite.why)
         version = found.version - 1
         # Other requests run between, because the window of a rewrite may have many entries.
-        await asyncio.sleep(0)
+        await next_slice()
     return encode_json(
         [
             {"from_seq": first, "to_seq": last, **cause.facts()}

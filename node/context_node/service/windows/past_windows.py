@@ -1,8 +1,8 @@
 """Reads windows of earlier times: at a version, or when a message was the newest."""
 
-import asyncio
 from collections.abc import Iterable, Mapping
 
+from context_node.admission.scheduler import in_thread
 from context_node.contexts.api.errors import VersionConflict, VersionGone
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import Context
@@ -94,7 +94,7 @@ async def read_past_window(
         )
 
     # In a thread, because a large window takes up to 0.2 s.
-    return await asyncio.to_thread(build)
+    return await in_thread(build)
 
 
 def _extents(replica: Replica, context: Context, rewrite: RewriteRecord) -> list[Extent]:
@@ -153,7 +153,7 @@ async def read_window_at_message(
     for held in (*held_ranges(extents), (later.start, seq)):
         rows.update((row.seq, row) for row in await read(*held))
     if len(rows) > MESSAGES_AT_ONCE:
-        extents, held_seqs = await asyncio.to_thread(_with_later, extents, later, rows)
+        extents, held_seqs = await in_thread(_with_later, extents, later, rows)
     else:
         extents, held_seqs = _with_later(extents, later, rows)
 

@@ -1,10 +1,10 @@
 """The window that a read writes, before it has a format: stored or past, and fitted if need be."""
 
-import asyncio
 from dataclasses import dataclass, replace
 
 import msgspec
 
+from context_node.admission.scheduler import in_thread
 from context_node.contexts.compaction.fitting import Fitting
 from context_node.contexts.compaction.plan import Plan
 from context_node.contexts.render import Rendered, render_facts
@@ -87,7 +87,7 @@ async def fitted(
     if fitting is None or new > FITTED_HERE_MAX or not fitting.follow(source.window, plan):
         if source.window.count > FITTED_HERE_MAX:
             source = source.copy()
-            fitting = await asyncio.to_thread(Fitting, source.window, plan)
+            fitting = await in_thread(Fitting, source.window, plan)
         else:
             fitting = Fitting(source.window, plan)
     window, epoch = fitting.window, fitting.epoch

@@ -8,13 +8,13 @@
 A step writes only the messages that are not settled. A write from nothing is the same, in slices.
 """
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
 
 from context_node import formats
+from context_node.admission.scheduler import in_thread, next_slice
 from context_node.service.models import about_model
 from context_node.service.windows.elements import Elements
 from context_node.service.windows.patches import Array, Document, Member, member
@@ -179,7 +179,7 @@ class WrittenWindow:
             text = b"[%b]" % b",".join(bodies[start:end])
             arguments = self._writer, text, max(0, sealed_count - self._position)
             if len(text) > THREAD_ABOVE_BYTES or may_block(text):
-                written = await asyncio.to_thread(_write, *arguments)
+                written = await in_thread(_write, *arguments)
             else:
                 written = _write(*arguments)
             if written is None:
@@ -192,7 +192,7 @@ class WrittenWindow:
                 self._settle(settled, step.settled_messages)
                 if end == len(bodies):
                     break
-            await asyncio.sleep(0)
+            await next_slice()
         omitted = [*rest.omitted, *map(_encode, facts.never_joined())]
         arrays = Array(self._elements, rest.elements), Array(self._omitted, omitted)
         self._finish(arrays, rest._replace(omitted=omitted), facts.encode(step))
@@ -206,7 +206,7 @@ class WrittenWindow:
         sealed, start = bodies[: max(0, sealed_count - self._position)], 0
         while start < len(sealed):
             if start:
-                await asyncio.sleep(0)
+                await next_slice()
             end = _slice_end(sealed, start, start)
             self._settle(_Encoded({}, sealed[start:end], ()), end - start)
             start = end

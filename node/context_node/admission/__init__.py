@@ -1,0 +1,11 @@
+"""Shares the event loop and the memory for requests among clients, and refuses what does not fit.
+
+    with await admission.admit(("key-1", Lane.WRITES), body_bytes):  # may raise `Overloaded`
+        for item in items:
+            await next_slice()
+            ...
+
+`fair_queue` decides, without I/O or a clock. `scheduler` runs it on the event loop. Work that is
+not admitted here (Raft, probes, administration) waits for one slice at most.
+docs/design/requests.md gives the reasons.
+"""

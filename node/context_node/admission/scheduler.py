@@ -1,0 +1,229 @@
+"""Runs the fair queue on the event loop: requests wait here to start, and between their slices.
+
+A task finds its request in a context variable, so no function has to pass it on.
+"""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from contextvars import Context, ContextVar
+from typing import ParamSpec, TypeVar
+from weakref import WeakValueDictionary
+
+from context_node.admission.fair_queue import AdmissionLimits, FairQueue, Flow, FlowId, Ticket
+from context_node.contexts.api.errors import Overloaded
+
+POLL_S = 0.05
+"""Interval at which requests that wait for memory or threads are checked for their age."""
+THREADS_PER_FLOW_MAX = 2
+
+P = ParamSpec("P")
+Result = TypeVar("Result")
+
+Caller = tuple[FlowId, bool]
+"""For whom a node calls another: the flow, and whether the call may be refused."""
+
+
+class Admission:
+    """The admission control of one node, for its own clients and for calls of other nodes."""
+
+    def __init__(
+        self, limits: AdmissionLimits | None = None, clock: Callable[[], float] = time.perf_counter
+    ) -> None:
+        """`clock` returns monotonic seconds. That of the event loop is too coarse."""
+        self.queue = FairQueue(limits or AdmissionLimits())
+        self.refused = 0
+        """Number of refused requests since the start."""
+        self._clock = clock
+        self._waiters: dict[Ticket, asyncio.Future[bool]] = {}
+        """The result is True for a call, and False for a refusal."""
+        self._threads: WeakValueDictionary[FlowId, asyncio.Semaphore] = WeakValueDictionary()
+        self._is_turn_due = False
+        self._poll: asyncio.TimerHandle | None = None
+        self._context = Context()
+        """For callbacks, which must not keep a request alive."""
+
+    async def admit(self, flow: FlowId, body_bytes: int = 0, is_new: bool = True) -> "Admitted":
+        """Wait until a request may start. Use the result in a `with` block around its work.
+
+        Raises `Overloaded`. Unless the request `is_new`, it only waits for its turn: it holds no
+        memory, and is not refused."""
+        now_s = self._clock()
+        ticket = self.queue.arrive(flow, body_bytes, now_s, is_new)
+        if self.queue.try_run(ticket, now_s):
+            self._schedule_turn()
+        else:
+            try:
+                await self._wait(ticket)
+            except BaseException:
+                self.leave(ticket)
+                raise
+        return Admitted(self, flow, ticket)
+
+    async def resume(self, ticket: Ticket) -> None:
+        """Wait until a request that has started may run."""
+        if self.queue.try_run(ticket, self._clock()):
+            self._schedule_turn()
+        elif ticket in self._waiters:
+            await asyncio.sleep(0)  # Another task of the request is in the queue.
+        else:
+            await self._wait(ticket)
+
+    @asynccontextmanager
+    async def thread_job(self, id: FlowId, flow: Flow) -> AsyncIterator[None]:
+        """Wait for one of a flow's threads, and hold it until the block ends."""
+        threads = self._threads.setdefault(id, asyncio.Semaphore(THREADS_PER_FLOW_MAX))
+        flow.thread_jobs += 1
+        try:
+            async with threads:
+                yield
+        finally:
+            flow.thread_jobs -= 1
+            self._released()
+
+    def leave(self, ticket: Ticket) -> None:
+        self.queue.leave(ticket)
+        self._released()
+
+    def add_unsent(self, flow: Flow, size: int) -> None:
+        """See `FairQueue.add_unsent`."""
+        self.queue.add_unsent(flow, size)
+        self._released()
+
+    async def _wait(self, ticket: Ticket) -> None:
+        loop = asyncio.get_running_loop()
+        is_called = self.queue.wait(ticket)
+        try:
+            while is_called:
+                self._schedule_turn()
+                self._waiters[ticket] = waiter = loop.create_future()
+                is_called = await waiter
+                if is_called and self.queue.try_run(ticket, self._clock(), is_called=True):
+                    return
+        except asyncio.CancelledError:
+            self.queue.withdraw(ticket)
+            raise
+        finally:
+            self._waiters.pop(ticket, None)
+        self.refused += 1
+        raise Overloaded(
+            "The node is overloaded, and nothing was written; retry after the given time.",
+            retry_after_s=self.queue.retry_after_s(ticket.flow, self._clock()),
+        )
+
+    def _released(self) -> None:
+        if self._waiters:
+            self._schedule_turn()
+
+    def _schedule_turn(self) -> None:
+        if not self._is_turn_due:
+            self._is_turn_due = True
+            asyncio.get_running_loop().call_soon(self._turn, context=self._context)
+
+    def _turn(self) -> None:
+        self._is_turn_due = False
+        called, refused = self.queue.next_turn(self._clock())
+        for tickets, is_called in ((called, True), (refused, False)):
+            for ticket in tickets:
+                if not (waiter := self._waiters[ticket]).done():
+                    waiter.set_result(is_called)
+        if self.queue.is_busy:
+            self._schedule_turn()  # It runs right after the called requests, and so times them.
+        elif self._waiters and self._poll is None:
+            loop = asyncio.get_running_loop()
+            self._poll = loop.call_later(POLL_S, self._polled, context=self._context)
+
+    def _polled(self) -> None:
+        self._poll = None
+        self._released()
+
+
+class Admitted:
+    """A request that has started. In its `with` block, the functions below work for it."""
+
+    __slots__ = ("_token", "admission", "flow", "has_ended", "may_be_refused", "ticket")
+
+    def __init__(self, admission: Admission, flow: FlowId, ticket: Ticket) -> None:
+        self.admission = admission
+        self.flow = flow
+        self.ticket = ticket
+        self.may_be_refused = True
+        """Whether another node may still refuse it."""
+        self.has_ended = False
+        """Tasks that it has created may live longer, and inherit the context variable."""
+
+    def __enter__(self) -> "Admitted":
+        self._token = _CURRENT.set(self)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        _CURRENT.reset(self._token)
+        self.end()
+
+    def end(self) -> None:
+        self.has_ended = True
+        self.admission.leave(self.ticket)
+
+
+_CURRENT: ContextVar[Admitted | None] = ContextVar("request", default=None)
+
+
+async def next_slice() -> None:
+    """Call this between the steps of long work; a step should take about a millisecond at most. It
+    returns at once while the slice lasts. Outside a request it lets one turn pass."""
+    if (request := _current()) is None:
+        await asyncio.sleep(0)
+    else:
+        await request.admission.resume(request.ticket)
+
+
+async def in_slices(results: Iterable[Result]) -> list[Result]:
+    """The results of a generator, each of which is a step of long work."""
+    collected = []
+    for result in results:
+        collected.append(result)
+        await next_slice()
+    return collected
+
+
+async def take_turn() -> None:
+    """Call this after a wait that may end for many requests at once, before their work. Outside a
+    request it does nothing."""
+    if (request := _current()) is not None:
+        await request.admission.resume(request.ticket)
+
+
+async def in_thread(work: Callable[P, Result], *args: P.args, **kwargs: P.kwargs) -> Result:
+    """`asyncio.to_thread` within a `thread_job`."""
+    async with thread_job():
+        return await asyncio.to_thread(work, *args, **kwargs)
+
+
+def thread_job() -> AbstractAsyncContextManager[None]:
+    """Hold this around work in a thread. Then no flow takes all threads, or starts requests faster
+    than its threads finish them."""
+    if (request := _current()) is None:
+        return nullcontext()
+    return request.admission.thread_job(request.flow, request.ticket.flow)
+
+
+def hold_body(size: int) -> None:
+    """Correct the size of this request's body, once it is read and decompressed."""
+    if (request := _current()) is not None:
+        ticket = request.ticket
+        request.admission.queue.hold(ticket, size - ticket.body_bytes)
+
+
+def next_caller() -> Caller | None:
+    """For whom this task makes its next call to another node; None for the node itself. Only the
+    first call of a request may be refused: after it, something may be written or sent."""
+    if (request := _current()) is None:
+        return None
+    may_be_refused, request.may_be_refused = request.may_be_refused, False
+    return request.flow, may_be_refused
+
+
+def _current() -> Admitted | None:
+    request = _CURRENT.get()
+    return None if request is None or request.has_ended else request

@@ -1,0 +1,97 @@
+"""Requests on a real event loop, with a clock that only their work advances."""
+
+import asyncio
+import threading
+
+from context_node.admission.fair_queue import SLICE_S, Lane
+from context_node.admission.scheduler import (
+    THREADS_PER_FLOW_MAX,
+    Admission,
+    in_thread,
+    next_caller,
+    next_slice,
+)
+from support.machine.waiting import until
+
+
+class Work:
+    """Requests whose steps each take a whole slice."""
+
+    def __init__(self) -> None:
+        self.steps: list[str] = []
+        self.admission = Admission(clock=lambda: len(self.steps) * SLICE_S * 1.01)
+
+    def start(self, client: str, steps: int = 1) -> "asyncio.Task[None]":
+        return asyncio.create_task(self._request(client, steps))
+
+    async def _request(self, client: str, steps: int) -> None:
+        with await self.admission.admit((client, Lane.WRITES)):
+            for _ in range(steps):
+                await next_slice()
+                self.steps.append(client)
+
+
+async def test_a_light_client_overtakes_the_queue_of_a_heavy_one() -> None:
+    work = Work()
+
+    await asyncio.gather(*[work.start("heavy", 3) for _ in range(20)], work.start("light"))
+
+    assert work.steps.index("light") == 1 and len(work.steps) == 61
+
+
+async def test_cancelled_requests_leave_nothing_behind() -> None:
+    work = Work()
+    tasks = [work.start("app", 100) for _ in range(20)]
+    for _ in range(30):
+        await asyncio.sleep(0)
+    assert work.steps and work.admission.queue.waiting
+
+    for task in tasks:
+        task.cancel()
+    await asyncio.wait(tasks)
+
+    queue = work.admission.queue
+    assert (queue.held_bytes, queue.waiting, queue.has_waiters) == (0, 0, False)
+    await work.start("app")
+
+
+async def test_tasks_of_one_request_may_all_work_in_slices() -> None:
+    work = Work()
+
+    async def part() -> None:
+        for _ in range(5):
+            work.steps.append("part")
+            await next_slice()
+
+    with await work.admission.admit(("app", Lane.READS)):
+        await asyncio.gather(part(), part(), part())
+
+    assert len(work.steps) == 15
+
+
+async def test_a_task_that_outlives_its_request_calls_other_nodes_for_no_client() -> None:
+    async def caller() -> object:
+        return next_caller()
+
+    with await Admission().admit(("app", Lane.READS)):
+        later = asyncio.create_task(caller())
+
+    assert await later is None
+
+
+async def test_a_flow_leaves_threads_to_others() -> None:
+    admission, gate, started = Admission(), threading.Event(), []
+
+    def block(client: str) -> None:
+        started.append(client)
+        gate.wait(30)
+
+    async def request(client: str) -> None:
+        with await admission.admit((client, Lane.READS)):
+            await in_thread(block, client)
+
+    tasks = [asyncio.create_task(request(client)) for client in ["heavy"] * 50 + ["light"]]
+    await until(lambda: len(started) > THREADS_PER_FLOW_MAX, "three threads")
+    assert "light" in started
+    gate.set()
+    await asyncio.gather(*tasks)
