@@ -13,8 +13,9 @@ import (
 // Conn sends prepared HTTP/1.1 requests on one connection.
 type Conn struct {
 	net.Conn
-	Reader *bufio.Reader
-	body   []byte
+	Reader     *bufio.Reader
+	RetryAfter string // that header of the last response
+	body       []byte
 }
 
 // Refused is a complete response with an error status.
@@ -63,7 +64,7 @@ func (c *Conn) ReadHeaders() (status string, length int, err error) {
 	if len(status) < 12 {
 		return "", 0, errors.New("no HTTP status: " + status)
 	}
-	for length = -1; ; {
+	for length, c.RetryAfter = -1, ""; ; {
 		line, err := c.Reader.ReadSlice('\n')
 		if err != nil {
 			return "", 0, err
@@ -75,6 +76,8 @@ func (c *Conn) ReadHeaders() (status string, length int, err error) {
 			if length, err = strconv.Atoi(strings.TrimSpace(value)); err != nil {
 				return "", 0, err
 			}
+		} else if strings.EqualFold(name, "retry-after") {
+			c.RetryAfter = strings.TrimSpace(value)
 		}
 	}
 }
