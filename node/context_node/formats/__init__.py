@@ -47,6 +47,7 @@ from context_node.formats.registry import (
     is_text,
     is_text_alone,
 )
+from context_node.formats.seams import Seam
 from context_node.formats.source import build_source, rebuild_original
 from context_node.formats.turns import Omissions
 from context_node.formats.writer import Step, Writer, Written, begin, write_window
@@ -139,7 +140,7 @@ def write_history(messages: Sequence[Message], format: str) -> list[Any]:
     for is_foreign, run in runs:
         if is_foreign:
             omitted = Omissions()
-            arranged = arrange([message for message, _ in run], target, omitted)
+            arranged = arrange([message for message, _ in run], target, Seam(), omitted)
             written += dialect.build_body(arranged, HISTORY, omitted)[LISTS.get(format, "messages")]
         else:
             written += [original for _, original in run]

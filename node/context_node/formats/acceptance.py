@@ -74,8 +74,6 @@ class ModelRules(msgspec.Struct, frozen=True):
     """The AI SDK's package puts media of a result where the provider takes it."""
     named_calls: bool = True
     """Calls and results can have ids. Gemini before 3 refuses them, and goes by order."""
-    cache_marks: int = CACHE_MARKS_MAX
-    """How many the messages may have. Those of the tools are taken off."""
     alternates: bool = False
     """One system message, then a user and the model in turns, each with one text: the shape that
     all chat templates take. The next five say what some need besides."""

@@ -31,6 +31,7 @@ from context_node.formats.pieces import (
     contents,
     to_pieces,
 )
+from context_node.formats.seams import CrossesSeam, LastTurn, Seam
 from context_node.formats.templates import for_template
 from context_node.formats.turns import (
     AS_USER,
@@ -128,11 +129,14 @@ class Target(NamedTuple):
         return writer.partition("-")[0] == self.model.partition("-")[0]
 
 
-def arrange(messages: Sequence[Message], target: Target, omitted: Omissions) -> Arrangement:
-    """Put the messages into turns, each result to its call, and system text where it may stand."""
+def arrange(
+    messages: Sequence[Message], target: Target, seam: Seam, omitted: Omissions
+) -> Arrangement:
+    """Put the messages behind a seam into turns, each result to its call, and system text where it
+    may stand. Moves the seam. Raises `CrossesSeam`."""
     turns: list[Turn] = []
-    calls = Calls(target.rules, omitted)
-    arrivals = Arrivals(messages, omitted)
+    calls = Calls(target.rules, seam, omitted)
+    arrivals = Arrivals(messages, seam, omitted)
     for message in messages:
         speaker = _SPEAKERS.get(message["role"], USER)
         arrivals.announce(turns, message, speaker)
@@ -163,6 +167,8 @@ def arrange(messages: Sequence[Message], target: Target, omitted: Omissions) -> 
             if kind == OTHER and not target.takes(piece.part):
                 piece.is_refused = True
             by = ASSISTANT if kind == CALL else speaker
+            if kind == CALL and not turns and seam.turn == (ASSISTANT, False):
+                raise CrossesSeam  # It would continue that turn.
             joined = None
             if turn is None and by == ASSISTANT and turns:
                 joined = _continued(turns[-1], piece)
@@ -179,8 +185,11 @@ def arrange(messages: Sequence[Message], target: Target, omitted: Omissions) -> 
             if kind == CALL:
                 turn.calls.append(piece)
                 calls.ask(piece, turn)
+    may_go_on = bool(turns and turns[-1].pieces) and turns[-1].pieces[-1].kind == REASONING
+    seam.is_firm = not (may_go_on or arrivals.are_pending)
     arrivals.announce(turns)
-    return _settled(turns, target.rules, omitted)
+    calls.move_seam()
+    return _finished(turns, target.rules, seam, omitted)
 
 
 def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
@@ -279,9 +288,9 @@ def _loose_reasoning(last: Turn) -> list[Piece]:
     return loose
 
 
-def _settled(turns: list[Turn], rules: ModelRules, omitted: Omissions) -> Arrangement:
+def _finished(turns: list[Turn], rules: ModelRules, seam: Seam, omitted: Omissions) -> Arrangement:
     if rules.is_history:
-        return Arrangement([turn for turn in turns if turn.pieces or turn.calls])
+        return Arrangement([turn for turn in turns if turn.pieces or turn.calls], seam)
     for turn in turns:
         _drop_last_reasoning(turn, omitted)
         _drop_reasoning_of_cuts(turn, omitted)
@@ -296,21 +305,32 @@ def _settled(turns: list[Turn], rules: ModelRules, omitted: Omissions) -> Arrang
         for turn in turns[last + 1 :]:
             omitted.add_message(turn.message, "moved before the calls that wait")
         turns.append(turns.pop(last))
+        seam.is_firm = False
     systems = 0
-    while systems < len(turns) and turns[systems].speaker == SYSTEM:
+    while not seam.has_begun and systems < len(turns) and turns[systems].speaker == SYSTEM:
         systems += 1
     if rules.system != acceptance.ANYWHERE:
-        for position in range(systems, len(turns)):
-            if turns[position].speaker == SYSTEM and not _may_be_system(turns, position, rules):
-                turns[position].speaker = USER
-                omitted.add_message(turns[position].message, AS_USER)
-    first = turns[systems] if systems < len(turns) else None
-    if first and first.speaker != USER and (rules.opens_with_user or first.calls):
-        turns.insert(systems, _opening())
-        omitted.add_message(first.message, f"{OPENING_TEXT} added before it")
+        _place_system_text(turns, systems, seam.turn, rules, omitted)
+    if not seam.has_begun and systems < len(turns):
+        seam.has_begun, first = True, turns[systems]
+        if first.speaker != USER and (rules.opens_with_user or first.calls):
+            turns.insert(systems, _opening())
+            omitted.add_message(first.message, f"{OPENING_TEXT} added before it")
+    if turns:
+        seam.turn = LastTurn(turns[-1].speaker, bool(turns[-1].calls))
     if rules.alternates:
-        turns = for_template(turns, rules, omitted)
-    return Arrangement(turns, waiting)
+        turns = for_template(turns, rules, seam, omitted)
+    seam.ends_with = _ends_with(turns, seam.ends_with)
+    return Arrangement(turns, seam, waiting)
+
+
+def _ends_with(turns: list[Turn], earlier: str) -> str:
+    """Who speaks last, but for system text behind it. Results are a user's."""
+    for turn in reversed(turns):
+        if turn.speaker != SYSTEM:
+            answered = turn.calls and any(c.results and not is_hosted(c) for c in turn.calls)
+            return USER if answered else turn.speaker
+    return earlier or (SYSTEM if turns else "")
 
 
 def _drop_last_reasoning(turn: Turn, omitted: Omissions) -> None:
@@ -350,14 +370,30 @@ def _close(turns: list[Turn], omitted: Omissions) -> list[Piece]:
     return waiting
 
 
-def _may_be_system(turns: list[Turn], position: int, rules: ModelRules) -> bool:
-    before = turns[position - 1]
-    if rules.system == acceptance.AFTER_USER:
-        return before.speaker != ASSISTANT
-    if rules.system != acceptance.BETWEEN or (before.speaker == ASSISTANT and not before.calls):
-        return False
-    after = next((turn for turn in turns[position:] if turn.speaker != SYSTEM), None)
-    return after is None or after.speaker == ASSISTANT
+def _place_system_text(
+    turns: list[Turn], start: int, before: LastTurn, rules: ModelRules, omitted: Omissions
+) -> None:
+    """Make system text from `start` on a user's, where the model takes none."""
+    is_between = rules.system == acceptance.BETWEEN
+    if is_between and before.speaker == SYSTEM and _next_speaker(turns, 0) == USER:
+        raise CrossesSeam
+    for position in range(start, len(turns)):
+        turn = turns[position]
+        if turn.speaker != SYSTEM:
+            continue
+        if position:
+            before = LastTurn(turns[position - 1].speaker, bool(turns[position - 1].calls))
+        if is_between:
+            stays = before != (ASSISTANT, False) and _next_speaker(turns, position) != USER
+        else:
+            stays = rules.system == acceptance.AFTER_USER and before.speaker != ASSISTANT
+        if not stays:
+            turn.speaker = USER
+            omitted.add_message(turn.message, AS_USER)
+
+
+def _next_speaker(turns: list[Turn], position: int) -> str:
+    return next((turn.speaker for turn in turns[position:] if turn.speaker != SYSTEM), "")
 
 
 def _opening() -> Turn:

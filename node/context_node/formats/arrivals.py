@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from context_node.formats.messages import Message
 from context_node.formats.pieces import TEXT, Piece
+from context_node.formats.seams import CrossesSeam, Seam
 from context_node.formats.turns import ASSISTANT, SYSTEM, USER, Omissions, Turn
 
 
@@ -17,12 +18,13 @@ class Arrivals:
     Invariant: an announcement stays as it is when the answer to it is appended.
     """
 
-    def __init__(self, messages: Sequence[Message], omitted: Omissions) -> None:
+    def __init__(self, messages: Sequence[Message], seam: Seam, omitted: Omissions) -> None:
         self._omitted = omitted
         self._moved: set[int] = set()
         """The seqs of the messages behind which older ones stand."""
         self._results: list[Piece] = []
         lowest: int | None = None
+        newest = seam.newest_seq
         for message in reversed(messages):
             seq = message["seq"]
             if seq is None:
@@ -31,6 +33,15 @@ class Arrivals:
                 self._moved.add(seq)
             else:
                 lowest = seq
+            newest = max(newest, seq)
+        if seam.has_begun and lowest is not None and lowest <= seam.newest_seq:
+            raise CrossesSeam
+        seam.newest_seq = newest
+
+    @property
+    def are_pending(self) -> bool:
+        """Whether the next message decides about an announcement."""
+        return bool(self._results)
 
     def note(self, result: Piece, last: Turn) -> None:
         """Note a result that has found its call. `last` is the newest turn."""

@@ -2,26 +2,32 @@
 
 from context_node.formats.acceptance import ANY_ID, OWN_ID, ModelRules, request_id, tool_name
 from context_node.formats.messages import NO_ID, Message, string_or_empty
-from context_node.formats.pieces import DENIED_TEXT, MARKER_TEXT, RESULT, Piece
-from context_node.formats.turns import Omissions, Turn
+from context_node.formats.pieces import CALL, DENIED_TEXT, MARKER_TEXT, RESULT, Piece
+from context_node.formats.seams import CrossesSeam, Seam
+from context_node.formats.turns import ASSISTANT, Omissions, Turn
 
 MARKER_ADDED = "a marker for a missing result added"
 _RENAMED = "call id changed"
+
+_Asked = list[tuple[Piece, Turn]]
+"""The calls of one id, each with its turn."""
 
 
 class Calls:
     """The calls of a window so far. They get their ids for the request here."""
 
-    def __init__(self, rules: ModelRules, omitted: Omissions) -> None:
+    def __init__(self, rules: ModelRules, seam: Seam, omitted: Omissions) -> None:
+        self._seam = seam
+        self._is_by_turn = rules.call_ids in (ANY_ID, OWN_ID)
         self._rules = rules
         self._omitted = omitted
         self._counts: dict[str, int] = {}
-        self._by_id: dict[str, list[tuple[Piece, Turn]]] = {}
+        self._by_id: dict[str, _Asked] = {}
         self._by_approval: dict[str, tuple[Piece, Turn]] = {}
 
     def begin_turn(self) -> None:
         """Forget which ids were used, where they only have to be unique in a turn."""
-        if self._rules.call_ids in (ANY_ID, OWN_ID):
+        if self._is_by_turn:
             self._counts.clear()
 
     def ask(self, call: Piece, turn: Turn) -> None:
@@ -31,6 +37,8 @@ class Calls:
             return
         before = self._counts.get(given, 0)
         self._counts[given] = before + 1
+        if not self._is_by_turn:
+            before += self._seam.calls.count(given)
         call.call_id = request_id(self._rules.call_ids, given, before)
         if call.call_id != given or given == NO_ID:
             self._omitted.add_message(call.message, _RENAMED, call.position)
@@ -45,10 +53,13 @@ class Calls:
         call; else it stands where it came: a later one of a call that was running, and in a
         history one whose call is on another page."""
         calls = self._by_id.get(result.call_id)
+        if calls is None or calls[-1][0].results:
+            calls = self._with_settled(result.call_id, calls)
         if calls is None and self._rules.is_history:
             return False
         if calls is None:
-            if result.call_id not in self._by_approval:
+            is_approval = result.call_id in self._by_approval
+            if not is_approval and not self._seam.approvals.count(result.call_id):
                 self._omitted.add(result, "a result whose call is not in the window")
             return True
         call, turn = next((each for each in reversed(calls) if not each[0].results), calls[-1])
@@ -61,7 +72,7 @@ class Calls:
         elif result.call_id != call.call_id or result.call_id == NO_ID:
             self._omitted.add_message(result.message, _RENAMED, result.position)
         result.call_id, result.name = call.call_id, call.name
-        if call.results and call.results[0].part.get("status") == "running":
+        if _is_running(call):
             return False
         if call.results:
             self._omitted.add(call.results[0], "a result that a later one replaces")
@@ -69,17 +80,35 @@ class Calls:
         give(result, call, turn)
         return True
 
+    def _with_settled(self, given: str, calls: _Asked | None) -> _Asked | None:
+        """The calls that a result may answer, if the latest one behind the seam has its own."""
+        seam = self._seam
+        if seam.unanswered_calls.count(given):
+            raise CrossesSeam
+        if calls is not None or not seam.calls.count(given):
+            return calls
+        if given not in seam.running_calls:
+            raise CrossesSeam
+        call_id, name = seam.running_calls[given]
+        first = Piece(RESULT, {"status": "running"}, {}, 0)
+        call = Piece(CALL, {}, {}, 0, call_id=call_id, name=name, results=(first,))
+        return [(call, Turn(ASSISTANT, {}, []))]
+
     def approve(self, approval: Piece) -> None:
         """Keep the AI SDK's question to a person, or the answer, with its call. A refusal is the
         call's result."""
         part = approval.part
         approval_id = string_or_empty(part.get("approvalId"))
         if part["type"] == "tool-approval-request":
-            calls = self._by_id.get(string_or_empty(part.get("toolCallId")))
-            if calls:
+            given = string_or_empty(part.get("toolCallId"))
+            if calls := self._by_id.get(given):
                 self._by_approval[approval_id] = calls[-1]
+            elif self._seam.calls.count(given):
+                raise CrossesSeam
         call, turn = self._by_approval.get(approval_id) or (None, None)
         if call is None or turn is None:
+            if self._seam.approvals.count(approval_id):
+                raise CrossesSeam
             self._omitted.add(approval, "an approval whose call is not in the window")
             return
         renamed = {"toolCallId": call.call_id} if "toolCallId" in part else {}
@@ -87,6 +116,28 @@ class Calls:
         if part.get("approved") is False and not call.results:
             reason = part.get("reason") or DENIED_TEXT
             give(result_for(call, approval.message, reason, is_error=True), call, turn)
+
+    def move_seam(self) -> None:
+        """Note the calls in the seam. Those without a result must not have their marker yet."""
+        if not self._by_id:
+            return
+        seam = self._seam
+        asked = [(given, call) for given, calls in self._by_id.items() for call, _ in calls]
+        seam.calls = seam.calls.plus(given for given, _ in asked)
+        unanswered = (given for given, call in asked if not call.results)
+        seam.unanswered_calls = seam.unanswered_calls.plus(unanswered)
+        seam.approvals = seam.approvals.plus(self._by_approval)
+        if seam.running_calls or any(_is_running(call) for _, call in asked):
+            running = dict(seam.running_calls)
+            for given, call in asked:
+                running.pop(given, None)
+                if _is_running(call):
+                    running[given] = call.call_id, call.name
+            seam.running_calls = running
+
+
+def _is_running(call: Piece) -> bool:
+    return bool(call.results) and call.results[0].part.get("status") == "running"
 
 
 def give(result: Piece, call: Piece, turn: Turn) -> None:

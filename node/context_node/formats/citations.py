@@ -8,9 +8,12 @@ and gets a note if it has lost all of them.
 
 from typing import Any, NamedTuple
 
+import msgspec
+
 from context_node.formats.media import parse_media
 from context_node.formats.messages import Message, Part, object_or_empty, string_or_empty
 from context_node.formats.pieces import TEXT, Piece
+from context_node.formats.seams import Tally
 
 NOTE = " [citation left out]"
 
@@ -37,18 +40,24 @@ class _Source(NamedTuple):
     """None for a file."""
 
 
-class Citations:
-    """The sources of a window so far."""
+class Citations(msgspec.Struct):
+    """The sources of a window so far. A shallow copy goes on by itself."""
 
-    def __init__(self, rewritten_seq: int, rewritten_version: int, format: str) -> None:
-        self._format = format
-        self._rewritten = rewritten_seq, rewritten_version
-        self._sources: dict[str, list[_Source]] = {_DOCUMENTS: [], _SEARCH_RESULTS: []}
-        self._urls: set[str] = set()
-        self._tools: set[str] = set()
-        self._next_seq = 1
-        self._has_gap = False
-        self._has_lost = False
+    _rewritten_seq: int
+    _rewritten_version: int
+    _format: str
+    _documents: tuple[_Source, ...] = ()
+    _search_results: tuple[_Source, ...] = ()
+    _urls: Tally = Tally()
+    _tools: frozenset[str] = frozenset()
+    _next_seq: int = 1
+    _has_gap: bool = False
+    _has_lost: bool = False
+    _source_bytes: int = 0
+
+    @property
+    def size_bytes(self) -> int:
+        return self._source_bytes + self._urls.size_bytes
 
     def begin(self, message: Message) -> None:
         """Go on with the next message."""
@@ -73,22 +82,27 @@ class Citations:
         content = block.get("content")
         if kind == "search_result":
             source = _Source(title, string_or_empty(block.get("source")), _joined(content))
-            self._sources[_SEARCH_RESULTS].append(source)
+            self._search_results += self._kept(source)
         elif kind == "document":
             given = object_or_empty(block.get("source"))
             text = _joined(
                 given.get("data") if given.get("type") == "text" else given.get("content")
             )
-            self._sources[_DOCUMENTS].append(_Source(title, "", text or None))
+            self._documents += self._kept(_Source(title, "", text or None))
         elif kind in ("file", "input_file"):
             if (media := parse_media(block)) and media.kind == "file":
-                self._sources[_DOCUMENTS].append(_Source(media.name, "", None))
+                self._documents += self._kept(_Source(media.name, "", None))
         elif kind == "web_fetch_tool_result":
             self._add_block(object_or_empty(object_or_empty(content).get("content")))
         elif kind == "web_search_tool_result" and isinstance(content, list):
-            self._urls |= {string_or_empty(object_or_empty(each).get("url")) for each in content}
+            urls = (string_or_empty(object_or_empty(each).get("url")) for each in content)
+            self._urls = self._urls.plus(urls)
         elif isinstance(kind, str) and kind.endswith("_call"):
-            self._tools.add(kind)
+            self._tools |= {kind}
+
+    def _kept(self, source: _Source) -> tuple[_Source]:
+        self._source_bytes += 200 + sum(len(each or "") for each in source)
+        return (source,)
 
     def checked(self, piece: Piece) -> Part:
         """The part with the citations that have their source; itself if all of them do."""
@@ -120,7 +134,7 @@ class Citations:
         if kind in _TOOLS:
             return citation if _TOOLS[kind] in self._tools or self._is_as_seen(message) else None
         if kind == "web_search_result_location":
-            is_there = string_or_empty(citation.get("url")) in self._urls
+            is_there = self._urls.count(string_or_empty(citation.get("url")))
             return citation if is_there or (self._urls and self._is_as_seen(message)) else None
         # Bedrock has the index one level further in.
         place, location = next(iter(object_or_empty(citation.get("location")).items()), ("", None))
@@ -128,7 +142,8 @@ class Citations:
         name = next((name for name in _INDEXES if type(holder.get(name)) is int), None)
         if name is None:
             return citation
-        index = self._index(self._sources[_INDEXES[name]], holder[name], citation, message)
+        sources = self._documents if _INDEXES[name] == _DOCUMENTS else self._search_results
+        index = self._index(sources, holder[name], citation, message)
         if index is None:
             return None
         if holder is citation:
@@ -136,7 +151,7 @@ class Citations:
         return {**citation, "location": {place: {**holder, name: index}}}
 
     def _index(
-        self, sources: list[_Source], given: int, citation: Part, message: Message
+        self, sources: tuple[_Source, ...], given: int, citation: Part, message: Message
     ) -> int | None:
         """Where the source of a citation is now. None if it left, or if that is not certain."""
         title = string_or_empty(citation.get("document_title") or citation.get("title"))
@@ -161,7 +176,7 @@ class Citations:
         """Whether the sources before the message are those that its writer got."""
         if self._has_lost:
             return False
-        seq, version = self._rewritten
+        seq, version = self._rewritten_seq, self._rewritten_version
         if not seq:
             return not self._has_gap
         return (message["seq"] or 0) > seq and message.get("window_version", version) >= version

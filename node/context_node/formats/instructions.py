@@ -41,4 +41,6 @@ def take_instructions(arranged: Arrangement) -> dict[str, str]:
     if not pieces or "setting" not in pieces[0].message or any(p.kind != TEXT for p in pieces):
         return {}
     del arranged.turns[0]
+    if not arranged.turns:
+        arranged.seam.ends_with = ""
     return {"instructions": "\n\n".join(piece.text for piece in pieces)}

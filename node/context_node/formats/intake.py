@@ -1,9 +1,9 @@
 """Gives a model only the files, arguments and citations that it takes.
 
-    intake = Intake(target, omitted, measure)
+    intake = Intake(target, None, omitted, measure)
     for message in messages:
         intake.add(message)
-    arrange(intake.messages, target._replace(rewritten_seq=intake.rewritten_seq), omitted)
+    arrange(intake.messages, target._replace(rewritten_seq=intake.rewritten_seq), seam, omitted)
 
 This step works on stored parts, so it holds for every format, and for files in a message and in a
 tool's result alike. A note stands in place of a file, and `omitted` has each change. A message
@@ -11,8 +11,9 @@ depends only on those before it, with one exception: when a request has too many
 give way. Then half of the limit is freed, so that the beginning of the window changes rarely.
 """
 
-from collections import deque
 from collections.abc import Callable
+from copy import copy
+from functools import cached_property
 from typing import Any, NamedTuple
 
 import msgspec
@@ -25,6 +26,7 @@ from context_node.formats.media_rules import Load, MediaRules
 from context_node.formats.messages import Message, Part, object_or_empty
 from context_node.formats.outputs import may_hold_media
 from context_node.formats.pieces import CALL, OTHER, RESULT, Piece, contents, to_pieces
+from context_node.formats.seams import ChangesWindow
 from context_node.formats.turns import Omissions, is_hosted, left_out
 
 Measure = Callable[[Media], int]
@@ -42,20 +44,43 @@ class _Place(NamedTuple):
     item: int = 0
 
 
-class Intake:
-    """The messages of a window so far, as the model takes them."""
+class Taken(NamedTuple):
+    """What the messages before a seam have brought."""
 
-    def __init__(self, target: Target, omitted: Omissions, measure: Measure) -> None:
+    load: Load
+    citations: Citations
+
+
+class Intake:
+    """The messages behind a seam so far, as the model takes them. `before` is None at the beginning
+    of a window."""
+
+    def __init__(
+        self, target: Target, before: Taken | None, omitted: Omissions, measure: Measure
+    ) -> None:
         self.messages: list[Message] = []
         self.rewritten_seq = target.rewritten_seq
         """The newest seq at the last change of earlier messages, also by files that gave way."""
         self._format = target.format
         self._omitted = omitted
         self._measure = measure
-        self._rules = MediaRules(target)
-        self._citations = Citations(target.rewritten_seq, target.rewritten_version, target.format)
-        self._files: deque[tuple[_Place, Load]] = deque()
-        self._load = Load()
+        self._target = target
+        self._is_first = before is None
+        self._files: list[tuple[_Place, Load]] = []
+        self._load = before.load if before else Load()
+        self._citations = (
+            copy(before.citations)
+            if before
+            else Citations(target.rewritten_seq, target.rewritten_version, target.format)
+        )
+
+    @cached_property
+    def _rules(self) -> MediaRules:
+        return MediaRules(self._target)
+
+    def taken(self) -> Taken:
+        """For the seam behind the messages. No more may be added."""
+        return Taken(self._load, self._citations)
 
     def add(self, message: Message) -> None:
         index = len(self.messages)
@@ -148,8 +173,10 @@ class Intake:
     def _make_room(self, newest: int) -> None:
         """Let the oldest files give way: down to half of each exceeded limit, but those of the
         newest message only down to the limit."""
+        if not self._is_first:
+            raise ChangesWindow
         while excess := self._rules.excess(self._load):
-            staying: deque[tuple[_Place, Load]] = deque()
+            staying: list[tuple[_Place, Load]] = []
             for place, load in self._files:
                 share = 1.0 if place.number == newest else 0.5
                 if self._rules.relieves(excess, self._load, load, share):

@@ -10,6 +10,7 @@ from typing import Any
 from context_node.formats.acceptance import model_named
 from context_node.formats.arrangement import MAKERS, Target
 from context_node.formats.messages import Message, object_or_empty
+from context_node.formats.seams import ChangesWindow, Seam
 from context_node.formats.turns import Omissions
 
 _FORMATS = {"anthropic": "anthropic", "openai": "openai-responses"}
@@ -33,7 +34,7 @@ def summary_provider(part: Mapping[str, Any]) -> str:
 
 
 def as_model_reads(
-    messages: Sequence[Message], target: Target, omitted: Omissions
+    messages: Sequence[Message], target: Target, seam: Seam, omitted: Omissions
 ) -> Sequence[Message]:
     """The messages themselves if the model reads their newest summary, or if they have none. Else
     Claude's summary is a text, and the messages without cost before it are left out."""
@@ -49,8 +50,12 @@ def as_model_reads(
     is_for_provider = not target.model or target.model.startswith(MAKERS[provider])
     is_read = came_in == target.format and (is_for_provider or came_in == _FORMATS[provider])
     # Servers of open models speak Anthropic's format too, but know no such block.
-    if is_read and not (provider == "anthropic" and model_named(target.model).is_open):
+    is_read = is_read and not (provider == "anthropic" and model_named(target.model).is_open)
+    if seam.has_begun and (seam.has_unread_summary or not is_read):
+        raise ChangesWindow
+    if is_read:
         return messages
+    seam.has_unread_summary = True
     kept = []
     for earlier in messages[:index]:
         if earlier.get("token_count") == 0 and earlier["role"] not in ("system", "developer"):

@@ -61,8 +61,9 @@ def find_dialect(format: str) -> Dialect:
     return DIALECTS[format]
 
 
-def sent_original(message: Message, format: str, model: str) -> dict[str, Any] | None:
-    """As `_original`, for a request: it has no use for ids and metadata."""
+def sent_original(format: str, model: str, message: Message) -> dict[str, Any] | None:
+    """The message as it came, if that was in this format or in a shape that is the same in both.
+    A request has no use for ids and metadata."""
     source = message.get("source")
     is_bare = source is None or (len(source) == 1 and source["format"] in WITH_CONTENT)
     if source is None or (is_bare and format in WITH_CONTENT and is_text(message)):

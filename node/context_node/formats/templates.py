@@ -22,6 +22,7 @@ from context_node.formats.pieces import (
     Piece,
     text_and_media,
 )
+from context_node.formats.seams import CrossesSeam, LastTurn, Seam
 from context_node.formats.turns import ASSISTANT, SYSTEM, USER, Omissions, Turn, left_out
 
 RECEIVED_TEXT = "[results received]"
@@ -31,21 +32,29 @@ CONTINUE_TEXT = "[continue %s]"
 template prints all tools before each message that equals the last one."""
 
 
-def for_template(turns: Iterable[Turn], rules: ModelRules, omitted: Omissions) -> list[Turn]:
+def for_template(
+    turns: Iterable[Turn], rules: ModelRules, seam: Seam, omitted: Omissions
+) -> list[Turn]:
     """The turns in the template's shape. System text must stand at the beginning only."""
-    shape = _Shape(rules, omitted)
+    shape = _Shape(rules, seam.template_turn, omitted)
     for turn in turns:
         shape.add(turn)
+    seam.template_turn = shape.last()
     return shape.turns
 
 
 class _Shape:
     """The turns so far."""
 
-    def __init__(self, rules: ModelRules, omitted: Omissions) -> None:
+    def __init__(self, rules: ModelRules, before: LastTurn, omitted: Omissions) -> None:
         self.turns: list[Turn] = []
+        self._before = before
         self._rules = rules
         self._omitted = omitted
+
+    def last(self) -> LastTurn:
+        turns = self.turns
+        return LastTurn(turns[-1].speaker, bool(turns[-1].calls)) if turns else self._before
 
     def add(self, turn: Turn) -> None:
         if not all(call.results for call in turn.calls):
@@ -83,7 +92,9 @@ class _Shape:
     def _joined(self, turn: Turn) -> Turn:
         """The turn with one text, and with the last turn if that has the same speaker."""
         pieces = turn.pieces
-        if self.turns and self.turns[-1].speaker == turn.speaker and not self.turns[-1].calls:
+        if self.last() == (turn.speaker, False):
+            if not self.turns:
+                raise CrossesSeam
             self._omitted.add_message(self.turns[-1].message, "joined to the message behind it")
             self._omitted.add_message(turn.message, "joined to the message before it")
             pieces = [*self.turns.pop().pieces, *pieces]
@@ -169,7 +180,7 @@ class _Shape:
 
     def _append(self, turn: Turn) -> None:
         turns = self.turns
-        if turn.speaker == USER and turns and turns[-1].calls:
+        if turn.speaker == USER and self.last().has_calls:
             self._omitted.add_message(turn.message, "an answer to the results added before it")
             turns.append(_turn(ASSISTANT, [_text(RECEIVED_TEXT, turn.pieces[0])]))
         if _is_rewritten(turn.message):

@@ -1,12 +1,14 @@
 """What the arrangement makes and the dialects write: turns, in which each call has its results."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 import msgspec
 
+from context_node.formats.cache_marks import Marked
 from context_node.formats.messages import Message
 from context_node.formats.pieces import RESULT, Piece
+from context_node.formats.seams import CrossesSeam, Seam
 
 SYSTEM, USER, ASSISTANT = "system", "user", "assistant"
 
@@ -30,22 +32,24 @@ class Turn(msgspec.Struct):
 
 
 class Arrangement(msgspec.Struct):
+    """The turns behind a seam, for a dialect to write."""
+
     turns: list[Turn]
+    seam: Seam
+    """Its members for dialects stand before the turns. The dialect moves them."""
     waiting: Sequence[Piece] = ()
     """Calls at the end without a result."""
-
-    def ends_with(self) -> str:
-        """Who speaks last, but for system text behind it. Results are a user's."""
-        last = next((turn for turn in reversed(self.turns) if turn.speaker != SYSTEM), None)
-        if last is None:
-            return SYSTEM if self.turns else ""
-        answered = any(call.results and not is_hosted(call) for call in last.calls)
-        return USER if answered else last.speaker
+    marked: list[Marked] = []
+    """The dialect adds its blocks that have cache marks, in their order."""
 
 
 def is_hosted(call: Piece) -> bool:
     """Whether the provider ran the call itself, so that its result stands in the model's words."""
     return call.part.get("providerExecuted") is True or call.part["type"] == "mcp_call"
+
+
+Entry = tuple[int | None, int | None, str, str]
+"""Of `omitted`: seq, part, why, and the setting or ""."""
 
 
 class Omissions:
@@ -55,7 +59,7 @@ class Omissions:
     """
 
     def __init__(self) -> None:
-        self._entries: dict[tuple[int | None, int | None, str, str], None] = {}
+        self._entries: dict[Entry, None] = {}
         self._parts: set[tuple[int, int, bool]] = set()
 
     def add(self, piece: Piece, why: str) -> None:
@@ -81,30 +85,29 @@ class Omissions:
             piece.kind == RESULT and (*key, True) in self._parts
         )
 
-    def entries(self) -> list[dict[str, Any]]:
-        return [
-            {"seq": seq, "part": part, "why": why} | ({"setting": setting} if setting else {})
-            for seq, part, why, setting in self._entries
-        ]
+    def entries(self) -> Collection[Entry]:
+        return self._entries.keys()
 
 
 AS_USER = "system text sent as a user's"
 
 
 def system_before_user(
-    messages: list[dict[str, Any]],
-    systems: Sequence[Message],
-    user_goes_on: bool,
-    omitted: Omissions,
+    messages: list[dict[str, Any]], systems: Sequence[Message], seam: Seam, omitted: Omissions
 ) -> list[dict[str, Any]]:
     """Messages where system text must have an answer behind it, or nothing: the text is a user's if
-    the answer was left out. `systems` are the stored messages of those with the role `system`.
-    `user_goes_on`: whether a user's message will follow the last one."""
-    following = [message["role"] for message in messages[1:]] + [USER if user_goes_on else ""]
+    the answer was left out. `systems` are the stored messages of those with the role `system`."""
+    # The app goes on with a user's message if the answer that was left out is the last message.
+    user_goes_on = seam.ends_with == ASSISTANT
+    roles = [message["role"] for message in messages] + [USER if user_goes_on else ""]
+    if seam.role == SYSTEM and roles[0] == USER:
+        raise CrossesSeam
+    if user_goes_on and roles[-2:] == [SYSTEM, USER]:
+        seam.is_firm = False
     stored = iter(systems)
-    has_begun = False
+    has_begun = bool(seam.role)
     settled = []
-    for message, after in zip(messages, following, strict=False):
+    for message, after in zip(messages, roles[1:], strict=True):
         origin = next(stored) if message["role"] == SYSTEM else None
         if has_begun and origin is not None and after == USER:
             message = {**message, "role": USER}

@@ -15,29 +15,34 @@ The caller's duties:
 A large window can be given in slices. After None, or if nothing was settled, double the slice.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from copy import copy
+from functools import partial
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from context_node.formats.acceptance import HISTORY, find_rules
+from context_node.formats.acceptance import CACHE_MARKS_MAX, HISTORY, find_rules
 from context_node.formats.arrangement import Target, arrange
+from context_node.formats.cache_marks import Room, first_held, limit_marks
 from context_node.formats.dialects import (
     anthropic,
 )
 from context_node.formats.instructions import instructions_message, take_instructions
-from context_node.formats.intake import Intake, Measure
+from context_node.formats.intake import Intake, Measure, Taken
 from context_node.formats.messages import (
     Message,
     ProviderWindow,
+    compact,
 )
 from context_node.formats.names import plain_name
 from context_node.formats.pieces import CALL, Piece, to_pieces
 from context_node.formats.provider_summaries import as_model_reads
-from context_node.formats.registry import LISTS, PARTS, find_dialect, sent_original
+from context_node.formats.registry import DIALECTS, LISTS, PARTS, find_dialect, sent_original
+from context_node.formats.seams import ChangesWindow, CrossesSeam, Seam, find_seams
 from context_node.formats.tools import count_marks, write_tools
-from context_node.formats.turns import Omissions
+from context_node.formats.turns import Arrangement, Entry, Omissions
 
 
 class Written(msgspec.Struct, frozen=True):
@@ -70,15 +75,35 @@ class Step(msgspec.Struct, frozen=True):
     """These three are of the whole request, as in `ProviderWindow`."""
 
 
+class _Run(msgspec.Struct):
+    """The messages between two seams, written but for the limit of cache marks."""
+
+    writer: "Writer"
+    """It stands behind them."""
+    arranged: Arrangement
+    body: dict[str, Any]
+    omitted: Omissions
+
+
 class Writer(msgspec.Struct, frozen=True):
     """A position in a window, with what later messages depend on. It never changes, so it can be
     used any number of times."""
 
-    format: str
     _target: Target
     _measure: Measure
-    _instructions: Any
-    _tools: Any
+    _seam: Seam
+    _room: Room
+    _taken: Taken | None = None
+    _instructions: Message | None = None
+    """Until they are settled."""
+    _tools: Written | None = None
+    """Until the first step."""
+    _unplaced: frozenset[Entry] = frozenset()
+    """Entries of `omitted` for summaries, which have no seq. They stand last, and each once."""
+
+    @property
+    def format(self) -> str:
+        return self._target.format
 
     @property
     def list_name(self) -> str:
@@ -87,38 +112,86 @@ class Writer(msgspec.Struct, frozen=True):
 
     @property
     def size_bytes(self) -> int:
-        """An estimate of the memory that the writer keeps."""
-        return 2000
+        """An estimate of the memory that a step's writer keeps."""
+        sources = self._taken.citations.size_bytes if self._taken else 0
+        instructions = len(compact(self._instructions)) if self._instructions else 0
+        return 1500 + self._seam.size_bytes + sources + instructions
 
     def write(self, messages: Sequence[Message], settle_max: int | None = None) -> Step | None:
         """Write the messages from this position on. Only the first `settle_max` may be settled.
         None if they change what is settled."""
-        format, target, tools = self.format, self._target, self._tools
-        if format == PARTS:
-            return Step(self, 0, Written(), Written({}, list(messages)))
-        rules, omitted = target.rules, Omissions()
-        messages = as_model_reads(messages, target, omitted)
+        last = max(0, len(messages) - 1)
+        last = last if settle_max is None else min(last, settle_max)
+        if self.format == PARTS:
+            settled, rest = list(messages[:last]), list(messages[last:])
+            return Step(self, last, Written({}, settled), Written({}, rest))
+        if self.format in _WITH_MARKS:
+            last = min(last, first_held(messages, self._room))
+        for position in find_seams(messages, last):
+            try:
+                run = self._run(messages[:position])
+                if run.arranged.seam.is_firm and run.arranged.seam.has_begun:
+                    return self._step(position, run, run.writer._run(messages[position:]))
+            except ChangesWindow:
+                break
+            except CrossesSeam:
+                continue
+        try:
+            return self._step(0, None, self._run(messages))
+        except CrossesSeam:
+            return None
+
+    def _run(self, messages: Sequence[Message]) -> _Run:
+        """Convert messages as if the window ended with them. Raises `CrossesSeam`."""
+        target, seam, omitted = self._target, copy(self._seam), Omissions()
+        messages = as_model_reads(messages, target, seam, omitted)
+        intake = Intake(target, self._taken, omitted, self._measure)
         if self._instructions:
-            messages = [instructions_message(self._instructions), *messages]
-        intake = Intake(target, omitted, self._measure)
+            intake.add(self._instructions)
         for message in messages:
             intake.add(message)
-        target = target._replace(rewritten_seq=intake.rewritten_seq)
-        arranged = arrange(intake.messages, target, omitted)
-        field = take_instructions(arranged) if format == "openai-responses" else {}
-        of_tools: dict[str, Any] = {}
-        if tools and not rules.tools:
-            for position in range(len(tools)):
-                omitted.add_tool(position, "the model takes no tools")
-        elif tools:
-            of_tools = write_tools(tools, format, omitted)
-            rules = replace(rules, cache_marks=max(0, rules.cache_marks - count_marks(of_tools)))
-        body = field | find_dialect(format).build_body(arranged, rules, omitted) | of_tools
-        elements = body.pop(self.list_name)
-        waits_for = [call.call_id for call in arranged.waiting]
-        waiting_calls = [_as_stored(call) for call in arranged.waiting]
-        rest = Written(body, elements, omitted.entries())
-        return Step(self, 0, Written(), rest, waits_for, waiting_calls, arranged.ends_with())
+        if intake.rewritten_seq != target.rewritten_seq:
+            target = target._replace(rewritten_seq=intake.rewritten_seq)
+        arranged = arrange(intake.messages, target, seam, omitted)
+        field = take_instructions(arranged) if target.format == "openai-responses" else {}
+        body = field | DIALECTS[target.format].build_body(arranged, target.rules, omitted)
+        writer = Writer(target, self._measure, seam, self._room, intake.taken())
+        return _Run(writer, arranged, body, omitted)
+
+    def _step(self, count: int, settling: _Run | None, end: _Run) -> Step:
+        """The step that settles the `count` messages of `settling`. Raises `CrossesSeam`."""
+        room, marked = self._room, settling.arranged.marked if settling else ()
+        if marked or end.arranged.marked or room.most < CACHE_MARKS_MAX:
+            room = limit_marks(room, marked, end.arranged.marked)
+        if settling:
+            settled, unplaced = self._written(settling)
+            writer = replace(settling.writer, _room=room, _unplaced=unplaced)
+        else:
+            settled, writer = Written(), replace(self, _tools=None)
+        if tools := self._tools:
+            members, omitted = settled.members | tools.members, tools.omitted + settled.omitted
+            settled = Written(members, settled.elements, omitted)
+        rest, unplaced = writer._written(end)
+        if unplaced:
+            rest.omitted.extend(_listed(sorted(unplaced, key=str)))
+        waiting = end.arranged.waiting
+        waits_for, calls = [call.call_id for call in waiting], list(map(_as_stored, waiting))
+        return Step(writer, count, settled, rest, waits_for, calls, end.arranged.seam.ends_with)
+
+    def _written(self, run: _Run) -> tuple[Written, frozenset[Entry]]:
+        """What a run from this position adds to the request, and all entries without a seq. The
+        others stand in the order of their messages, which does not depend on the seams."""
+        elements = run.body.pop(self.list_name)
+        members = {} if self._seam.has_begun else run.body
+        if not (entries := run.omitted.entries()):
+            return Written(members, elements), self._unplaced
+        unplaced = {each for each in entries if each[0] is None and not each[3]}
+        placed = sorted((e for e in entries if e not in unplaced), key=lambda each: each[0] or 0)
+        return Written(members, elements, _listed(placed)), self._unplaced | unplaced
+
+
+_WITH_MARKS = ("anthropic", "bedrock")
+"""Formats whose dialects report cache marks."""
 
 
 def begin(
@@ -138,14 +211,19 @@ def begin(
     Without `measure`, no file has too many pixels or pages. `alias` is the app's name for
     `model`. Raises `FormatError` for an unknown format."""
     if format == PARTS:
-        return Writer(format, Target(HISTORY), measure, None, None)
+        return Writer(Target(HISTORY, format=format), measure, Seam(), Room(0))
     find_dialect(format)
     rules = find_rules(format, model or "")
     target = Target(rules, plain_name(model or ""), rewritten_seq, rewritten_version, format)
-    target = target._replace(
-        find_original=lambda message: sent_original(message, format, rules.model), alias=alias
-    )
-    return Writer(format, target, measure, instructions, tools)
+    target = target._replace(find_original=partial(sent_original, format, rules.model), alias=alias)
+    omitted = Omissions()
+    of_tools = write_tools(tools, format, omitted) if tools and rules.tools else {}
+    for position in range(len(tools) if tools and not rules.tools else 0):
+        omitted.add_tool(position, "the model takes no tools")
+    room = Room(max(0, CACHE_MARKS_MAX - count_marks(of_tools)))
+    first = instructions_message(instructions) if instructions else None
+    written = Written(of_tools, [], _listed(omitted.entries())) if tools else None
+    return Writer(target, measure, Seam(), room, None, first, written)
 
 
 def write_window(
@@ -170,6 +248,13 @@ def write_window(
     body = {**rest.members, writer.list_name: rest.elements, **settled.members}
     omitted = settled.omitted + rest.omitted
     return ProviderWindow(body, omitted, step.waits_for, step.waiting_calls, step.ends_with)
+
+
+def _listed(entries: Iterable[Entry]) -> list[dict[str, Any]]:
+    return [
+        {"seq": seq, "part": part, "why": why} | ({"setting": setting} if setting else {})
+        for seq, part, why, setting in entries
+    ]
 
 
 def _as_stored(call: Piece) -> dict[str, Any]:

@@ -35,6 +35,7 @@ from context_node.formats.pieces import (
     is_known_type,
     text_and_media,
 )
+from context_node.formats.seams import Seam
 from context_node.formats.turns import (
     ASSISTANT,
     OPENING_TEXT,
@@ -98,30 +99,36 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
         if derived:
             messages += _derived(derived, turn.speaker, rules, omitted)
         origins += [turn.pieces[-1].message] * (len(messages) - len(origins))
-    _number_ids(messages, origins, omitted)
+    seam = arranged.seam
+    _number_ids(messages, origins, seam, omitted)
     if rules.system == BETWEEN:
         pairs = zip(origins, messages, strict=True)
         systems = [origin for origin, message in pairs if message["role"] == SYSTEM]
-        messages = system_before_user(messages, systems, arranged.ends_with() == ASSISTANT, omitted)
+        messages = system_before_user(messages, systems, seam, omitted)
     if rules.calls_follow_user:
-        messages = _with_users_before_calls(messages, origins, omitted)
+        messages = _with_users_before_calls(messages, origins, seam, omitted)
+    if messages:
+        seam.role = messages[-1]["role"]
     return {"messages": messages}
 
 
 def _with_users_before_calls(
-    messages: list[dict[str, Any]], origins: list[Message], omitted: Omissions
+    messages: list[dict[str, Any]], origins: list[Message], seam: Seam, omitted: Omissions
 ) -> list[dict[str, Any]]:
     """A user's text between two messages of the model, where the second one begins with a call.
     They cannot be joined: the app may go on with the last one, under its id."""
     settled: list[dict[str, Any]] = []
+    is_behind_text = bool(seam.of_dialect)
     for message, origin in zip(messages, origins, strict=True):
-        if settled and settled[-1]["role"] == message["role"] == ASSISTANT:
-            kinds = [part["type"] for part in settled[-1]["parts"]]
-            if not _has_call(kinds[-1:]) and _has_call(part["type"] for part in message["parts"]):
-                text = {"type": "text", "text": OPENING_TEXT}
-                settled.append({"id": f"{message['id']}-before", "role": USER, "parts": [text]})
-                omitted.add_message(origin, f"{OPENING_TEXT} added before it")
+        kinds = [part["type"] for part in message["parts"]]
+        is_model = message["role"] == ASSISTANT
+        if is_behind_text and is_model and _has_call(kinds):
+            text = {"type": "text", "text": OPENING_TEXT}
+            settled.append({"id": f"{message['id']}-before", "role": USER, "parts": [text]})
+            omitted.add_message(origin, f"{OPENING_TEXT} added before it")
         settled.append(message)
+        is_behind_text = is_model and not _has_call(kinds[-1:])
+    seam.of_dialect = is_behind_text
     return settled
 
 
@@ -388,12 +395,15 @@ def _id_by_position(message: Message) -> str:
     return "-".join(["summary", *(str(seq) for seq in message.get("covers") or ())])
 
 
-def _number_ids(messages: list[dict[str, Any]], origins: list[Message], omitted: Omissions) -> None:
+def _number_ids(
+    messages: list[dict[str, Any]], origins: list[Message], seam: Seam, omitted: Omissions
+) -> None:
     """Ids are the keys of a screen's list, so each is there once."""
-    counts: dict[str, int] = {}
+    earlier, counts = seam.names, dict[str, int]()
+    seam.names = earlier.plus(message["id"] for message in messages)
     for message, origin in zip(messages, origins, strict=True):
         given = message["id"]
-        counts[given] = count = counts.get(given, 0) + 1
+        counts[given] = count = (counts.get(given) or earlier.count(given)) + 1
         if count > 1 and given:
             message["id"] = f"{given}-{count}"
             if origin.get("id") == given:

@@ -35,6 +35,7 @@ from context_node.formats.pieces import (
     contents,
     text_and_media,
 )
+from context_node.formats.seams import CrossesSeam
 from context_node.formats.turns import (
     ASSISTANT,
     SYSTEM,
@@ -76,6 +77,7 @@ def build_message(message: Message, style: str | None) -> dict[str, Any]:
 
 def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
     """`{"messages": […]}`, for `generateText` with `allowSystemInMessages`."""
+    seam = arranged.seam
     written: list[tuple[str, list[Piece], list[Part]]] = []
     for turn in arranged.turns:
         content = [made for piece in turn.pieces for made in _parts(piece, rules, omitted)]
@@ -84,12 +86,10 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
             content.pop()
         if not content and turn.speaker == USER:
             content = [{"type": "text", "text": left_out(turn.pieces)}]
-        if (
-            content
-            and written
-            and written[-1][0] == turn.speaker == ASSISTANT
-            and _joins(turn, rules)
-        ):
+        role = written[-1][0] if written else seam.role
+        if content and role == turn.speaker == ASSISTANT and _joins(turn, rules):
+            if not written:
+                raise CrossesSeam
             written[-1][1].extend(turn.pieces)
             written[-1][2].extend(content)
         elif content:
@@ -99,7 +99,9 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
     messages = [_message(*each, omitted) for each in written]
     if rules.system == BETWEEN:
         systems = [pieces[0].message for role, pieces, _ in written if role == SYSTEM]
-        messages = system_before_user(messages, systems, arranged.ends_with() == ASSISTANT, omitted)
+        messages = system_before_user(messages, systems, seam, omitted)
+    if messages:
+        seam.role = messages[-1]["role"]
     return {"messages": messages}
 
 

@@ -5,9 +5,11 @@ are kept as they come.
 """
 
 from collections.abc import Collection, Sequence
-from typing import Any
+from functools import partial
+from typing import Any, NamedTuple
 
 from context_node.formats.acceptance import ANYWHERE, CACHE_MARKS_MAX, ModelRules
+from context_node.formats.cache_marks import Marked, count_controls
 from context_node.formats.media import IMAGE_TYPES, Media, decoded_text
 from context_node.formats.messages import (
     Message,
@@ -35,8 +37,8 @@ from context_node.formats.pieces import (
     Piece,
     contents,
 )
+from context_node.formats.seams import CrossesSeam, Seam
 from context_node.formats.turns import (
-    ASSISTANT,
     SYSTEM,
     USER,
     Arrangement,
@@ -90,51 +92,67 @@ def build_message(message: Message, style: str | None) -> dict[str, Any]:
     return {"role": message["role"], "content": parts}
 
 
+class _Before(NamedTuple):
+    """What stands before a seam."""
+
+    is_apart: bool = False
+    """Whether the last message stays apart from one of the same role."""
+    waiting_runs: frozenset[str] = frozenset()
+    half_runs: frozenset[str] = frozenset()
+    """See `_half_runs`. `Seam.names` has the ids of all runs."""
+
+
 def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
     """`{"system": […], "messages": […]}`, for `messages.create`. `system` is "" if there is
     none."""
+    seam = arranged.seam
+    before: _Before = seam.of_dialect or _Before()
     system: list[Part] = []
     systems: list[Message] = []
     written: list[tuple[str, list[Piece], list[Part]]] = []
-    halves = _half_runs(arranged.turns)
+    halves, waiting = _half_runs(arranged.turns, before, seam)
     for turn in arranged.turns:
-        blocks = _blocks(turn.pieces, turn.speaker, omitted, halves)
-        if turn.speaker == SYSTEM and not written and rules.system != ANYWHERE:
+        speaker = turn.speaker
+        blocks = _blocks(turn.pieces, speaker, omitted, halves)
+        if speaker == SYSTEM and not (written or seam.role) and rules.system != ANYWHERE:
             system += blocks
             continue
-        if not blocks and turn.speaker == USER:
+        if not blocks and speaker == USER:
             blocks = [{"type": "text", "text": left_out(turn.pieces)}]
-        if (
-            blocks
-            and written
-            and written[-1][0] == turn.speaker
-            and _joins(written[-1][1], turn, rules)
-        ):
+        may_join = blocks and not written and seam.role == speaker
+        if may_join and not (before.is_apart or _is_apart(turn.pieces[0], speaker)):
+            raise CrossesSeam
+        if blocks and written and written[-1][0] == speaker and _joins(written[-1][1], turn, rules):
             written[-1][1].extend(turn.pieces)
             written[-1][2].extend(blocks)
         elif blocks:
-            written.append((turn.speaker, list(turn.pieces), blocks))
-            systems += [turn.message] if turn.speaker == SYSTEM else []
+            written.append((speaker, list(turn.pieces), blocks))
+            systems += [turn.message] if speaker == SYSTEM else []
         if turn.results:
             results = [_result(result, omitted) for result in turn.results]
             written.append((USER, list(turn.results), results))
     messages = [_message(*each, omitted) for each in written]
-    if systems and not rules.is_history:
-        # The app goes on with a user's message if the answer that was left out is the last message.
-        messages = system_before_user(messages, systems, arranged.ends_with() == ASSISTANT, omitted)
-    if not rules.is_history:
-        _limit_cache_marks(system, written, rules.cache_marks, omitted)
+    if (systems or seam.role == SYSTEM) and not rules.is_history:
+        messages = system_before_user(messages, systems, seam, omitted)
+    arranged.marked += _marked(system, written, omitted)
+    is_apart = before.is_apart
+    if written:
+        seam.role, pieces, _ = written[-1]
+        is_apart = _is_apart(pieces[-1], seam.role)
+    seam.of_dialect = _Before(is_apart, waiting, halves)
     return {"system": system or "", "messages": messages}
 
 
 def _joins(last: list[Piece], turn: Turn, rules: ModelRules) -> bool:
-    """Whether a turn belongs to the last message, which has the same role. A message that came in
-    this format stays apart: the API joins them itself."""
+    """Whether a turn belongs to the last message, which has the same role."""
     before, first = last[-1], turn.pieces[0]
-    is_apart = any(
-        each.original and each.original["role"] == turn.speaker for each in (before, first)
-    )
+    is_apart = _is_apart(before, turn.speaker) or _is_apart(first, turn.speaker)
     return not rules.is_history and (before.message is first.message or not is_apart)
+
+
+def _is_apart(piece: Piece, role: str) -> bool:
+    """A message that came in this format stays apart: the API joins messages itself."""
+    return piece.original is not None and piece.original["role"] == role
 
 
 def _message(
@@ -151,37 +169,27 @@ def _message(
     return message if is_answer else message | request_members(original, "role", "content")
 
 
-def _limit_cache_marks(
-    system: list[Part],
-    written: Sequence[tuple[str, list[Piece], list[Part]]],
-    room: int,
-    omitted: Omissions,
-) -> None:
-    """Take `cache_control` from all but the newest blocks and those of the system prompt. An app
-    marks its newest message in each turn, and the marks stay in the history."""
-    for _, pieces, blocks in ((SYSTEM, [], system), *reversed(written)):
-        for position in reversed(range(len(blocks))):
-            block = blocks[position]
-            if len(block) > 2 and (marks := _cache_marks(block)):
-                if marks <= room:
-                    room -= marks
-                    continue
-                blocks[position] = _unmarked(block)
-                marked = [each.message for each in pieces if _cache_marks(each.part)]
-                for message in marked or [{"seq": None}]:
-                    omitted.add_message(message, f"cache_control beyond {CACHE_MARKS_MAX}")
+def _marked(
+    system: list[Part], written: Sequence[tuple[str, list[Piece], list[Part]]], omitted: Omissions
+) -> list[Marked]:
+    """The blocks that have `cache_control`."""
+    return [
+        Marked(marks, blocks is system, partial(_unmark, blocks, position, pieces, omitted))
+        for _, pieces, blocks in ((SYSTEM, [], system), *written)
+        for position, block in enumerate(blocks)
+        if len(block) > 2 and (marks := count_controls(block))
+    ]
 
 
-def _cache_marks(block: Any) -> int:
-    if not isinstance(block, dict):
-        return 0
-    inner = block.get("content")
-    own = block.get("cache_control") is not None
-    return own + (sum(map(_cache_marks, inner)) if isinstance(inner, list) else 0)
+def _unmark(blocks: list[Part], position: int, pieces: list[Piece], omitted: Omissions) -> None:
+    blocks[position] = _unmarked(blocks[position])
+    marked = [each.message for each in pieces if count_controls(each.part)]
+    for message in marked or [{"seq": None}]:
+        omitted.add_message(message, f"cache_control beyond {CACHE_MARKS_MAX}")
 
 
 def _unmarked(block: Any) -> Any:
-    if not _cache_marks(block):
+    if not count_controls(block):
         return block
     rest = {name: value for name, value in block.items() if name != "cache_control"}
     inner = block.get("content")
@@ -221,19 +229,23 @@ def _run_id(piece: Piece) -> str:
     return str(piece.part.get("id") or piece.part.get("tool_use_id"))
 
 
-def _half_runs(turns: list[Turn]) -> set[str]:
-    """The ids of Anthropic's own calls of which one half is missing for good. A call without its
-    result still waits (`pause_turn`) until a user speaks, and a later answer brings the result."""
-    waiting: set[str] = set()
+def _half_runs(
+    turns: list[Turn], before: _Before, seam: Seam
+) -> tuple[frozenset[str], frozenset[str]]:
+    """The ids of Anthropic's own calls of which one half is missing for good, and of those that
+    still wait (`pause_turn`). A call waits until a user speaks, or an answer brings its result."""
+    waiting = set(before.waiting_runs)
     given_up: set[str] = set()
     orphans: set[str] = set()
+    seen: set[str] = set()
     for turn in turns:
         if turn.speaker == USER and waiting:
             given_up |= waiting
             waiting = set()
-        for run_id, piece in ((_run_id(each), each) for each in turn.pieces if each.kind == OTHER):
-            if not run_id:
+        for piece in turn.pieces:
+            if piece.kind != OTHER or not (run_id := _run_id(piece)):
                 continue
+            seen.add(run_id)
             if "tool_use_id" not in piece.part:
                 waiting.add(run_id)
             elif run_id not in waiting and run_id not in given_up:
@@ -241,7 +253,13 @@ def _half_runs(turns: list[Turn]) -> set[str]:
             else:
                 waiting.discard(run_id)
                 given_up.discard(run_id)
-    return given_up | orphans
+    if not (seen or given_up):
+        return before.half_runs, before.waiting_runs
+    halves = given_up | orphans
+    if not seen.isdisjoint(before.half_runs) or any(map(seam.names.count, halves)):
+        raise CrossesSeam
+    seam.names = seam.names.plus(seen)
+    return before.half_runs | halves, frozenset(waiting)
 
 
 def _block(piece: Piece, speaker: str, omitted: Omissions) -> Part | str:

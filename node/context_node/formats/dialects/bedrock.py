@@ -9,9 +9,11 @@ as in Bedrock's own JSON.
 import re
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from context_node.formats.acceptance import CACHE_MARKS_MAX, ModelRules
+from context_node.formats.cache_marks import Marked
 from context_node.formats.dialects.anthropic import input_object
 from context_node.formats.media import BEDROCK_FORMATS, Media
 from context_node.formats.messages import (
@@ -40,6 +42,7 @@ from context_node.formats.pieces import (
     Piece,
     contents,
 )
+from context_node.formats.seams import CrossesSeam
 from context_node.formats.turns import (
     AS_USER,
     ASSISTANT,
@@ -261,16 +264,17 @@ def _file_block(media: Media, rest: Part) -> Part:
 
 def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
     """`{"system": […], "messages": […]}`, for `converse` and `converse_stream`."""
-    writer = _Writer(rules, omitted)
+    writer = _Writer(arranged, rules, omitted)
     for turn in arranged.turns:
         writer.write(turn)
+    writer.move_seam()
     return {"system": writer.system, "messages": writer.messages}
 
 
 class _Writer:
     """Writes turn after turn. In a request, user and assistant take turns."""
 
-    def __init__(self, rules: ModelRules, omitted: Omissions) -> None:
+    def __init__(self, arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> None:
         self.system: list[Part] = []
         self.messages: list[dict[str, Any]] = []
         self._rules = rules
@@ -280,7 +284,14 @@ class _Writer:
         self._last: list[Piece] = []
         """The last piece of the last message, if there is one."""
         self._names: Counter[str] = Counter()
-        self._cache_points: list[tuple[list[Part], Part, Piece]] = []
+        """Of the documents behind the seam."""
+        self._seam = arranged.seam
+        self._marked = arranged.marked
+
+    def move_seam(self) -> None:
+        self._seam.names = self._seam.names.plus(self._names.elements())
+        if self.messages:
+            self._seam.role = self.messages[-1]["role"]
 
     def _is(self, families: tuple[str, ...]) -> bool:
         return self._rules.model.startswith(families)
@@ -288,7 +299,7 @@ class _Writer:
     def write(self, turn: Turn) -> None:
         speaker = turn.speaker
         if speaker == SYSTEM and not self._rules.is_history:
-            speaker = USER if self.messages else SYSTEM
+            speaker = USER if self.messages or self._seam.role else SYSTEM
         if speaker != turn.speaker:
             self._omitted.add_message(turn.message, AS_USER)
         if turn.pieces and request_members(turn.pieces[0].original or {}, "role", "content"):
@@ -349,6 +360,8 @@ class _Writer:
         """The list to which the speaker's next blocks are added."""
         if speaker == SYSTEM and not self._rules.is_history:
             return self.system
+        if not self.messages and speaker == self._seam.role:
+            raise CrossesSeam
         last = self.messages[-1] if self.messages and not self._rules.is_history else None
         content: list[Part] = []
         if last and last["role"] == speaker:
@@ -362,18 +375,17 @@ class _Writer:
         return content
 
     def _add_cache_point(self, content: list[Part], block: Part, piece: Piece) -> None:
-        """The oldest one in the messages gives way. No cache depends on it."""
         before = piece.message["parts"][piece.position - 1]
         if "document" in content[-1] and before["type"] == "text" and before["text"].isspace():
             content.append({"text": before["text"]})  # Few documents take a point right behind.
         content.append(block)
-        points = self._cache_points
-        points.append((content, block, piece))
-        if len(points) > self._rules.cache_marks:
-            first = next((at for at, each in enumerate(points) if each[0] is not self.system), 0)
-            holder, oldest, marker = points.pop(first)
-            holder[:] = [each for each in holder if each is not oldest]
-            self._omitted.add(marker, f"Bedrock takes {CACHE_MARKS_MAX} cache points")
+        self._marked.append(
+            Marked(1, content is self.system, partial(self._unmark, content, block, piece))
+        )
+
+    def _unmark(self, content: list[Part], point: Part, piece: Piece) -> None:
+        content[:] = [each for each in content if each is not point]
+        self._omitted.add(piece, f"Bedrock takes {CACHE_MARKS_MAX} cache points")
 
     def _block(self, piece: Piece, speaker: str) -> Part | str:
         """The block of a piece, or why there is none."""
@@ -405,9 +417,10 @@ class _Writer:
             return block
         words = re.sub(r"[^A-Za-z0-9()\[\]-]+", " ", given)[:NAME_CHARACTERS_MAX].strip()
         name = base = words or "document"
-        while name in self._names:
+        earlier = self._seam.names
+        while name in self._names or earlier.count(name):
             self._names[base] += 1
-            name = f"{base} ({self._names[base]})"
+            name = f"{base} ({self._names[base] + earlier.count(base)})"
         self._names[name] += 1
         if name != given and _is_own(piece):
             self._omitted.add(piece, "a document's name that Bedrock refuses is changed")

@@ -39,6 +39,7 @@ from context_node.formats.pieces import (
     Piece,
     text_and_media,
 )
+from context_node.formats.seams import CrossesSeam
 from context_node.formats.turns import (
     ASSISTANT,
     SYSTEM,
@@ -226,9 +227,13 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
     """`{"system_instruction": …, "contents": […]}`, for `generate_content` (the first goes into its
     config). `system_instruction` is None if there is none."""
     system: list[Part] = []
-    contents: list[_Content] = []
+    seam = arranged.seam
+    before: _Content | None = seam.of_dialect
+    contents = [before] if before else []
     for turn in arranged.turns:
         if turn.speaker == SYSTEM and rules.system != ANYWHERE:
+            if before:
+                raise CrossesSeam
             system += [{"text": piece.text} for piece in turn.pieces if piece.kind == TEXT]
             for piece in turn.pieces:
                 if piece.kind != TEXT:
@@ -238,7 +243,9 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
         else:
             parts = _parts(turn.pieces, rules, omitted) or [{"text": left_out(turn.pieces)}]
             _say(contents, _Content(turn.speaker, list(turn.pieces), parts), rules)
-    written = [_content(each, omitted) for each in contents]
+    written = [_content(each, omitted) for each in contents if each is not before]
+    if written:
+        seam.of_dialect = _outline(contents[-1])
     return {"system_instruction": {"parts": system} if system else None, "contents": written}
 
 
@@ -246,6 +253,14 @@ class _Content(NamedTuple):
     role: str
     pieces: list[Piece]
     parts: list[Part]
+
+
+def _outline(content: _Content) -> _Content:
+    """Stands for the last content before a seam. It has no parts, and of its first and last piece
+    only what `_say` reads."""
+    ends = content.pieces[:1] + content.pieces[-1:]
+    pieces = [Piece(each.kind, {}, {}, 0, original=each.original and {}) for each in ends]
+    return _Content(content.role, pieces, [])
 
 
 def _content(content: _Content, omitted: Omissions) -> dict[str, Any]:
@@ -266,6 +281,8 @@ def _say(contents: list[_Content], said: _Content, rules: ModelRules) -> None:
         else:
             joins = before.message is first.message or any(one.kind == CALL for one in said.pieces)
     if last and joins:
+        if not last.parts:
+            raise CrossesSeam
         last.pieces.extend(said.pieces)
         last.parts.extend(said.parts)
     elif said.parts:

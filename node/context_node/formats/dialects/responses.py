@@ -5,9 +5,8 @@ message of its own in the store. Items that call a tool, and their outputs, beco
 whatever the tool is; the others are kept as they are.
 """
 
-from collections.abc import Collection
 from itertools import groupby
-from typing import Any
+from typing import Any, NamedTuple
 
 from context_node.formats.acceptance import ModelRules
 from context_node.formats.dialects.openai import arguments_style, arguments_text, arguments_value
@@ -36,6 +35,7 @@ from context_node.formats.pieces import (
     Piece,
     contents,
 )
+from context_node.formats.seams import Seam
 from context_node.formats.turns import (
     ASSISTANT,
     SYSTEM,
@@ -172,20 +172,24 @@ def _result_item(part: Part, call_id: str, value: Any) -> dict[str, Any]:
 def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
     """`{"input": […]}`, for `responses.create`."""
     items: list[dict[str, Any]] = []
-    answers = _Answers(omitted, _seqs(arranged))
+    answers = _Answers(arranged, omitted)
     for turn in arranged.turns:
         if turn.speaker == ASSISTANT:
             items += answers.write_items(turn)
         else:
             answers.end_response()
             items += _said(turn, omitted)
+    answers.move(arranged.seam)
     return {"input": items}
 
 
-def _seqs(arranged: Arrangement) -> set[int | None]:
-    """The seqs of the messages that are in the window."""
-    pieces = (piece for turn in arranged.turns for piece in (*turn.pieces, *turn.results))
-    return {0, *(piece.message["seq"] for piece in pieces)}
+class _Before(NamedTuple):
+    """What stands before a seam. `Seam.names` has the ids of its reasoning."""
+
+    newest_seq: int = 0
+    """Of the messages of which something is sent."""
+    has_reasoning: bool = False
+    lost_reasoning: bool = False
 
 
 def _said(turn: Turn, omitted: Omissions) -> list[dict[str, Any]]:
@@ -247,12 +251,18 @@ class _Answers:
     it.
     """
 
-    def __init__(self, omitted: Omissions, seqs: Collection[int | None]) -> None:
+    def __init__(self, arranged: Arrangement, omitted: Omissions) -> None:
+        newest, self._has_reasoning, self._lost_reasoning = arranged.seam.of_dialect or _Before()
         self._omitted = omitted
-        self._seqs = seqs
-        self._has_reasoning = False
-        self._lost_reasoning = False
+        pieces = (piece for turn in arranged.turns for piece in (*turn.pieces, *turn.results))
+        self._seqs: set[int] = {0, newest, *(piece.message["seq"] or 0 for piece in pieces)}
+        """Of the messages that are in the window."""
+        self._earlier_ids = arranged.seam.names
         self._reasoning_ids: set[str] = set()
+
+    def move(self, seam: Seam) -> None:
+        seam.names = self._earlier_ids.plus(self._reasoning_ids)
+        seam.of_dialect = _Before(max(self._seqs), self._has_reasoning, self._lost_reasoning)
 
     def end_response(self) -> None:
         """What follows has no reasoning so far. A response may be several turns: a text and calls
@@ -357,9 +367,12 @@ class _Answers:
         self._has_reasoning, self._lost_reasoning = item is not None, item is None
         if item is None:
             return "reasoning that only OpenAI has: ask for reasoning.encrypted_content"
-        if str(item.get("id")) in self._reasoning_ids and piece.original is None:
+        item_id = str(item.get("id"))
+        if piece.original is None and (
+            item_id in self._reasoning_ids or self._earlier_ids.count(item_id)
+        ):
             return "reasoning that is there already"  # the AI SDK splits it into its summaries
-        self._reasoning_ids.add(str(item.get("id")))
+        self._reasoning_ids.add(item_id)
         return item
 
     def _is_whole(self, call: Piece) -> bool:
