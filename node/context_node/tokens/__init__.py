@@ -10,6 +10,7 @@ start-up: loading a vocabulary takes up to 0.5 s and 50 MiB.
 from context_node.tokens.counting import (
     SLICE_CHARS_MAX,
     THREAD_CHARS_MIN,
+    Tally,
     count_json,
     count_outputs,
     count_part,
@@ -17,6 +18,7 @@ from context_node.tokens.counting import (
     count_text,
     distribute,
     needs_thread,
+    with_markup,
 )
 from context_node.tokens.encodings import (
     TOKENIZERS,
@@ -36,6 +38,7 @@ __all__ = [
     "SLICE_CHARS_MAX",
     "THREAD_CHARS_MIN",
     "TOKENIZERS",
+    "Tally",
     "UnknownTokenizer",
     "count_json",
     "count_outputs",
@@ -48,6 +51,7 @@ __all__ = [
     "is_loaded",
     "needs_thread",
     "preload",
+    "with_markup",
 ]
 
 

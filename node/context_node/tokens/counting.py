@@ -11,8 +11,10 @@ makes the tokenizer fail.
 """
 
 import re
-from collections.abc import Mapping, Sequence
-from typing import Any, Final, cast
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
@@ -42,6 +44,9 @@ THREAD_CHARS_MIN: Final = 32 * 1024
 other clients. Up to this length it takes at most about 9 ms (hostile text; English: 1 ms). tiktoken
 releases the GIL while it counts."""
 
+TALLY_CHARS_MIN: Final = 256
+"""Shorter texts are always counted whole."""
+
 SUMMARY_FRAME_TOKENS: Final = 80
 """What Anthropic bills for its own words around a `compaction` block."""
 
@@ -62,11 +67,14 @@ def count_text(tokenizer: str, text: str) -> int:
 
     Raises UnknownTokenizer.
     """
-    if len(text) <= SLICE_CHARS_MAX:
+    tally = _tally.get() if len(text) > TALLY_CHARS_MIN else None
+    if tally is None and len(text) <= SLICE_CHARS_MAX:
         return short_counter(tokenizer)(text)
     estimate = ESTIMATES.get(tokenizer)
     if estimate is not None:
         return estimate.of(text, count_text(estimate.vocabulary, text))
+    if tally is not None:
+        return tally.count(tokenizer, text)
     # The longest texts are counted in a thread, which would wait for the GIL after each new word.
     by_word = len(text) <= THREAD_CHARS_MIN
     count = short_counter(tokenizer) if by_word else token_counter(tokenizer)
@@ -78,6 +86,74 @@ def count_text(tokenizer: str, text: str) -> int:
     return total
 
 
+class _Counted(NamedTuple):
+    """A text with its count, and the position from which its successor is counted."""
+
+    text: str = ""
+    tokens: int = 0
+    shared: int = 0
+    """The number of first characters on which the fields below depend."""
+    slice_start: int = 0
+    position: int = 0
+    """A token ends here."""
+    tokens_before: int = 0
+
+
+class Tally:
+    """Counts texts that grow. Each round costs as much as the text that is new, and what follows it
+    in the same JSON. The counts are exactly those without a tally.
+
+        with tally.round():
+            cost = count_part(tokenizer, part)
+    """
+
+    def __init__(self) -> None:
+        self._former: dict[tuple[str, str], _Counted] = {}
+        self._present: dict[tuple[str, str], _Counted] = {}
+
+    @contextmanager
+    def round(self) -> Iterator[None]:
+        """Make `count_text` continue the counts of the round before."""
+        self._former, self._present = self._present, {}
+        token = _tally.set(self)
+        try:
+            yield
+        finally:
+            _tally.reset(token)
+
+    def count(self, vocabulary: str, text: str) -> int:
+        """As `count_text`. A text is known again by its beginning."""
+        key = vocabulary, text[:TALLY_CHARS_MIN]
+        known = self._present.get(key) or self._former.get(key) or _Counted()
+        if known.text != text:
+            known = _count_on(short_counter(vocabulary), known, text)
+        self._present[key] = known
+        return known.tokens
+
+
+_tally: ContextVar[Tally | None] = ContextVar("tally", default=None)
+
+
+def _count_on(count: Callable[[str], int], known: _Counted, text: str) -> _Counted:
+    """Count the successor of a text, in the same slices as `count_text`."""
+    former, _, shared, start, position, total = known
+    if not text.startswith(former[:shared]):
+        shared = start = position = total = 0
+    # What two forms share, the next one has too. What follows, such as the end of a JSON, may move.
+    while shared < len(former) and text.startswith(former[shared : shared + 32], shared):
+        shared = min(shared + 32, len(former))
+    while start + SLICE_CHARS_MAX < shared:
+        start = _slice_end(text, start)
+        total, position = total + count(text[position:start]), start
+    if match := _TOKEN_END.match(text, position, shared):
+        total, position = total + count(text[position : match.end()]), match.end()
+    tokens, begin, end = total, position, start
+    while end < len(text):
+        end = _slice_end(text, end)
+        tokens, begin = tokens + count(text[begin:end]), end
+    return _Counted(text, tokens, shared, start, position, total)
+
+
 def count_json(tokenizer: str, value: Any) -> int:
     """Tokens of the compact JSON of `value`. Raises UnknownTokenizer."""
     return count_text(tokenizer, _compact_json(value))
@@ -86,7 +162,6 @@ def count_json(tokenizer: str, value: Any) -> int:
 def count_parts(tokenizer: str, parts: Sequence[Mapping[str, Any]], model: str = "") -> list[int]:
     """The cost of each part of a message for `model`, in order. The first one that costs anything
     has what a chat template adds to the message. Raises UnknownTokenizer."""
-    markup = find_rates(tokenizer, model).template.message if model else 0
     if len(parts) == 1:
         part = parts[0]
         if (
@@ -94,8 +169,14 @@ def count_parts(tokenizer: str, parts: Sequence[Mapping[str, Any]], model: str =
             and type(text := part.get("text")) is str
             and len(text) <= SLICE_CHARS_MAX
         ):
+            markup = find_rates(tokenizer, model).template.message if model else 0
             return [short_counter(tokenizer)(text) + markup]
-    counts = [count_part(tokenizer, part, model) for part in parts]
+    return with_markup(tokenizer, [count_part(tokenizer, part, model) for part in parts], model)
+
+
+def with_markup(tokenizer: str, counts: list[int], model: str) -> list[int]:
+    """`count_parts` from the results of `count_part`. Changes `counts`."""
+    markup = find_rates(tokenizer, model).template.message if model else 0
     if markup and any(counts):
         counts[counts.index(next(filter(None, counts)))] += markup
     return counts
@@ -236,10 +317,10 @@ def count_outputs(
     return costs
 
 
-def needs_thread(parts: Sequence[Mapping[str, Any]]) -> bool:
+def needs_thread(parts: Sequence[Mapping[str, Any]], chars_max: int = THREAD_CHARS_MIN) -> bool:
     """Whether counting these parts may block an event loop for too long: whether they have more
-    than `THREAD_CHARS_MIN` characters, or may have a file to read. Stops at the limit."""
-    left = THREAD_CHARS_MIN
+    than `chars_max` characters, or may have a file to read. Stops at the limit."""
+    left = chars_max
     pending: list[Any] = list(parts)
     while pending:
         value = pending.pop()
