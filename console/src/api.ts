@@ -140,10 +140,20 @@ export function follow(
       if (attempt === attempts) lose();
       return;
     }
+    let newest: Message;
     source.addEventListener("message", (event) => {
-      const message: Message = JSON.parse(event.data);
-      cursor = Math.max(cursor, message.seq);
-      on.message(message);
+      newest = JSON.parse(event.data);
+      cursor = Math.max(cursor, newest.seq);
+      on.message(newest);
+    });
+    source.addEventListener("delta", (event) => {
+      newest = structuredClone(newest);
+      for (const { path, text, value } of JSON.parse(event.data).changes) {
+        const name = path.pop();
+        const holder = path.reduce((outer: any, step: string) => outer[step], newest);
+        holder[name] = text === undefined ? value : holder[name] + text;
+      }
+      on.message(newest);
     });
     source.addEventListener("context", on.window);
     source.addEventListener("compaction", on.window);

@@ -148,8 +148,15 @@ test("an answer grows in a second tab", async () => {
   await missing.waitFor();
   await node.call("POST", path, text("user", "Where is my order?"));
   await page.getByText("Where is my order?").waitFor();
-  await node.call("POST", path, text("assistant", "It is", { id: "a", open: true }));
+  const first = await node.call("POST", path, text("assistant", "It is", { id: "a", open: true }));
   await page.getByText("It is", { exact: true }).waitFor();
+  const changes = [{ path: ["content"], text: " on" }];
+  await node.call("POST", "/contexts/live/deltas", {
+    id: "a",
+    base_version: first.version,
+    changes,
+  });
+  await page.getByText("It is on", { exact: true }).waitFor();
   await node.call("POST", path, text("assistant", "It is on its way.", { id: "a" }));
   await page.getByText("It is on its way.").waitFor();
   await page.getByText("The model gets all 2 messages").waitFor();

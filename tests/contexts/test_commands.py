@@ -22,10 +22,12 @@ from context_node.contexts.shard.commands import (
     Command,
     Compare,
     CopyPolicy,
+    CountCuts,
     Defaults,
     DeletePolicyCommand,
     FailRun,
     ForkContext,
+    GrowMessage,
     KeepMessages,
     KeyUse,
     NoteArchived,
@@ -100,6 +102,16 @@ GOLDEN: list[tuple[Command, str]] = [
     (
         ReportUsage("c", 1, RULES, -2, KEY),
         "96a775736167652f31a163019401020304fe92a16bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b",
+    ),
+    (
+        GrowMessage("c", 1, RULES, 2, 3, PREPARED, (b"a", (4, 5)), b"d", True),
+        "9ba667726f772f31a163019401020304020399a475736572c40d22726f6c65223a22757365722209919b"
+        "00a47465787405a0a0c2c200c20090c41064646464646464646464646464646464a16dc308c392c40161"
+        "920405c40164c390",
+    ),
+    (
+        CountCuts("c", 1, RULES, 2, 3, PREPARED.marks),
+        "97a6637574732f31a1630194010203040203919b00a47465787405a0a0c2c200c20090",
     ),
     (Tombstone("c", 1, RULES), ("94ab746f6d6273746f6e652f31a163019401020304")),
     (Purge("c", 1, RULES), ("94a770757267652f31a163019401020304")),

@@ -15,13 +15,13 @@ from context_node.contexts.api.errors import (
     PolicyNotFound,
     Unavailable,
 )
-from context_node.contexts.api.requests import PutPolicy
+from context_node.contexts.api.requests import Append, Delta, NewText, PutPolicy
 from context_node.contexts.api.views import Frame
 from context_node.replication.shards import shard_for
 from context_node.service.streams import remote_subscriptions
 from context_node.service.streams.remote_subscriptions import RemoteSubscription, SubscriptionServer
 from support.nodes.clusters import TestCluster, until
-from support.nodes.running_nodes import NodeLife, append, run
+from support.nodes.running_nodes import NodeLife, append, message, run
 
 SHARDS = 4
 
@@ -86,6 +86,28 @@ def test_a_node_without_the_shard_serves_the_same_stream(tmp_path: Path) -> None
         with pytest.raises(CursorAhead):
             await empty.service.subscribe("d", 9)
         local.close()
+        await cluster.stop()
+
+    run(check())
+
+
+def test_h4_deltas_pass_through_other_nodes_and_survive_their_leader(tmp_path: Path) -> None:
+    async def check() -> None:
+        cluster, empty = await with_an_empty_node(tmp_path)
+        first = Append([message("It is", "assistant", id="a", open=True)], create=True)
+        version = (await empty.service.append("c", first)).version
+        remote = await empty.service.subscribe("c", 0, "openai")
+        await take_frames(remote, 2)
+        delta = Delta("a", version, [NewText(["content"], " on")])
+        result = await empty.service.append_delta("c", delta)
+        (frame,) = await take_frames(remote, 1)
+        assert b'{"path":["messages",0,"content"],"text":" on"}' in frame.data
+        remote.close()
+        await (await cluster.leader(shard_for("c", SHARDS))).kill()
+        assert await until(lambda: empty.service.append_delta("c", delta)) == result
+        last = Delta("a", result.version, [NewText(["content"], " time")], open=False)
+        await until(lambda: empty.service.append_delta("c", last))
+        assert b'"It is on time"' in (await empty.service.tail("c", 0, 1)).messages[0]
         await cluster.stop()
 
     run(check())

@@ -1,8 +1,8 @@
 """Clients whose newest message grows, and the checks of what they see.
 
-Each message has one client, which saves its next form when the last one is acknowledged. So a read
-never returns an earlier form than one that was acknowledged before, and a message that others
-follow never changes (H1).
+Each message has one client, which saves its next form, whole or as a delta, when the last one is
+acknowledged. So a read never returns an earlier form than one that was acknowledged before, and a
+message that others follow never changes (H1).
 """
 
 import asyncio
@@ -17,8 +17,11 @@ from context_node.contexts.api.errors import (
     ApiError,
     ContextNotFound,
     IdempotencyConflict,
+    VersionConflict,
 )
-from context_node.contexts.api.requests import Append
+from context_node.contexts.api.requests import Append, Delta, NewText
+from context_node.contexts.api.results import Appended
+from context_node.service.service import Service
 from support.nodes.running_nodes import message
 
 if TYPE_CHECKING:
@@ -39,6 +42,8 @@ class GrowingMessages:
         self._validator = clients.validator
         self._names = 0
         self.forms: dict[tuple[str, int], tuple[str, int]] = {}
+        self._sent: dict[str, int] = {}
+        """The last form that was sent, by id. A delta that acts twice would exceed it."""
         self._sealed: dict[tuple[str, int], bytes] = {}
 
     async def append(self, chosen: Random) -> None:
@@ -46,29 +51,41 @@ class GrowingMessages:
         context = chosen.choice(GROWING)
         self._names += 1
         name, count = f"g{self._names}", chosen.randint(1, FORMS_MAX)
-        saved: list[Append] = []
+        saved: list[Append | Delta] = []
+        version: int | None = None
         for form in range(1, count + 1):
-            grown = message(f"{name} {form}", "assistant", id=name, open=form < count)
+            grown = message(f"{name} {'x' * form}", "assistant", id=name, open=form < count)
             following = [message(f"{name}-after 1", id=f"{name}-after")] if form == count else []
-            request = Append([grown, *following], batch=bool(following), create=True)
-            if not await self._save(chosen, context, request, (name, form)):
+            request: Append | Delta = Append(
+                [grown, *following], batch=bool(following), create=True
+            )
+            if version is not None and chosen.random() < 0.6:
+                request = Delta(name, version, [NewText(["content"], "x")], open=form < count)
+            self._sent[name] = form
+            version = await self._save(chosen, context, request, (name, form))
+            if version is None:
                 return
             saved.append(request)
             if chosen.random() < 0.1:
                 await self._repeat(chosen, context, chosen.choice(saved))
 
     async def _save(
-        self, chosen: Random, context: str, request: Append, saved: tuple[str, int]
-    ) -> bool:
-        """Returns whether the form was acknowledged."""
+        self, chosen: Random, context: str, request: Append | Delta, saved: tuple[str, int]
+    ) -> int | None:
+        """Returns the version if the form was acknowledged."""
         clients, validator = self._clients, self._validator
         for _ in range(ATTEMPTS):
             life = chosen.choice(clients.world.lives)
             try:
-                result = await clients.ask(life, lambda service: service.append(context, request))
-            except IdempotencyConflict:
+                result = await clients.ask(life, lambda service: _send(service, context, request))
+            except (IdempotencyConflict, VersionConflict) as error:
+                validator.check(
+                    isinstance(request, Append) or "sealed" in error.message,
+                    "H4",
+                    f"a delta on the acknowledged form was refused: {error.message}",
+                )
                 validator.mark("a sealed message refused to grow")
-                return False
+                return None
             except ApiError:
                 await asyncio.sleep(0.05)
             except clients.failures:
@@ -83,14 +100,14 @@ class GrowingMessages:
                 )
                 self.forms[context, result.first_seq] = saved
                 validator.mark("a message has grown", saved[1] > 1)
-                return True
-        return False
+                return int(result.version)
+        return None
 
-    async def _repeat(self, chosen: Random, context: str, request: Append) -> None:
+    async def _repeat(self, chosen: Random, context: str, request: Append | Delta) -> None:
         """H4: a request that the network repeats changes nothing."""
         life = chosen.choice(self._clients.world.lives)
         with suppress(ApiError, *self._clients.failures):
-            await self._clients.ask(life, lambda service: service.append(context, request))
+            await self._clients.ask(life, lambda service: _send(service, context, request))
             self._validator.mark("a form of a message was repeated")
 
     async def read(self, chosen: Random) -> None:
@@ -140,7 +157,7 @@ class GrowingMessages:
             name, form = found["parts"][0]["text"].split()
             wanted = known.get(seq, (name, 0))
             self._validator.check(
-                name == wanted[0] and int(form) >= wanted[1],
+                name == wanted[0] and wanted[1] <= len(form) <= self._sent.get(name, 1),
                 "H1",
                 f"{where} returns message {seq} of {context} as {name} {form}, but {wanted} was"
                 " acknowledged",
@@ -152,3 +169,9 @@ class GrowingMessages:
                     f"{where} returns another message {seq} of {context} than before, although"
                     " others follow it",
                 )
+
+
+async def _send(service: Service, context: str, request: Append | Delta) -> Appended:
+    if isinstance(request, Delta):
+        return await service.append_delta(context, request)
+    return await service.append(context, request)

@@ -61,6 +61,7 @@ __all__ = [
     "Step",
     "Writer",
     "Written",
+    "as_it_came",
     "begin",
     "has_source",
     "read",
@@ -145,6 +146,11 @@ def write_history(messages: Sequence[Message], format: str) -> list[Any]:
         else:
             written += [original for _, original in run]
     return written
+
+
+def as_it_came(message: Message) -> dict[str, Any]:
+    """A message with a `source` as its client wrote it, in the format that the source names."""
+    return rebuild_original(message, DIALECTS[message["source"]["format"]].build_message)
 
 
 def _tool_names(messages: Sequence[Message]) -> dict[str, str]:

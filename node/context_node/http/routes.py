@@ -8,6 +8,7 @@ from context_node.http.handlers import (
     cluster,
     compactions,
     contexts,
+    deltas,
     health,
     messages,
     policies,
@@ -124,6 +125,16 @@ def message_routes() -> tuple[Route, ...]:
             "replicas, and applied. An `Idempotency-Key` or message `id`s make retries safe. With "
             "`window`, the response has the window after the append.",
             handler=messages.append, query=queries.AppendQuery, body=bodies.AppendBody,
+            responses={201: responses.AppendResponse},
+            errors=WRITE_ERRORS,
+        ),
+        Route(
+            method="POST", path=CONTEXT + "/deltas", name="appendDelta", tag="Messages",
+            scope=Scope.WRITE, is_frequent=True,
+            is_write=True, summary="Add text to the open message",
+            description="It has the effect of an append of the whole message. A retry is safe. "
+            "After 409, append the whole message.",
+            handler=deltas.append, body=bodies.DeltaBody,
             responses={201: responses.AppendResponse},
             errors=WRITE_ERRORS,
         ),

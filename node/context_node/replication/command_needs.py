@@ -1,6 +1,6 @@
 """What a command needs: free space before it is proposed, and stored data before it is applied."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.commands import (
@@ -8,8 +8,10 @@ from context_node.contexts.shard.commands import (
     BeginRun,
     Command,
     Compare,
+    CountCuts,
     FailRun,
     ForkContext,
+    GrowMessage,
     KeepMessages,
     KeyUse,
     NoteArchived,
@@ -18,16 +20,24 @@ from context_node.contexts.shard.commands import (
     Purge,
     PurgeEverywhere,
     RestoreContext,
+    StoredMessage,
     Tombstone,
     UseArchive,
 )
-from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.context import Context, IdRow
 from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found
 from context_node.storage.state.mapping import key_row
 from context_node.storage.state.state_store import StateStore
 
 MakesRoom = (
-    Tombstone | Purge | PurgeEverywhere | NoteArchived | UseArchive | ClusterCommand | Compare
+    Tombstone
+    | Purge
+    | PurgeEverywhere
+    | NoteArchived
+    | UseArchive
+    | ClusterCommand
+    | Compare
+    | CountCuts
 )
 """Commands that a full disk still takes: they let data go, or need almost no space."""
 
@@ -57,6 +67,11 @@ def found_for(
     if isinstance(command, AppendMessages):
         key = command.key
         ids = [message.id for message in command.messages if message.id is not None]
+    elif isinstance(command, GrowMessage | CountCuts):
+        if (context := context_of(command.context_id)) is None:
+            return NOTHING_FOUND
+        ids = [command.message.id or ""] if isinstance(command, GrowMessage) else []
+        return Found(None, id_rows(context, ids, store), open_message(context, store))
     elif isinstance(command, NoteArchived):
         for mark in command.archived:
             context_of(mark.context_id)
@@ -74,3 +89,21 @@ def found_for(
     if key is not None and key.key not in context.fresh_keys:
         known = key_row(store.key(context.ordinal, key.key))
     return Found(known, store.message_ids(context.ordinal, ids, context.meta.sources))
+
+
+def id_rows(context: Context, ids: Sequence[str], store: StateStore) -> dict[str, IdRow]:
+    """The present rows of the known ones among these message ids."""
+    fresh = {name: context.fresh_ids[name] for name in ids if name in context.fresh_ids}
+    others = [name for name in ids if name not in fresh]
+    return store.message_ids(context.ordinal, others, context.meta.sources) | fresh
+
+
+def open_message(context: Context, store: StateStore) -> StoredMessage | None:
+    """The present form of the context's open message, if it has one."""
+    seq = context.meta.open_seq
+    if not seq:
+        return None
+    if context.tail:
+        return StoredMessage(seq, *context.tail[-1][1:])
+    (row,) = store.messages(context.ordinal, [(seq, seq)], context.meta.sources)
+    return StoredMessage(*row)

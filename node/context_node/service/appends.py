@@ -8,7 +8,13 @@ from msgspec.structs import replace
 from context_node.contexts.api.errors import accepted
 from context_node.contexts.api.requests import Append
 from context_node.contexts.api.results import Appended, CommandResult, ErrorResult
-from context_node.contexts.shard.commands import AppendMessages, Defaults, KeyUse, PutConfig
+from context_node.contexts.shard.commands import (
+    AppendMessages,
+    Defaults,
+    GrowMessage,
+    KeyUse,
+    PutConfig,
+)
 from context_node.contexts.shard.configuration import first_config
 from context_node.contexts.shard.context import Config
 from context_node.contexts.shard.idempotency import key_use
@@ -16,6 +22,7 @@ from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.parts import encode_json
 from context_node.replication.replica import Replica
+from context_node.service.cut_counts import count_open_cuts
 from context_node.service.models import defaults_for
 from context_node.service.operations import Operations
 from context_node.service.preambles import count_policy
@@ -48,6 +55,12 @@ class Appends(Operations):
         messages = await self._parts.preparer.make(
             request.messages, config.tokenizer, request.key is not None, config.model
         )
+        context = replica.machine.contexts.get(context_id)
+        if context is not None and context.meta.has_cut_bounds:
+            only_id = messages[0].id if len(messages) == 1 else None
+            await count_open_cuts(
+                replica, context_id, self._parts.preparer, self._now_ms(), self._rules, only_id
+            )
         command = AppendMessages(
             context_id,
             self._now_ms(),
@@ -87,7 +100,9 @@ class Appends(Operations):
         await count_policy(replica, config.policy.ref, config.tokenizer, self._now_ms())
         return config
 
-    async def _propose_append(self, replica: Replica, command: AppendMessages) -> CommandResult:
+    async def _propose_append(
+        self, replica: Replica, command: AppendMessages | GrowMessage
+    ) -> CommandResult:
         """If the command has late results, propose it again with the calls that the window
         lacks."""
         result = await replica.propose(command)

@@ -2,9 +2,9 @@
 log."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -19,6 +19,8 @@ from context_node.contexts.window.parts import shown_part, with_short_arguments
 
 STEP_MESSAGES_MAX = 32
 """Number of short messages that are prepared in one step, in about a millisecond."""
+
+Result = TypeVar("Result")
 
 
 class MessagePreparer:
@@ -41,8 +43,12 @@ class MessagePreparer:
             first = await self.make(messages[:half], tokenizer, has_key, model)
             await next_slice()
             return first + await self.make(messages[half:], tokenizer, has_key, model)
+        return await self.in_thread(partial(prepare_all, messages, tokenizer, has_key, model))
+
+    async def in_thread(self, count: Callable[[], Result]) -> Result:
+        """Run a long count in one of the threads."""
         async with thread_job(), self._free:
-            return await asyncio.to_thread(prepare_all, messages, tokenizer, has_key, model)
+            return await asyncio.to_thread(count)
 
     async def recount(
         self, items: Sequence[Item], tokenizer: str, model: str, keeps_given: bool = True
@@ -97,7 +103,7 @@ def _prepare(message: NewMessage, tokenizer: str, has_key: bool, model: str) -> 
     beside: Mapping[int, int] = {}
     if message.source is not None:
         stored = {"role": message.role, "parts": message.parts, "source": message.source}
-        beside = _add_sent_beside(counted, stored, tokenizer, model)
+        beside = add_sent_beside(counted, stored, tokenizer, model)
     counts = counted
     if message.token_count is not None:
         counts = tokens.distribute(message.token_count, counted)
@@ -128,7 +134,7 @@ def _count_cuts(
     return tuple(costs_by_part)
 
 
-def _add_sent_beside(
+def add_sent_beside(
     counts: list[int], message: Mapping[str, Any], tokenizer: str, model: str
 ) -> dict[int, int]:
     """Add the cost of what goes back to a model because it came with the message. Returns the share
@@ -166,6 +172,6 @@ def _recount(
         return Recount(item.kind, item.seq, ())
     parts = [shown_part(part) for part in message["parts"]]
     counts = tokens.count_parts(tokenizer, parts, model)
-    beside = _add_sent_beside(counts, message, tokenizer, model)
+    beside = add_sent_beside(counts, message, tokenizer, model)
     cuts = _count_cuts(tokenizer, parts, counts, counts, beside, model)
     return Recount(item.kind, item.seq, tuple(counts), cuts)

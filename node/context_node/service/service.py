@@ -1,6 +1,7 @@
 """All operations of a node in one object, and whether the node serves."""
 
 from context_node.health.conditions import Readiness
+from context_node.service.deltas import Deltas
 from context_node.service.forks import Forks
 from context_node.service.operations import ServiceParts
 from context_node.service.policies import NamedPolicies
@@ -33,7 +34,7 @@ class NodeState:
         self.is_ready, self._reason = False, reason
 
 
-class Service(Steps, Previews, Forks, Restores, Reads, StreamReads, NamedPolicies, Workers):
+class Service(Steps, Deltas, Previews, Forks, Restores, Reads, StreamReads, NamedPolicies, Workers):
     """The operations of all groups. `Previews` brings those of `Writes`, and `Steps` those of
     `Appends` and `WindowReads`. In a cluster it also handles the calls of other nodes."""
 

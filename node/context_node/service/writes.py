@@ -51,6 +51,7 @@ from context_node.contexts.window.parts import encode_json, shown_part
 from context_node.replication.replica import Replica
 from context_node.service.calibration import may_be_a_sum
 from context_node.service.contexts import describe_context, find_context, find_view
+from context_node.service.cut_counts import count_open_cuts
 from context_node.service.models import defaults_for
 from context_node.service.operations import Operations
 from context_node.service.policies import check_numbers, policy_spec
@@ -193,6 +194,9 @@ class Writes(Operations):
     async def delete_context(self, context_id: str) -> None:
         """Tombstone a context. Idempotent."""
         replica = self._shards.replica_for(context_id)
+        await count_open_cuts(
+            replica, context_id, self._parts.preparer, self._now_ms(), self._rules
+        )
         accepted(await replica.propose(Tombstone(context_id, self._now_ms(), self._rules)))
 
     @write(On.SHARD_LEADER)

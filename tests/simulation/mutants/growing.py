@@ -4,6 +4,7 @@ from support.contexts.planted import Mutant
 
 APPENDING = "context_node.contexts.apply.appends"
 BATCHES = "context_node.archive.batches"
+DELTAS = "context_node.contexts.apply.deltas"
 IDEMPOTENCY = "context_node.contexts.shard.idempotency"
 
 MUTANTS = (
@@ -21,7 +22,12 @@ MUTANTS = (
     Mutant(
         "memory keeps the earlier form of a message that has grown",
         "H1",
-        ((APPENDING, "            context.tail.pop()\n", "            pass\n"),),
+        ((APPENDING, "        state.changes.drop_form(context)\n", ""),),
+    ),
+    Mutant(
+        "a delta that comes again is not recognised",
+        "H4",
+        ((DELTAS, "(first := find_form(row, delta_digest))", "(first := None)"),),
     ),
     Mutant(
         "the archive copies the open message",

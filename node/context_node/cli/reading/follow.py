@@ -20,6 +20,7 @@ async def follow(client: Client, path: str, cursor: int) -> AsyncIterator[dict[s
     connections are opened again. Raises `ResponseError`, or `RetriesExhausted` if the node stays
     unreachable."""
     failures = 0
+    message: dict[str, Any] = {}
     while True:
         try:
             async with client.stream(f"{path}/stream?cursor={cursor}", EVENT_STREAM) as content:
@@ -29,6 +30,10 @@ async def follow(client: Client, path: str, cursor: int) -> AsyncIterator[dict[s
                         message = msgspec.json.decode(data)
                         cursor = message["seq"]
                         yield message
+                    elif event == "delta":
+                        for change in msgspec.json.decode(data)["changes"]:
+                            message = _changed(message, change["path"], change)
+                        yield message
                     elif event == "purged":
                         return
         except RetriesExhausted:
@@ -36,6 +41,16 @@ async def follow(client: Client, path: str, cursor: int) -> AsyncIterator[dict[s
             if failures > FAILURES_MAX:
                 raise
             await client.pause(failures)
+
+
+def _changed(value: Any, path: list[Any], change: dict[str, Any]) -> Any:
+    """A copy of JSON with one change of a `delta` event."""
+    if not path:
+        return value + change["text"] if "text" in change else change["value"]
+    copy = value.copy()
+    inner = value.get(path[0]) if isinstance(value, dict) else value[path[0]]
+    copy[path[0]] = _changed(inner, path[1:], change)
+    return copy
 
 
 async def events(content: aiohttp.StreamReader) -> AsyncIterator[tuple[str, bytes]]:

@@ -79,6 +79,27 @@ class ReadWindow(msgspec.Struct, frozen=True, gc=False):
     """See `find_context`."""
 
 
+class NewText(msgspec.Struct, frozen=True, gc=False):
+    """Text for the end of a string. `path` leads to it in the message, as its client wrote that."""
+
+    path: Sequence[str | int]
+    text: str
+
+
+class Delta(msgspec.Struct, frozen=True, gc=False):
+    """The next form of the open message, as the text that it has more than the present one."""
+
+    message_id: str
+    base_version: int
+    """The version that the last save of the message has returned."""
+    changes: Sequence[NewText]
+    open: bool = True
+    window_version: int | None = None
+    """Both as in `NewMessage`."""
+    message_bytes_max: int = 1 << 20
+    metadata_bytes_max: int = 16 << 10
+
+
 class PolicyChoice(msgspec.Struct, frozen=True):
     """The policy that compacts a window: either `strategy` with its `config`, or `ref`, the name of
     a policy."""

@@ -190,8 +190,8 @@ class Listed(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """A frame of a stream. `event` is message, context, compaction, tombstoned, purged or gap;
-    `seq` is set for messages only; `data` is JSON."""
+    """A frame of a stream. `event` is message, delta, context, compaction, tombstoned, purged or
+    gap; `seq` is set for the first two; `data` is JSON."""
 
     event: str
     seq: int | None

@@ -237,7 +237,7 @@ def _mark_changes(
 ) -> None:
     """Note whether the newest message is open, and which earlier messages have changed (W6)."""
     meta = context.meta
-    meta.open_revision, meta.has_recorded_open = None, False
+    meta.open_revision, meta.has_recorded_open, meta.has_cut_bounds = None, False, False
     if added[-1].stays_open():
         meta.open_revision = former.revision if former is not None and len(added) == 1 else 0
     for call_seq in late:
@@ -285,20 +285,14 @@ def _record_message(
         fields = b'"revision":%d,%b' % (former.revision, fields)
         digest = with_former(digest, former.row)
         pinned = pinned or former.is_pinned
-        if context.tail:
-            context.tail.pop()
+        state.changes.drop_form(context)
     body = b'{"seq":%d,%b,"inserted_at":"%b"}' % (seq, fields, state.timestamp())
     info = Info(message.role, message.tokens, message.marks, meta.version, is_prompt)
     item = live_item(seq, body, info, pinned)
-    stored = info_encoder.encode(info)
-    row = (rowid(context.ordinal, seq), body, stored)
-    state.changes.messages.append(row)
-    state.changes.pending_bytes += len(body) + len(stored)
-    context.tail.append(row)
+    row = (rowid(context.ordinal, seq), body, info_encoder.encode(info))
+    state.changes.add_message(context, row)
     if message.id is not None:
-        id_row = IdRow(seq, meta.version, message.tokens, digest)
-        context.fresh_ids[message.id] = id_row
-        state.changes.message_ids.append((context.ordinal, message.id, id_row))
+        state.changes.put_id(context, message.id, IdRow(seq, meta.version, message.tokens, digest))
     return item
 
 

@@ -23,6 +23,7 @@ from context_node.contexts.apply.compaction import (
     rebuild,
     replace_messages,
 )
+from context_node.contexts.apply.deltas import count_cuts, grow
 from context_node.contexts.apply.forks import fork, keep
 from context_node.contexts.apply.restores import restore
 from context_node.contexts.compaction.plan import compact
@@ -39,9 +40,11 @@ from context_node.contexts.shard.commands import (
     Command,
     Compare,
     CopyPolicy,
+    CountCuts,
     DeletePolicyCommand,
     FailRun,
     ForkContext,
+    GrowMessage,
     KeepMessages,
     NoteArchived,
     PatchMetadataCommand,
@@ -105,6 +108,10 @@ class Machine(ShardState):
         self, index: int, command: Command, found: Found
     ) -> tuple[CommandResult, Event | None]:
         match command:
+            case GrowMessage():
+                return grow(self, index, command, found)
+            case CountCuts():
+                return count_cuts(self, command, found), None
             case PutConfig():
                 return self._put(index, command, found)
             case PatchMetadataCommand():
@@ -274,7 +281,7 @@ class Machine(ShardState):
             return Done(), None
         context.meta.status = TOMBSTONED
         context.meta.tombstoned_at_ms = self.clock_ms
-        context.meta.open_revision = None
+        context.meta.open_revision, context.meta.has_cut_bounds = None, False
         self.touch(context)
         return Done(), Event("tombstoned", context.id)
 

@@ -259,6 +259,7 @@ def _finish(
         prompt_seq=min(stored.meta.prompt_seq, own.last_seq),
         open_revision=stored.meta.open_revision if is_open else None,
         has_recorded_open=is_open,  # below
+        has_cut_bounds=is_open and stored.meta.has_cut_bounds,
         grown_seq=min(stored.meta.grown_seq, own.last_seq),
     )
     context.window = Window(

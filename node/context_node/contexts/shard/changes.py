@@ -7,8 +7,11 @@ moment neither loses nor repeats any.
 from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import TypeVar
 
 from context_node.contexts.shard.context import Context, IdRow, MessageRow
+
+Row = TypeVar("Row")
 
 SEQ_BITS = 32
 SEQ_MASK = (1 << SEQ_BITS) - 1
@@ -50,6 +53,27 @@ class Changes:
         """Note that the context's record changed."""
         self.contexts[context.id] = context
 
+    def add_message(self, context: Context, row: MessageRow) -> None:
+        """Store the context's newest message."""
+        self.messages.append(row)
+        self.pending_bytes += len(row[1]) + len(row[2])
+        context.tail.append(row)
+
+    def drop_form(self, context: Context) -> None:
+        """Drop the pending row of the context's newest message, which gets another one. So a flush
+        writes a growing message once."""
+        if context.tail:
+            row = context.tail.pop()
+            _remove_last(self.messages, row)
+            self.pending_bytes -= len(row[1]) + len(row[2])
+
+    def put_id(self, context: Context, message_id: str, row: IdRow) -> None:
+        """Store the row of a message id, in place of a pending one."""
+        if (pending := context.fresh_ids.get(message_id)) is not None:
+            _remove_last(self.message_ids, (context.ordinal, message_id, pending))
+        context.fresh_ids[message_id] = row
+        self.message_ids.append((context.ordinal, message_id, row))
+
     def trim(self, gone: dict[int, list[tuple[int, int]]]) -> None:
         """Delete messages, stored or pending: by ordinal, ranges of seq. A later trim of a context
         replaces an earlier one, because each begins at the first message; messages that came back
@@ -83,6 +107,14 @@ class Changes:
         self.rewrites = [row for row in self.rewrites if row[0] != ordinal or row[1] <= version]
         self.shares = [row for row in self.shares if row[1] != ordinal]
         self.purged.append(context.ordinal)
+
+
+def _remove_last(rows: list[Row], row: Row) -> None:
+    """Remove a row that is near the end."""
+    for position in reversed(range(len(rows))):
+        if rows[position] == row:
+            del rows[position]
+            return
 
 
 def _is_in(seq: int, ranges: Sequence[tuple[int, int]] | None) -> bool:

@@ -19,7 +19,9 @@ import msgspec
 from context_node.contexts.api.requests import RestoredMessage, RestoreEnd
 from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.prepared_messages import PreparedMessage
+from context_node.contexts.shard.splices import Splice
 from context_node.contexts.window.extents import Extent
+from context_node.contexts.window.parts import Mark
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleChange, Sizes
 
 
@@ -98,6 +100,38 @@ class AppendMessages(msgspec.Struct, frozen=True, gc=False, array_like=True, tag
     create: Defaults | None = None
     key: KeyUse | None = None
     found: tuple[FoundCall, ...] = ()
+
+
+class GrowMessage(msgspec.Struct, frozen=True, gc=False, array_like=True, tag="grow/1"):
+    """Replace the open message, as an append with its id does, by a form that has most of its
+    bytes. It applies only to the form that the context got at `base_version`."""
+
+    context_id: str
+    at_ms: int
+    rules: Rules
+    incarnation: int
+    base_version: int
+    message: PreparedMessage
+    """Without its `fields`."""
+    fields: tuple[Splice, ...]
+    """They are made from the body of the present form."""
+    delta_digest: bytes
+    """Of the request, to recognise a retry."""
+    has_cut_bounds: bool = False
+    """See `ContextMeta`."""
+    found: tuple[FoundCall, ...] = ()
+
+
+class CountCuts(msgspec.Struct, frozen=True, array_like=True, tag="cuts/1"):
+    """Give the open message exact costs for its cuts, in place of bounds. It applies only to the
+    form that the context got at `base_version`."""
+
+    context_id: str
+    at_ms: int
+    rules: Rules
+    incarnation: int
+    base_version: int
+    marks: tuple[Mark, ...]
 
 
 class Recount(msgspec.Struct, frozen=True, array_like=True):
@@ -367,6 +401,8 @@ class Compare(msgspec.Struct, frozen=True, array_like=True, tag="compare/1"):
 
 ContextCommand = (
     AppendMessages
+    | GrowMessage
+    | CountCuts
     | PutConfig
     | PatchMetadataCommand
     | ReportUsage

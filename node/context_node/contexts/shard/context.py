@@ -113,6 +113,8 @@ class ContextMeta(msgspec.Struct, array_like=True):
     """Of the instructions and tools in force: its own, or those of its policy."""
     preamble_revision: int = 0
     """The revision that last changed its own preamble; 0 if it never had one."""
+    has_cut_bounds: bool = False
+    """Whether the open message has upper bounds for the costs of its cuts, as deltas leave it."""
 
     @property
     def sealed_seq(self) -> int:

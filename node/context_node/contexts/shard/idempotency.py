@@ -11,7 +11,7 @@ from struct import Struct
 
 from context_node.contexts.api.errors import IdempotencyConflict
 from context_node.contexts.api.results import Appended, CommandResult
-from context_node.contexts.shard.commands import KeyUse, Rules
+from context_node.contexts.shard.commands import KeyUse, Rules, StoredMessage
 from context_node.contexts.shard.context import Context, IdRow, KeyRow
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 
@@ -22,6 +22,8 @@ class Found:
 
     key: KeyRow | None = None
     ids: Mapping[str, IdRow] = field(default_factory=dict)
+    opened: StoredMessage | None = None
+    """The open message, for commands that build on it."""
 
 
 NOTHING_FOUND = Found()
@@ -103,7 +105,8 @@ def first_result(messages: Sequence[PreparedMessage], rows: Mapping[str, IdRow])
 
 
 FORMER_MAX = 32
-"""Maximum number of former contents of a message whose retries are recognised."""
+"""Maximum number of former contents of a message whose retries are recognised. A delta counts as
+one more."""
 
 DIGEST_BYTES = 16
 _FORMER = Struct(f">{DIGEST_BYTES}sQQ")
@@ -116,6 +119,13 @@ def with_former(digest: bytes, former: IdRow) -> bytes:
     their versions and estimates. A late retry of a former content must not bring it back."""
     last = _FORMER.pack(former.digest[:DIGEST_BYTES], former.version, former.estimate)
     return (digest + last + former.digest[DIGEST_BYTES:])[:DIGESTS_BYTES_MAX]
+
+
+def with_delta(row: IdRow, delta_digest: bytes) -> IdRow:
+    """The row, in which `find_form` also finds the present content by the delta that made it."""
+    own, formers = row.digest[:DIGEST_BYTES], row.digest[DIGEST_BYTES:]
+    digests = own + _FORMER.pack(delta_digest, row.version, row.estimate) + formers
+    return IdRow(row.seq, row.version, row.estimate, digests[:DIGESTS_BYTES_MAX])
 
 
 def find_form(row: IdRow, digest: bytes) -> IdRow | None:

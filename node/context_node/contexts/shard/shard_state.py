@@ -51,6 +51,8 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     compaction."""
     grown: bool = False
     """Whether the first of `bodies` replaces the message with its seq."""
+    is_delta: bool = False
+    """Whether a delta has replaced it."""
 
 
 class ShardState:

@@ -38,6 +38,9 @@ FIELDS_MAX = 32
 NESTING_MAX = 12
 """Deeper JSON is cut as text, which bounds the time."""
 
+TOKENS_PER_CHAR_MAX = 4
+"""A character has at most four bytes, and a token at least one."""
+
 _COSTLY_SEQ = 7_390_581_746
 """Stands for the seq while cuts are counted. No real one has more tokens."""
 
@@ -90,6 +93,20 @@ def cut_part(part: Mapping[str, Any], depth: int, seq: int) -> Mapping[str, Any]
     """The part of message `seq` at a depth of `all_cuts`, from 1."""
     content = _content(part)
     return _with_content(part, content, _kept_chars(content)[depth - 1], seq)
+
+
+def cut_bounds(part: Mapping[str, Any], frame_tokens: int, tokens: int) -> tuple[int, ...]:
+    """Upper bounds for the costs of `all_cuts`, without counting. The part costs `tokens`, and at
+    most `frame_tokens` without its content."""
+    content = _content(part)
+    kept = _kept_chars(content) if content else ()
+    return tuple([min(tokens, frame_tokens + TOKENS_PER_CHAR_MAX * chars) for chars in kept])
+
+
+def part_frame(part: Mapping[str, Any]) -> dict[str, Any]:
+    """The members of a part that no cut makes shorter."""
+    cut = _REASONING_FIELDS if part_kind(part) == REASONING else _content(part)
+    return {name: value for name, value in part.items() if name not in cut}
 
 
 def cut_source(source: Mapping[str, Any]) -> dict[str, Any]:

@@ -81,7 +81,7 @@ async def _stream(request: web.Request) -> web.StreamResponse:
             field="Accept",
         )
     with environment.streams.slot(request[IDENTITY], Scope.READ) as slot:
-        source = _Source(environment, context_id, request.get(TICKET))
+        source = _Source(environment, context_id, query.format, request.get(TICKET))
         subscription: FrameSource = source
         await source.open(cursor)
         if query.format != "parts":
@@ -102,10 +102,13 @@ class _Source:
     It waits for a context that does not exist yet: a page may open the stream of a new chat before
     the first message."""
 
-    def __init__(self, environment: Environment, context_id: str, ticket: Ticket | None) -> None:
+    def __init__(
+        self, environment: Environment, context_id: str, format: str, ticket: Ticket | None
+    ) -> None:
         self._service = environment.service
         self._tickets = environment.tickets
         self._context_id = context_id
+        self._format = format
         self._ticket = ticket
         self._subscription: FrameSource | None = None
 
@@ -113,7 +116,7 @@ class _Source:
         """Subscribe if the context exists. Raises `ContextNotFound` if it was purged."""
         try:
             await self._check_incarnation()
-            subscription = await self._service.subscribe(self._context_id, cursor)
+            subscription = await self._service.subscribe(self._context_id, cursor, self._format)
         except ContextNotFound:
             if cursor > 0 or (self._ticket is not None and self._ticket.incarnation is not None):
                 raise  # The context has existed.

@@ -120,6 +120,28 @@ class AppendBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fal
     window: WindowBody | None = None
 
 
+class NewTextBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """Text for the end of a string. `path` has the names and indexes that lead to the string in the
+    message as you appended it, such as `["content", 0, "text"]`."""
+
+    path: Annotated[
+        list[str | Annotated[int, Meta(ge=0, le=SEQ_MAX)]], Meta(min_length=1, max_length=64)
+    ]
+    text: str
+
+
+class DeltaBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """The next form of the open message `id`, as the text that is new. `base_version` is the
+    `version` in the response to its last save. `open: false` seals it. `window_version` is as in an
+    append."""
+
+    id: MessageId
+    base_version: Version
+    changes: Annotated[list[NewTextBody], Meta(max_length=64)]
+    open: bool | None = None
+    window_version: Annotated[int, Meta(ge=0, le=SEQ_MAX)] | None = None
+
+
 class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The policy for compacting the window: either a `strategy` with its `config`, or `ref`, the
     name of a policy."""

@@ -7,6 +7,7 @@ import msgspec
 
 from context_node import formats
 from context_node.contexts.api.errors import InvalidRequest
+from context_node.service.streams.message_frames import shown
 
 _decode = msgspec.json.Decoder().decode
 _encode = msgspec.json.Encoder().encode
@@ -31,7 +32,4 @@ def history_as(messages: Sequence[bytes], format: str) -> list[bytes]:
 def message_as(message: bytes, format: str) -> bytes:
     """The JSON of one stored message in another format: `{"seq", "messages"}`, with
     `revision` if the message has grown."""
-    stored = _decode(message)
-    written = formats.write_history([stored], format)
-    position = {name: stored[name] for name in ("seq", "revision") if name in stored}
-    return _encode({**position, "messages": written})
+    return _encode(shown(message, format))

@@ -36,13 +36,14 @@ class FrameSource(Protocol):
 class StreamReads(WindowReads):
     """The operations on streams."""
 
-    async def subscribe(self, context_id: str, cursor: int) -> FrameSource:
+    async def subscribe(self, context_id: str, cursor: int, format: str = "parts") -> FrameSource:
         """Follow a context, beginning after the seq `cursor` (0: with the first message, -1: after
         the newest). The message at the cursor comes again if it has grown. Raises `CursorAhead` for
-        a cursor beyond the newest message."""
+        a cursor beyond the newest message. Deltas are for `format`; whole messages are as
+        stored."""
         if self._router is None or self._router.can_read(context_id):
-            return await self._subscribe_here(context_id, cursor)
-        node, handle = await self.open_stream(context_id, cursor)
+            return await self._subscribe_here(context_id, cursor, format)
+        node, handle = await self.open_stream(context_id, cursor, format)
         wait_s_max = self._router.wait_s_max
         return RemoteSubscription(
             lambda timeout_s: self.fetch_stream(node, handle, min(timeout_s, wait_s_max)),
@@ -54,10 +55,12 @@ class StreamReads(WindowReads):
         return SubscriptionServer()
 
     @read(On.SHARD_LEADER)
-    async def open_stream(self, context_id: str, cursor: int) -> tuple[int, int]:
+    async def open_stream(self, context_id: str, cursor: int, format: str) -> tuple[int, int]:
         """Open a stream for another node. Returns the number of this node, and a handle."""
         assert self._router is not None
-        handle = await self._followed.open(partial(self._subscribe_here, context_id, cursor))
+        handle = await self._followed.open(
+            partial(self._subscribe_here, context_id, cursor, format)
+        )
         return self._router.number, handle
 
     @read(On.NODE)
@@ -70,7 +73,7 @@ class StreamReads(WindowReads):
         """Close a stream of `open_stream`."""
         self._followed.close(handle)
 
-    async def _subscribe_here(self, context_id: str, cursor: int) -> Subscription:
+    async def _subscribe_here(self, context_id: str, cursor: int, format: str) -> Subscription:
         replica, context = await find_context(self._shards, context_id)
         check_whole(context)
         last_seq = context.meta.last_seq
@@ -113,6 +116,7 @@ class StreamReads(WindowReads):
             read=read_hot,
             read_cold=read_cold,
             state=state,
+            format=format,
         )
 
 

@@ -3,9 +3,10 @@
 The consumer pulls: a subscription stores only the last seq that it returned, and `next` reads the
 following messages from memory or the database. So a slow consumer costs no memory.
 
-Messages come in order of seq. The newest one comes again whenever it has grown; a slow consumer
-gets only its last form. If a live consumer falls more than `lag_max` messages behind, one `gap`
-frame replaces them. A frame about the window comes after the messages that caused it.
+Messages come in order of seq. The newest one comes again whenever it has grown, as a delta if it
+was saved so; a slow consumer gets only its last form. If a live consumer falls more than `lag_max`
+messages behind, one `gap` frame replaces them. A frame about the window comes after the messages
+that caused it.
 """
 
 import asyncio
@@ -18,6 +19,7 @@ from context_node.contexts.shard.context import BodyRow
 from context_node.contexts.shard.shard_state import Event
 from context_node.contexts.window.parts import encode_json
 from context_node.replication.replica import Replica
+from context_node.service.streams.message_frames import MessageFrames
 
 MESSAGES_PER_PULL = 100
 BYTES_PER_PULL = 1 << 20
@@ -42,11 +44,13 @@ class Subscription:
         read: Callable[[int, int], Iterable[BodyRow] | None],
         read_cold: Callable[[int, int], Awaitable[Iterable[BodyRow]]],
         state: Callable[[], bytes],
+        format: str = "parts",
     ) -> None:
         """Begins with a replay of the messages after `cursor` up to `last_seq`, the newest.
 
         `read` returns the messages of a range of seq, or None if the first of them is in the
-        archive; `read_cold` reads those. `state` returns the window's state as JSON.
+        archive; `read_cold` reads those. `state` returns the window's state as JSON. `format`
+        is that of deltas.
         """
         self._replica = replica
         self._context_id = context_id
@@ -61,6 +65,7 @@ class Subscription:
         self._grown_seq = 0
         """The last message that has grown during that read."""
         self._state = state
+        self._frames = MessageFrames(format)
         self._is_live = False
         self._ready: deque[Frame] = deque()
         self._notices: deque[tuple[int, Frame]] = deque()
@@ -78,6 +83,8 @@ class Subscription:
         if self._is_purged:
             return  # the event belongs to a new context with the same id
         self._last_seq = max(self._last_seq, last_seq)
+        if event.grown and not event.is_delta:
+            self._frames.forget()  # The message may be quite another one.
         if event.grown and event.first_seq <= max(self._position, self._reading_upto):
             # The consumer has an earlier form, or one is being read.
             self._position = min(self._position, event.first_seq - 1)
@@ -182,7 +189,7 @@ class Subscription:
         """Make frames of the rows that were read for the range up to `upto`."""
         size = 0
         for seq, body in rows:
-            self._ready.append(Frame("message", seq, body))
+            self._ready.append(self._frames.frame(seq, body))
             size += len(body)
             if size >= BYTES_PER_PULL:
                 self._position = seq

@@ -1,0 +1,94 @@
+"""Applies deltas: saves of the open message that carry only what is new.
+
+Invariant: a delta has the effect of an append of the whole form. Only the costs of its cuts may be
+upper bounds, until `count_cuts`.
+"""
+
+from msgspec.structs import replace
+
+from context_node.contexts.api.errors import MessageNotFound
+from context_node.contexts.api.results import Appended, CommandResult, Done
+from context_node.contexts.apply.appends import append
+from context_node.contexts.apply.checks import check_active, check_whole, conflict
+from context_node.contexts.shard.changes import rowid
+from context_node.contexts.shard.commands import AppendMessages, CountCuts, GrowMessage
+from context_node.contexts.shard.context import Context, IdRow
+from context_node.contexts.shard.idempotency import Found, find_form, with_delta
+from context_node.contexts.shard.shard_state import Event, ShardState
+from context_node.contexts.shard.splices import spliced
+from context_node.contexts.window.items import info_decoder, info_encoder
+
+
+def check_base(
+    context: Context, row: IdRow | None, base_version: int, delta_digest: bytes
+) -> Appended | None:
+    """The first result of a delta that comes again; None if it is new and continues the present
+    form of the open message. `row` is that of its id. Raises an `ApiError` otherwise."""
+    check_whole(context)
+    if row is None:
+        raise MessageNotFound("No message of this context has this id; append it first.")
+    if (first := find_form(row, delta_digest)) is not None:
+        return Appended(first.seq, first.seq, first.version, first.estimate)
+    check_active(context)
+    if row.seq != context.meta.open_seq:
+        raise conflict(context, "The message is sealed, so it cannot grow.")
+    if row.version != base_version:
+        raise conflict(
+            context,
+            f"The message was last saved at version {row.version}, not {base_version}; append its"
+            " whole form.",
+        )
+    return None
+
+
+def grow(
+    state: ShardState, index: int, command: GrowMessage, found: Found
+) -> tuple[CommandResult, Event | None]:
+    """Apply a delta. Raises an `ApiError`; the state is then unchanged."""
+    context = state.existing(command)
+    if context.meta.incarnation != command.incarnation:
+        raise conflict(context, "The context was purged, and another one has its id now.")
+    message_id = command.message.id or ""
+    row = context.fresh_ids.get(message_id) or found.ids.get(message_id)
+    first = check_base(context, row, command.base_version, command.delta_digest)
+    if first is not None:
+        return first, None
+    assert found.opened is not None
+    message = replace(command.message, fields=spliced(found.opened.body, command.fields))
+    whole = AppendMessages(
+        context.id, command.at_ms, command.rules, (message,), found=command.found
+    )
+    result, event = append(state, index, whole, found)
+    if event is None:
+        return result, None  # The message has had this form before.
+    context.meta.has_cut_bounds = command.has_cut_bounds and message.stays_open()
+    row = with_delta(context.fresh_ids[message_id], command.delta_digest)
+    state.changes.put_id(context, message_id, row)
+    return result, replace(event, is_delta=True)
+
+
+def count_cuts(state: ShardState, command: CountCuts, found: Found) -> CommandResult:
+    """Replace the bounds for the cuts of the open message by their costs. The window reads the same
+    afterwards. So the bounds stay if it has the message cut by them, or counted otherwise."""
+    context, opened = state.existing(command), found.opened
+    meta, window = context.meta, context.window
+    if opened is None or not meta.has_cut_bounds or meta.incarnation != command.incarnation:
+        return Done()
+    info = info_decoder.decode(opened.info)
+    if info.version != command.base_version:
+        return Done()
+    meta.has_cut_bounds = False
+    state.touch(context)
+    window.fold_closed(opened.seq)
+    # A recount has given an item costs of its own.
+    own = [item for item in window.recent if item.is_message(opened.seq) and item.counts is None]
+    costs, counted = ([mark.tokens for mark in marks] for marks in (info.marks, command.marks))
+    if costs != counted or any(item.cuts for item in own):
+        return Done()
+    context.window = window.with_recent(
+        [replace(item, marks=command.marks) if item in own else item for item in window.recent]
+    )
+    stored = info_encoder.encode(replace(info, marks=command.marks))
+    state.changes.drop_form(context)
+    state.changes.add_message(context, (rowid(context.ordinal, opened.seq), opened.body, stored))
+    return Done()
