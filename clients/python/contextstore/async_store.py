@@ -1,7 +1,7 @@
 """The client for asyncio. `tools/make_sync_client.py` makes `store.py` from it."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from types import EllipsisType
 from typing import Any, TypeVar, cast
 
@@ -210,7 +210,9 @@ class AsyncContext:
         self._store = store
         self._model = model
         common = store._shared
-        self._calls = ContextCalls(common.exchange, id, settings, common.applied, common.windows)
+        self._calls = ContextCalls(
+            common.exchange, id, settings, common.applied, common.windows, common.saved
+        )
 
     async def append(
         self,
@@ -404,7 +406,11 @@ class AsyncContext:
         return await self._store._run(self._calls.page(before_seq, after_seq, limit, format))
 
     async def follow(
-        self, after_seq: int = 0, format: str = "parts"
+        self,
+        after_seq: int = 0,
+        format: str = "parts",
+        *,
+        on_delta: Callable[[dict[str, Any]], object] | None = None,
     ) -> AsyncGenerator[dict[str, Any], None]:
         """The messages after a seq, and then each new one (`GET /contexts/{id}/stream`).
 
@@ -417,8 +423,12 @@ class AsyncContext:
         Args:
             after_seq: The last message that you have, 0 for none. -1 begins with the next new one.
             format: As in `history`.
+            on_delta: Gets each `delta` event, `{"seq", "revision", "changes"}`, before the grown
+                message comes. A message may also grow without one.
         """
-        follower = Follower(self._store._shared.exchange, self._calls.path, after_seq, format)
+        follower = Follower(
+            self._store._shared.exchange, self._calls.path, after_seq, format, on_delta
+        )
         timeout = self._store._shared.stream_timeout
         while not follower.is_over:
             step = follower.request()

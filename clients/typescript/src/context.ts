@@ -10,7 +10,8 @@ import type {
   VersionResponse,
   WindowResponse,
 } from "./api.js";
-import { type ContextStoreError, NotFound, WindowNotRead } from "./errors.js";
+import { findChanges, type Saved, snapshot } from "./deltas.js";
+import { type ContextStoreError, NotFound, Unavailable, WindowNotRead } from "./errors.js";
 import { newKey, read, type Received, type Request, type RequestOptions } from "./exchange.js";
 import { follow, type FollowOptions } from "./following.js";
 import { encode, extractMessages, withBytes } from "./messages.js";
@@ -122,7 +123,8 @@ export class Context {
    *     await chat.append({ id: "m-7", role: "user", content: "And the bill?" });
    *
    * @param messages - As an SDK has them: one of its objects, a list, or a whole response. A
-   *   message with an `id` is never appended twice.
+   *   message with an `id` is never appended twice. If one with `open: true` comes again with more
+   *   text, only that text is sent.
    * @returns The `seq` of the last message, and the new `version`.
    * @throws `Conflict` if a condition fails, or an id or the key was used for other content.
    * @throws `TooLarge` if a message or the batch exceeds a limit of the server.
@@ -172,12 +174,14 @@ export class Context {
       throw new TypeError(`append has no option ${name}. Several messages are a list: [one, two].`);
     }
     const [first] = tokenCount === undefined ? found : [{ ...found[0], token_count: tokenCount }];
+    const saved = this.shared.saved.take(this.id);
+    const next = found.length === 1 && (saved || first?.open) ? snapshot(first) : undefined;
     await this.configure(true);
     const request = this.request("POST", "/messages", {
       // With settings, only `configure` may create it.
       query: { create: hasAny(this.settings) ? undefined : "true", format },
       body: {
-        ...(found.length > 1 ? { messages: found } : { message: first }),
+        ...(found.length > 1 ? { messages: found } : { message: next?.form ?? first }),
         window_version: window?.version,
         if_version: ifVersion,
         if_seq: ifSeq,
@@ -185,6 +189,40 @@ export class Context {
       },
       key,
     });
+    const isPlain = (options.key ?? ifVersion ?? ifSeq ?? asked) === undefined && saved?.format === format;
+    const grown = isPlain && saved && next && (await this.sendDelta(saved, next.form, window));
+    const result = grown || (await this.sendWhole(request));
+    if (next?.form.open)
+      this.shared.saved.put(this.id, { ...next, format, version: result.version });
+    return result;
+  }
+
+  /** Save a message by its new text. Undefined if it must be appended whole. */
+  private async sendDelta(
+    saved: Saved,
+    form: any,
+    window: AppendOptions["window"],
+  ): Promise<AppendResponse | undefined> {
+    const changes = findChanges(saved.form, form);
+    if (!changes) return;
+    const { id, open } = form;
+    const body = {
+      id,
+      base_version: saved.version,
+      changes,
+      open: open ?? false,
+      window_version: window?.version,
+    };
+    try {
+      return read(await this.send("POST", "/deltas", { body }));
+    } catch (error) {
+      // The whole message needs no base, or gets the right error.
+      if (error instanceof Unavailable) throw error;
+      return undefined;
+    }
+  }
+
+  private async sendWhole(request: Request): Promise<AppendResponse> {
     const { exchange, applied } = this.shared;
     try {
       return read(await exchange.send(request));

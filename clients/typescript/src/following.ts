@@ -1,5 +1,6 @@
 /** A live stream of messages over server-sent events, through any number of connections. */
 
+import { changed, type Delta } from "./deltas.js";
 import { Unavailable } from "./errors.js";
 import { type Exchange, lost, RetryBudget, responseError, retryAfterMs } from "./exchange.js";
 import { withBytes } from "./messages.js";
@@ -15,6 +16,8 @@ export interface FollowOptions<F extends Format = "parts"> {
   format?: F;
   /** Ends the stream. */
   signal?: AbortSignal;
+  /** Gets each delta before the grown message comes. A message may also grow without one. */
+  onDelta?: (delta: Delta) => void;
 }
 
 /**
@@ -25,9 +28,10 @@ export async function* follow<F extends Format>(
   exchange: Exchange,
   path: string,
   ticket: (() => Promise<string>) | undefined,
-  { afterSeq: seq = 0, format, signal }: FollowOptions<F>,
+  { afterSeq: seq = 0, format, signal, onDelta }: FollowOptions<F>,
 ): AsyncGenerator<Formatted<F>, void, undefined> {
   let revision = 0;
+  let newest: any;
   const { runtime, headers, timeoutMs, urls } = exchange;
   const retries = new RetryBudget(exchange);
   while (!signal?.aborted) {
@@ -72,12 +76,19 @@ export async function* follow<F extends Format>(
         if (done) throw new Error("the stream ended");
         retries.renew();
         for (const [event, text] of events.in(value)) {
-          if (event === "message") {
-            const message = JSON.parse(text);
-            const grown = message.revision ?? 0;
-            if (message.seq < seq || (message.seq === seq && grown <= revision)) continue;
-            seq = message.seq;
+          if (event === "message" || event === "delta") {
+            const data = JSON.parse(text);
+            newest = event === "delta" ? data.changes.reduce(changed, newest) : data;
+            const grown = data.revision ?? 0;
+            if (data.seq < seq || (data.seq === seq && grown <= revision)) continue;
+            seq = data.seq;
             revision = grown;
+            try {
+              if (event === "delta") onDelta?.(JSON.parse(text));
+            } catch (error) {
+              throw new Fatal(error as Error);
+            }
+            const message = structuredClone(newest); // The app may change what it gets.
             if (format && format !== "parts") yield* withBytes(message, format).messages;
             else yield message;
           } else if (event === "context" && seq < 0) {

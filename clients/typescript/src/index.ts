@@ -19,6 +19,7 @@ export type {
   VersionResponse,
 } from "./api.js";
 export type { Context, AppendOptions, CompactOptions, Page, StepOptions } from "./context.js";
+export type { Change, Delta } from "./deltas.js";
 export * from "./errors.js";
 export type * from "./policies.js";
 export type { Settings } from "./settings.js";

@@ -1,6 +1,7 @@
 /** What all contexts of a client share. */
 
 import type { WindowCache } from "./cache.js";
+import { SavedForms } from "./deltas.js";
 import type { Exchange } from "./exchange.js";
 
 /** Number of contexts whose settings a client remembers, so that it does not send them again. */
@@ -9,6 +10,7 @@ const APPLIED_MAX = 10_000;
 export class Shared {
   /** A fingerprint of the settings of each context that need not be sent again. */
   readonly applied = new Map<string, string>();
+  readonly saved = new SavedForms();
 
   constructor(
     readonly exchange: Exchange,

@@ -8,7 +8,14 @@ from types import EllipsisType
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from contextstore.core.errors import Conflict, ContextStoreError, NotFound, WindowNotRead
+from contextstore.core.deltas import Saved, SavedForms, find_delta, snapshot
+from contextstore.core.errors import (
+    Conflict,
+    ContextStoreError,
+    NotFound,
+    Unavailable,
+    WindowNotRead,
+)
 from contextstore.core.exchange import Exchange, Request, Response, Steps, logger
 from contextstore.core.messages import JsonObject, encode, extract_messages, with_bytes
 from contextstore.core.responses import (
@@ -100,6 +107,7 @@ class ContextCalls:
         settings: Mapping[str, Any],
         applied: dict[str, int],
         windows: WindowCache,
+        saved: SavedForms,
     ) -> None:
         """`applied` has a hash of the settings of each context that need not be sent again."""
         self.exchange = exchange
@@ -109,6 +117,7 @@ class ContextCalls:
         self._hash = hash(encode(settings)) if settings else 0
         self._applied = applied
         self._windows = windows
+        self._saved = saved
 
     def append(self, messages: Iterable[Any], **options: Any) -> Steps[Appended]:
         """`options` are those of `_append`."""
@@ -152,6 +161,9 @@ class ContextCalls:
         key: str | None = None,
     ) -> Steps[Any]:
         found = extract_messages(messages)
+        saved, size = self._saved.take(self._id), 0
+        if len(found) == 1 and (saved or found[0].get("open") is True):
+            found[0], size = snapshot(found[0])
         body = {"message": found[0]} if len(found) == 1 else {"messages": found}
         options = {
             "window_version": None if window is None else window.version,
@@ -169,16 +181,39 @@ class ContextCalls:
             {"create": create, "format": format},
             key=key or new_key(),
         )
+        response = None
+        is_plain = key is None and _given(options).keys() <= {"window_version"}
+        if size and saved and saved.format == format and is_plain:
+            response = yield from self._send_delta(saved, found[0], _given(options))
+        result = (response or (yield from self._send_whole(request))).json()
+        if size and found[0].get("open") is True:
+            self._saved.put(self._id, Saved(found[0], format, result["version"]), size)
+        return result
+
+    def _send_delta(
+        self, saved: Saved, form: Mapping[str, Any], options: Mapping[str, Any]
+    ) -> Steps[Response | None]:
+        """Save a message by its new text. None if it must be appended whole."""
+        delta = find_delta(saved, form)
+        if delta is None:
+            return None
         try:
-            response = yield from self.exchange.send(request)
+            return (yield from self._send("POST", "/deltas", body={**delta, **options}))
+        except Unavailable:
+            raise
+        except ContextStoreError:
+            return None  # The whole message needs no base, or gets the right error.
+
+    def _send_whole(self, request: Request) -> Steps[Response]:
+        try:
+            return (yield from self.exchange.send(request))
         except NotFound:
             if not self._settings:
                 raise
             # The context was purged since its settings were sent.
             self._applied.pop(self._id, None)
             yield from self._configure(may_create=True)
-            response = yield from self.exchange.send(request)
-        return response.json()
+            return (yield from self.exchange.send(request))
 
     def window(
         self,

@@ -2,10 +2,12 @@
 
 import json
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from copy import deepcopy
 from typing import Any
 from urllib.parse import quote
 
+from contextstore.core.deltas import apply_changes
 from contextstore.core.errors import parse_error
 from contextstore.core.exchange import RETRIED, Exchange, Lost, Response, RetryBudget, Send
 from contextstore.core.messages import with_bytes
@@ -19,7 +21,14 @@ class Follower:
         wait for `follower.pause_s`
     """
 
-    def __init__(self, exchange: Exchange, path: str, after_seq: int, format: str) -> None:
+    def __init__(
+        self,
+        exchange: Exchange,
+        path: str,
+        after_seq: int,
+        format: str,
+        on_delta: Callable[[dict[str, Any]], object] | None = None,
+    ) -> None:
         """Begins behind the message with this seq; -1 is the newest one."""
         self.is_over = False
         """Whether the context was purged."""
@@ -31,6 +40,9 @@ class Follower:
         self._retries = RetryBudget(exchange.nodes, exchange.retry_s)
         self._last: tuple[int, float] = (after_seq, 0)
         """The seq and the revision of the last message."""
+        self._newest: dict[str, Any] = {}
+        """The data of the last message, which the next delta changes."""
+        self._on_delta = on_delta
         self._is_formatted = format != "parts"
         self._format = format
         self._lines = Lines()
@@ -49,11 +61,18 @@ class Follower:
         """The new messages in these bytes."""
         self._retries.renew()
         for event, text in self._lines.events(chunk):
-            if event == "message":
-                message = with_bytes(json.loads(text), self._format)
-                position = (message["seq"], message.get("revision", 0))
+            if event in ("message", "delta"):
+                data = json.loads(text)
+                if event == "delta":
+                    apply_changes(self._newest, deepcopy(data["changes"]))
+                else:
+                    self._newest = data
+                position = (data["seq"], data.get("revision", 0))
                 if position > self._last:
                     self._last = position
+                    if event == "delta" and self._on_delta is not None:
+                        self._on_delta(data)
+                    message = with_bytes(deepcopy(self._newest), self._format)
                     yield from message["messages"] if self._is_formatted else [message]
             elif event == "context" and self._last[0] < 0:
                 state = json.loads(text)

@@ -11,6 +11,7 @@ from weakref import WeakSet
 
 import httpx
 
+from contextstore.core.deltas import SavedForms
 from contextstore.core.exchange import Exchange, Nodes
 from contextstore.core.windows import WindowCache
 
@@ -89,6 +90,7 @@ class Shared:
     stream_timeout: Timeout
     windows: WindowCache
     applied: dict[str, int] = field(default_factory=dict)
+    saved: SavedForms = field(default_factory=SavedForms)
 
 
 def shared(

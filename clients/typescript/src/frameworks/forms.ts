@@ -4,19 +4,27 @@
 
 import { generateId, isToolUIPart, type UIMessage } from "ai";
 import type { Context } from "../context.js";
+import { findChanges, snapshot } from "../deltas.js";
 import { Conflict } from "../errors.js";
 
 /** The field in the metadata of a message that is still being written. */
 export const MARK = "unfinished";
-/** The field with a random value of the request that writes an answer. No two forms are equal. */
+/**
+ * The field with a random value of the request that writes an answer. It stays only while texts
+ * grow, so no form equals an earlier one.
+ */
 export const WRITER = "writer";
 /** The field with the id of the first message that an edit or a new answer has replaced. */
 export const REPLACES = "replaces";
 
-/** An answer that is still being written. */
-export function unfinished(answer: UIMessage, marks: object): object {
-  const form = marked(storable(answer), { ...marks, [MARK]: true, [WRITER]: generateId() });
-  return { ...form, open: true };
+/** An answer that is still being written. `last` is its form before, if this request wrote it. */
+export function unfinished(answer: UIMessage, marks: object, last?: any): object {
+  const by = (writer: string) => {
+    const form = marked(storable(answer), { ...marks, [MARK]: true, [WRITER]: writer });
+    return snapshot({ ...form, open: true }).form;
+  };
+  const grown = last && by(last.metadata[WRITER]);
+  return grown && findChanges(last, grown) ? grown : by(generateId());
 }
 
 /** A message with more metadata. Fields that are undefined are left out. */

@@ -76,14 +76,15 @@ export class AnswerWriter {
       isComplete = true;
     })();
     const { now, sleep } = chat.shared.exchange.runtime;
+    let last: object | undefined;
     try {
       for (let saved = this.newest, savedAt = now(); !isComplete;) {
         const step = finished.shift();
         if (step || this.newest !== saved) {
           saved = step ?? this.newest;
           savedAt = now();
-          const form = unfinished(saved, begun.marks);
-          const { token_estimate } = await chat.append(form, { window: this.window });
+          last = unfinished(saved, begun.marks, last);
+          const { token_estimate } = await chat.append(last, { window: this.window });
           if (step) {
             this.sizes.push(token_estimate);
             this.lengths.push(step.parts.length);
