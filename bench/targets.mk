@@ -21,6 +21,9 @@ bench-memory: setup ## Measure the memory of a node with 100,000 contexts, and d
 bench-growth: setup ## Measure whether requests cost more with more messages, contexts or shards (ARGS="messages"; 20 min; needs wrk)
 	$(BIN)/python bench/node/growth.py $(ARGS)
 
+bench-streaming: setup ## Measure an answer that is saved 400 times, by deltas and whole (2 min; 30 s with ARGS=--quick; DATA=TEXT FILE)
+	$(BIN)/python bench/node/streaming.py $(if $(DATA),--data "$(DATA)") $(ARGS)
+
 bench-sizing: setup ## Compare the calculator of docs/operating/sizing.md with real nodes (needs Go, Node.js and Postgres; 3 min; 1 min with ARGS=--quick; ARGS=--write measures its costs again)
 	$(BIN)/python bench/sizing/sizing.py $(ARGS)
 
