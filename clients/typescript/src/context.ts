@@ -189,7 +189,8 @@ export class Context {
       },
       key,
     });
-    const isPlain = (options.key ?? ifVersion ?? ifSeq ?? asked) === undefined && saved?.format === format;
+    const isPlain =
+      (options.key ?? ifVersion ?? ifSeq ?? asked) === undefined && saved?.format === format;
     const grown = isPlain && saved && next && (await this.sendDelta(saved, next.form, window));
     const result = grown || (await this.sendWhole(request));
     if (next?.form.open)
