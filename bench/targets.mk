@@ -18,6 +18,9 @@ bench-versions: setup ## Compare the speed of this checkout with another commit 
 bench-memory: setup ## Measure the memory of a node with 100,000 contexts, and during an import of 1,000,000 messages (10 min)
 	$(BIN)/python bench/node/memory.py $(ARGS)
 
+bench-disk: setup ## Compare the size of the state files with that of the messages (DATA=FILE for your conversations; 3 min)
+	$(BIN)/python bench/node/disk.py $(if $(DATA),--data "$(DATA)") $(ARGS)
+
 bench-growth: setup ## Measure whether requests cost more with more messages, contexts or shards (ARGS="messages"; 20 min; needs wrk)
 	$(BIN)/python bench/node/growth.py $(ARGS)
 
