@@ -10,6 +10,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from context_node.contexts.api.requests import Append, PatchMetadata, PolicyChoice, PutContext
 from context_node.server.metrics import ArchiveMetrics, NodeMetrics
 from support.archive.postgres import PostgresServer
+from support.disks.stored_text import files_with
 from support.nodes.archived_nodes import ArchivedNode, archived_node
 from support.nodes.running_nodes import append, message, run
 
@@ -34,14 +35,6 @@ async def fill(node: ArchivedNode) -> None:
     await node.archived()
     assert node.trimmed_seq(name)
     assert (await service.page(name, 1, 20, False)).messages
-
-
-def files_with(folder: Path, text: bytes) -> list[str]:
-    return [
-        str(path.relative_to(folder))
-        for path in sorted(folder.rglob("*"))
-        if path.is_file() and text in path.read_bytes()
-    ]
 
 
 async def rows_with(dsn: str, text: str) -> list[str]:

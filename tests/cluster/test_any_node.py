@@ -6,6 +6,7 @@ from pathlib import Path
 from context_node.contexts.api.requests import PolicyChoice, PutContext, PutPolicy
 from context_node.replication.read_index import Reader
 from context_node.replication.shards import shard_for
+from support.disks.stored_text import files_with
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.running_nodes import NodeLife, append, everything, list_ids, run
 
@@ -104,11 +105,6 @@ def test_a_policy_reaches_the_shards_of_every_leader(tmp_path: Path) -> None:
     run(check())
 
 
-def read_all_files(folder: str) -> bytes:
-    """The content of all files in a folder."""
-    return b"".join(path.read_bytes() for path in sorted(Path(folder).rglob("*")) if path.is_file())
-
-
 def test_a_purge_removes_the_bytes_from_the_files_of_every_node(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)
@@ -119,13 +115,13 @@ def test_a_purge_removes_the_bytes_from_the_files_of_every_node(tmp_path: Path) 
         for node in cluster.nodes:
             await node.maintenance.vacuum.run()
             assert not node.maintenance.vacuum.is_due
-            assert phrase.encode() in read_all_files(node.options.data_dir)
+            assert files_with(Path(node.options.data_dir), phrase.encode())
         await cluster.nodes[1].service.purge_context("c")
         await until(cluster.is_quiet)
         for node in cluster.nodes:
             assert node.maintenance.vacuum.is_due
             await node.maintenance.vacuum.run()
-            assert phrase.encode() not in read_all_files(node.options.data_dir)
+            assert not files_with(Path(node.options.data_dir), phrase.encode())
         await cluster.stop()
 
     run(check())

@@ -16,6 +16,7 @@ from context_node.replication.shards import SYSTEM_SHARD
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageFailed
 from context_node.storage.sqlite import connect
+from support.disks.stored_text import change_messages
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.running_nodes import append, life, message, run
 
@@ -63,8 +64,7 @@ def test_w5_a_comparison_finds_the_node_with_one_wrong_byte(tmp_path: Path) -> N
         replica = other.engine.replicas[0]
         assert (await cluster_admin(other).compare(0)).is_equal
         await replica.stored()
-        replica.store._database.execute("UPDATE messages SET body=replace(body, 'text', 'tixt')")
-        assert replica.store._database.changes()
+        change_messages(replica.store, b'"text"}', b'"tixt"}')
         found = await cluster_admin(cluster.nodes[0]).compare(0)
         assert not found.is_equal
         digests = {one.node: one.digest for one in found.replicas}

@@ -11,6 +11,7 @@ from context_node.contexts.api.errors import Unavailable
 from context_node.health.conditions import NodeCondition
 from context_node.replication.maintenance.scrub import ScrubOptions
 from support.disks.damage import change_text
+from support.disks.stored_text import change_messages, files_with
 from support.fault_runs.corruption_run import (
     balanced_cluster,
     damage_clusters,
@@ -43,8 +44,8 @@ async def check_repaired(cluster: TestCluster, texts: list[str]) -> None:
     for node in cluster.nodes:
         node.forget_all()
         assert message_texts(await until(lambda node=node: history(node.service, "chat"))) == texts
-    files = [path for path in cluster.folder.rglob("*.db*") if "snapshot" not in path.name]
-    assert [path for path in files if b"Pay 900" in path.read_bytes()] == []
+    files = files_with(cluster.folder, b"Pay 900")
+    assert [name for name in files if "snapshot" not in Path(name).name] == []
 
 
 @pytest.mark.parametrize("count", [1, 2], ids=["the leader", "two of three"])
@@ -122,9 +123,7 @@ def test_a_replica_that_differs_is_stopped_and_the_runbook_replaces_it(tmp_path:
             await stored(cluster)
             odd = await cluster.leader(0)
             store = odd.engine.replicas[0].store
-            store._database.execute(
-                "UPDATE messages SET body=CAST(replace(body, 'Pay 100', 'Pay 900') AS BLOB)"
-            )
+            change_messages(store, b"Pay 100", b"Pay 900")
             for node in sorted(cluster.nodes, key=lambda node: node is odd):
                 await until(lambda node=node: scrub(node))
                 assert (NodeCondition.REPLICA_DIVERGED in node.node.health.conditions()) == (

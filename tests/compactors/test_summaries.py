@@ -12,6 +12,7 @@ from aiohttp import web
 from context_node.compactors.transcripts import to_transcript
 from support.compactors.compacting_node import compacting_node
 from support.compactors.endpoints import Asked, chat, endpoint, json_responder
+from support.disks.stored_text import files_with
 from support.machine.waiting import until
 
 SECRET = "sk-a-secret-of-the-model"
@@ -198,8 +199,7 @@ async def test_no_key_appears_in_logs_responses_or_files(
             pass
     assert SECRET not in caplog.text
     assert caplog.records, "the failures are logged"
-    files = [path.read_bytes() for path in data.rglob("*") if path.is_file()]
-    assert files and not any(SECRET.encode() in content for content in files)
+    assert files_with(data, b'"role":"user"') and not files_with(data, SECRET.encode())
 
 
 def test_a_transcript_has_calls_and_results_whole_with_ids_and_names() -> None:

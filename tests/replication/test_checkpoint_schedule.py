@@ -2,12 +2,17 @@
 turns."""
 
 import random
+from functools import partial
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from context_node.replication.maintenance.checkpoint_schedule import CheckpointSchedule
+from context_node.replication.maintenance.checkpoint_schedule import (
+    WAL_BYTES_MIN,
+    CheckpointSchedule,
+    wal_limit,
+)
 
 BYTES_MAX = 100_000
 
@@ -18,7 +23,7 @@ class Databases:
     def __init__(self, rates: list[int], phase: float = 0.0) -> None:
         self.rates = rates
         self.sizes = dict.fromkeys(range(len(rates)), 0)
-        self.schedule = CheckpointSchedule(BYTES_MAX, phase)
+        self.schedule = CheckpointSchedule(phase)
         self.turns: list[list[int]] = []
         self.longest = 0
 
@@ -26,7 +31,7 @@ class Databases:
         for shard, rate in enumerate(self.rates):
             self.sizes[shard] += rate
         self.longest = max(self.longest, *self.sizes.values())
-        due = self.schedule.due(self.sizes)
+        due = self.schedule.due(self.sizes, BYTES_MAX)
         for shard in due:
             self.sizes[shard] = 0
         self.turns.append(due)
@@ -62,14 +67,21 @@ def test_a_single_busy_database_is_checkpointed_at_half_the_limit() -> None:
 
 
 def test_a_full_wal_does_not_wait_and_idle_time_earns_no_turns() -> None:
-    schedule = CheckpointSchedule(BYTES_MAX)
+    due = partial(CheckpointSchedule().due, bytes_max=BYTES_MAX)
     sizes = dict.fromkeys(range(10), BYTES_MAX // 2 - 1)
     for _ in range(100):
-        assert schedule.due(sizes) == []
+        assert due(sizes) == []
     sizes = dict.fromkeys(range(10), BYTES_MAX // 2)
-    assert len(schedule.due(sizes)) == 1
-    assert schedule.due(sizes) == [] and schedule.due({}) == []
-    assert sorted(schedule.due({3: BYTES_MAX, 4: BYTES_MAX + 1, 5: 10})) == [3, 4]
+    assert len(due(sizes)) == 1
+    assert due(sizes) == [] and due({}) == []
+    assert sorted(due({3: BYTES_MAX, 4: BYTES_MAX + 1, 5: 10})) == [3, 4]
+
+
+def test_the_limit_grows_with_the_databases() -> None:
+    assert wal_limit([], 4 << 20) == wal_limit([50_000] * 32, 4 << 20) == WAL_BYTES_MIN
+    assert wal_limit([0, 8 << 20], 4 << 20) == 1 << 20
+    assert wal_limit([1 << 30], 4 << 20) == 4 << 20
+    assert wal_limit([0], BYTES_MAX) == BYTES_MAX
 
 
 @settings(max_examples=100, deadline=None)

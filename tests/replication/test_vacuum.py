@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-import re
 from collections.abc import Callable
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from context_node.contexts.api.requests import Append, PutContext
 from context_node.replication.maintenance import vacuum
 from context_node.replication.maintenance.loop import MaintenanceLimits
 from context_node.storage.log.log_store import LogStore
+from support.disks.stored_text import files_with, fragments_in, packed_rows
 from support.machine.waiting import until
 from support.nodes.running_nodes import (
     BY_HAND,
@@ -22,12 +22,6 @@ from support.nodes.running_nodes import (
     message,
     run,
 )
-
-
-def files_with(directory: Path, marker: bytes) -> list[str]:
-    return sorted(
-        path.name for path in directory.rglob("*") if path.is_file() and marker in path.read_bytes()
-    )
 
 
 @pytest.mark.parametrize("late", [False, True])
@@ -236,20 +230,20 @@ def test_no_fragment_stays_of_500_among_1000_interleaved_conversations(tmp_path:
         rng = random.Random(1)
         node = await life(tmp_path, maintenance=BY_HAND).start()
         for _ in range(12):
-            texts = {number: f"text-of-{number}- " * rng.randint(1, 40) for number in range(1_000)}
+            texts = {number: rng.randbytes(rng.randint(8, 400)).hex() for number in range(1_000)}
             await asyncio.gather(
                 *(append(node.service, f"c{n}", text) for n, text in texts.items())
             )
             node.flush_all()
+        before = {row for replica in node.replicas for row in packed_rows(replica.store)}
         purged = set(rng.sample(range(1_000), 500))
         await asyncio.gather(*(node.service.purge_context(f"c{number}") for number in purged))
         await node.maintenance.vacuum.run()
-        assert numbers_in(tmp_path) == set(range(1_000)) - purged
+        kept = [row for replica in node.replicas for row in packed_rows(replica.store)]
+        gone = list(before.difference(kept))
+        assert len(gone) == len(kept) == 6_000
+        assert not fragments_in(tmp_path, gone, but_not=kept)
+        assert not any(files_with(tmp_path, texts[number].encode()) for number in list(purged)[:5])
         await node.stop()
 
     run(check())
-
-
-def numbers_in(directory: Path) -> set[int]:
-    content = b"".join(path.read_bytes() for path in directory.rglob("*.db*"))
-    return set(map(int, re.findall(rb"text-of-(\d+)-", content)))

@@ -1,19 +1,23 @@
 """A single node with damaged files responds correctly, or says what to do (H7)."""
 
+import random
 import signal
+from contextlib import closing
 from pathlib import Path
 
 import httpx
 import pytest
 
+from context_node.storage.state.state_store import StateStore
 from support.disks.damage import change_text
+from support.disks.stored_text import packed_rows
 from support.fault_runs.corruption_run import damage_nodes
 from support.machine.effort import EFFORT
 from support.nodes.contextstore_process import RunningNode, run_command, running_node
 from support.nodes.running_nodes import run
 
-FILLER = "word " * 2_000
-"""Gives the end of a message a page of its own."""
+LONG = random.Random(1).randbytes(10_000).hex()
+"""Its end has a page of its own, even compressed."""
 
 
 def say(node: RunningNode, chat: str, text: str) -> None:
@@ -36,10 +40,12 @@ def test_h7_a_wrong_bit_fails_its_requests_and_the_rest_can_be_salvaged(tmp_path
     data, rescued = tmp_path / "data", str(tmp_path / "rescued.jsonl")
     with running_node(data, "--shards", "1") as node:
         say(node, "other", "Hello")
-        for text in ("before", FILLER + "Pay 100 euros", "after"):
+        for text in ("before", LONG, "after"):
             say(node, "chat", text)
         node.stop()
-    file = change_text(data, "state/*.db", b"Pay 100", b"Pay 900")
+    with closing(StateStore(str(next(data.glob("state/00000-*.db"))), 0)) as store:
+        end = max(packed_rows(store), key=len)[-8:]
+    file = change_text(data, "state/*.db", end, bytes([end[0] ^ 1]) + end[1:])
     with running_node(data, "--shards", "1") as node:
         for route in ("messages", "context", "context?format=openai", "export"):
             response = get(node, f"/v1/contexts/chat/{route}")

@@ -65,9 +65,9 @@ class Writer:
         """Append up to `count` messages until one is refused. Returns the error."""
         for number in range(len(self.requests), len(self.requests) + count):
             name = f"m{number}"
-            self.requests[name] = Append(
-                [message(f"{name} " + "word " * (size // 5), id=name)], create=True
-            )
+            # Text that repeats itself would take no space in a state database.
+            text = random.Random(number).randbytes(size // 3).hex(" ")
+            self.requests[name] = Append([message(f"{name} {text}", id=name)], create=True)
             try:
                 await self.append(self.requests[name])
             except ApiError as error:

@@ -338,7 +338,7 @@ class Faults:
             return
         stores = [replica.store for replica in life.replicas if replica.failure is None]
 
-        def checkpoint(store: StateStore) -> CheckpointResult:
+        def checkpoint(store: StateStore, *_: int) -> CheckpointResult:
             self.validator.mark("a checkpoint was not complete")
             return CheckpointResult(False, store.applied().index)
 

@@ -112,9 +112,9 @@ class _Watch:
         original(store, path, *arguments, **named)
         self.validator.opened(path, store.applied().index)
 
-    def checkpoint(self, original: Any, store: StateStore) -> Any:
+    def checkpoint(self, original: Any, store: StateStore, *arguments: int) -> Any:
         index = store.applied().index
-        result = original(store)
+        result = original(store, *arguments)
         if result.complete:
             self.validator.checkpointed(store.path, index)
         return result

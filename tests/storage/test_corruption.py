@@ -16,9 +16,12 @@ from context_node.storage.state.state_store import StateOptions, StateStore
 from support.disks.damage import change_text
 from support.disks.log_model import CODEC, IDENTITY, record
 from support.disks.power_cut_vfs import PowerCutDisk
-from support.disks.state_changes import SHARD, changes, open_state
+from support.disks.state_changes import SHARD, changes, open_state, random_body
 
-BODIES = [(seq, b"Pay %d00 euros. " % seq * 900) for seq in (1, 2, 3)]
+BODIES = [
+    (seq, b"Pay %d00 euros. %b" % (seq, random_body(random.Random(seq), 13_500)))
+    for seq in (1, 2, 3)
+]
 """Each takes several pages."""
 
 

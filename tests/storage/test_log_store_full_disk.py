@@ -1,5 +1,6 @@
 """P10 on a full disk: a small tmpfs with the VFS of the operating system."""
 
+import random
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,6 +14,7 @@ from context_node.storage.log.log_store import LogStore
 from context_node.storage.state.rows import Applied, StateChanges
 from context_node.storage.state.state_store import StateStore
 from support.disks.log_model import CODEC, IDENTITY, record, recovered_view
+from support.disks.state_changes import random_body
 
 pytestmark = pytest.mark.needs_tmpfs
 
@@ -63,7 +65,8 @@ def test_a_flush_refused_by_a_full_disk_succeeds_later(small_disk: Path) -> None
     store = StateStore(str(small_disk / "state.db"), 1)
 
     def changes(index: int) -> StateChanges:
-        rows = [(rowid(1, index * 100 + n), bytes([index % 256]) * 1000, b"") for n in range(100)]
+        body = random_body(random.Random(index), 1000)
+        rows = [(rowid(1, index * 100 + n), body, b"") for n in range(100)]
         return StateChanges(Applied(index, 1, b"", 0), messages=rows)
 
     index = 0

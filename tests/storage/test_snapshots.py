@@ -23,6 +23,7 @@ from context_node.storage.state.snapshots import (
 )
 from context_node.storage.state.state_store import StateOptions
 from support.disks.power_cut_vfs import PowerCutDisk
+from support.disks.stored_text import files_with
 from support.machine.virtual_time import InlineWorker, run_virtually
 from support.nodes.node_lives import random_write
 from support.nodes.running_nodes import (
@@ -166,11 +167,7 @@ def test_data_replaced_by_a_snapshot_is_vacuumed(tmp_path: Path) -> None:
         assert target.maintenance.vacuum.is_due
         await target.maintenance.vacuum.run()
         assert target.maintenance.vacuum.is_clean
-        assert not [
-            path
-            for path in (tmp_path / "b").rglob("*")
-            if path.is_file() and marker.encode() in path.read_bytes()
-        ]
+        assert not files_with(tmp_path / "b", marker.encode())
         await source.stop()
         await target.stop()
 

@@ -6,11 +6,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import zstandard
 
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.sources import Source
 from context_node.storage.disk import REAL_DISK
-from context_node.storage.errors import StorageFailed
+from context_node.storage.errors import StorageCorrupt, StorageFailed
+from context_node.storage.state.packing import name_hash, unpack
 from context_node.storage.state.rows import NOTHING_APPLIED, Applied, IdempotencyRow, StateChanges
 from context_node.storage.state.state_store import SWEEP_ROWS_PER_FLUSH, StateOptions, StateStore
 from support.disks.state_changes import (
@@ -19,8 +21,10 @@ from support.disks.state_changes import (
     changes,
     context,
     open_state,
+    random_body,
     read_contents,
 )
+from support.disks.stored_text import files_with, fragments_in, packed_rows
 
 
 @pytest.fixture
@@ -135,6 +139,14 @@ def test_p7_a_checkpoint_returns_the_durable_index(store: StateStore) -> None:
     result = store.checkpoint()
     assert (result.complete, result.applied_index) == (True, 5)
     assert store.wal_bytes == 0
+
+
+def test_a_checkpoint_empties_only_a_large_wal(store: StateStore) -> None:
+    wal = Path(store.path + "-wal")
+    store.flush(changes(1))
+    size = wal.stat().st_size
+    assert store.checkpoint(wal_keep_bytes=size).complete and wal.stat().st_size == size
+    assert store.checkpoint(wal_keep_bytes=size - 1).complete and wal.stat().st_size == 0
 
 
 def test_a_checkpoint_blocked_by_a_reader_is_not_complete(
@@ -255,17 +267,21 @@ def test_a_vacuum_removes_purged_bytes_from_the_files(store: StateStore, tmp_pat
     for ordinal in (1, 2):
         text = b"secret-text " * 200 if ordinal == 1 else b"public-text " * 200
         flush.messages += [(rowid(ordinal, seq), text, b"i") for seq in range(1, 8000)]
+    flush.messages.append((rowid(1, 8000), random_body(random.Random(1), 50_000), b"i"))
     flush.keys = [(1, "secret-key", 1, 1, b"d", b"secret-result")]
     store.flush(flush)
     assert store.checkpoint().complete
+    secrets = (b"secret-id", b"secret-user", b"secret-text", b"secret-result")
+    secrets += (name_hash("secret-key"),)
+    long = [max(packed_rows(store), key=len)]
+    assert all(files_with(tmp_path, secret) for secret in secrets)
+    assert fragments_in(tmp_path, long, but_not=[])
     deletion = changes(2)
     deletion.deleted_contexts = [1]
     store.flush(deletion)
     assert store.vacuum()
-    for file in tmp_path.iterdir():
-        content = file.read_bytes()
-        for word in (b"secret-id", b"secret-user", b"secret-text", b"secret-key", b"secret-result"):
-            assert word not in content, f"{word!r} in {file.name}"
+    assert [secret for secret in secrets if files_with(tmp_path, secret)] == []
+    assert not fragments_in(tmp_path, long, but_not=[])
     assert len(store.page(2, 0, 1 << 31, 10_000)) == 7999
 
 
@@ -300,6 +316,32 @@ def test_a_backup_that_cannot_be_written_does_not_stop_the_shard(
     with pytest.raises(StorageFailed):
         store.backup(str(tmp_path / "missing" / "copy.db"))
     store.flush(changes(1))
+
+
+def test_the_digest_does_not_depend_on_how_messages_are_compressed(store: StateStore) -> None:
+    """Nodes may have different versions of the library."""
+    flush = changes(1)
+    flush.messages = [(rowid(1, 1), b"Thank you for your question. " * 9, b"info")]
+    store.flush(flush)
+    digest, (packed,) = store.digest(), packed_rows(store)
+    other = zstandard.ZstdCompressor(-5, write_checksum=True).compress(b"\0".join(unpack(packed)))
+    assert other != packed and unpack(other) == unpack(packed)
+    store._database.execute("UPDATE messages SET packed=?", (other,))
+    assert store.digest() == digest
+
+
+def test_a_message_that_was_damaged_before_it_reached_its_page_is_corrupt(
+    store: StateStore,
+) -> None:
+    flush = changes(1)
+    flush.messages = [(rowid(1, 1), b"Pay 100", b""), (rowid(1, 2), b"intact", b"")]
+    store.flush(flush)
+    damaged = packed_rows(store)[0].replace(b"100", b"900")
+    store._database.execute("UPDATE messages SET packed=? WHERE row_id=?", (damaged, rowid(1, 1)))
+    with pytest.raises(StorageCorrupt):
+        store.page(1, 1, 2, 2)
+    assert store.corruption is not None
+    assert store.page(1, 2, 2, 1) == [(2, b"intact")]
 
 
 def test_equal_rows_have_equal_digests(tmp_path: Path) -> None:

@@ -48,7 +48,7 @@ class Life:
                 self.history[changes.applied.index] = self.model.contents()
                 store.flush(changes)
                 if rng.random() < 0.15:
-                    result = store.checkpoint()
+                    result = store.checkpoint(wal_keep_bytes=100_000)
                     assert result.complete
                     self.durable_index = result.applied_index
                 elif rng.random() < 0.03:

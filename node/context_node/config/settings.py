@@ -179,8 +179,7 @@ class Settings:
 
     id_bytes_max: int = setting(
         256, group=LIMITS, unit="bytes", low=16, high=1024,
-        reason="maximum length of a context id, message id or idempotency key; ids are part of "
-        "every key on disk",
+        reason="maximum length of a context id, message id or idempotency key",
     )
     message_bytes_max: int = setting(
         MIB, group=LIMITS, unit="bytes", low=KIB, high=16 * MIB,

@@ -33,6 +33,11 @@ def context(
     return (ordinal, context_id, status, 1, at, json.dumps(metadata or {}), b"record")
 
 
+def random_body(rng: random.Random, size: int) -> bytes:
+    """Bytes that cannot be compressed. Like JSON, they have no zero."""
+    return rng.randbytes(size).replace(b"\0", b" ")
+
+
 @dataclass
 class StateModel:
     """The rows of a shard: contexts by ordinal, the other tables by (ordinal, key)."""
@@ -150,7 +155,7 @@ class StateModel:
         last = max((seq for at, seq in self.messages if at == ordinal), default=0)
         for seq in range(last + 1, last + 1 + rng.randint(0, 6)):
             changes.messages.append(
-                (rowid(ordinal, seq), rng.randbytes(rng.choice((20, 400, 5000))), b"info")
+                (rowid(ordinal, seq), random_body(rng, rng.choice((20, 400, 5000))), b"info")
             )
             changes.message_ids.append(
                 (ordinal, f"message-{rng.getrandbits(32):08x}", seq, seq, 5, rng.randbytes(8))

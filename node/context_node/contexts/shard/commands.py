@@ -38,7 +38,7 @@ class Rules(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class KeyUse(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """An idempotency key and the digest (16 bytes) of the request that carries it."""
+    """An idempotency key and the digest of the request that carries it."""
 
     key: str
     digest: bytes

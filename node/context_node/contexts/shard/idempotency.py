@@ -15,6 +15,12 @@ from context_node.contexts.shard.commands import KeyUse, Rules, StoredMessage
 from context_node.contexts.shard.context import Context, IdRow, KeyRow
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 
+KEYS_PER_SWEEP = 32
+"""The rows of a context's forgotten keys are deleted once for this number of new keys."""
+
+REQUEST_DIGEST_BYTES = 8
+"""It only has to reveal a client that uses a key for two requests by mistake."""
+
 
 @dataclass(frozen=True, slots=True)
 class Found:
@@ -31,7 +37,9 @@ NOTHING_FOUND = Found()
 
 def key_use(key: str | None, content: bytes) -> KeyUse | None:
     """An idempotency key with the digest of the request's content."""
-    return None if key is None else KeyUse(key, blake2b(content, digest_size=16).digest())
+    if key is None:
+        return None
+    return KeyUse(key, blake2b(content, digest_size=REQUEST_DIGEST_BYTES).digest())
 
 
 def known_key(

@@ -105,10 +105,9 @@ class ShardState:
         if use is None:
             return
         idempotency.remember(context, use, rules, result, self.clock_ms)
-        self.changes.keys_below[context.ordinal] = (
-            context.meta.keys_from,
-            context.meta.keys_since_ms,
-        )
+        meta = context.meta
+        if meta.key_number % idempotency.KEYS_PER_SWEEP == 0:
+            self.changes.keys_below[context.ordinal] = (meta.keys_from, meta.keys_since_ms)
 
     def follow(self, context: Context, old: str | None, new: str | None) -> None:
         """Update the number of contexts that refer to each named policy, and note the context's

@@ -15,7 +15,7 @@ from functools import partial
 
 from context_node.contexts.api.errors import Unavailable
 from context_node.replication.engine import Engine
-from context_node.replication.maintenance.checkpoint_schedule import CheckpointSchedule
+from context_node.replication.maintenance.checkpoint_schedule import CheckpointSchedule, wal_limit
 from context_node.replication.maintenance.context_cache import ContextCache
 from context_node.replication.maintenance.flush_schedule import FlushSchedule
 from context_node.replication.maintenance.log_truncation import (
@@ -45,7 +45,8 @@ class MaintenanceLimits:
     flush_bytes: int = 4 << 20
     """Size of one shard's changes at which they are flushed without waiting for their turn."""
     wal_bytes_max: int = 4 << 20
-    """WAL size of one state database at which it is checkpointed without waiting for its turn."""
+    """WAL size of one state database at which it is checkpointed without waiting for its turn.
+    Small databases have a lower limit (`wal_limit`)."""
     dirty_bytes_max: int = 128 << 20
     """Size of all shards' changes above which all shards are flushed."""
     log_bytes_per_shard_max: int = 4 << 20
@@ -86,7 +87,7 @@ class Maintenance:
         self._loop = loop
         self._on_error = on_error
         self._flush_schedule = FlushSchedule(limits.flush_age_s, limits.flush_bytes)
-        self._checkpoint_schedule = CheckpointSchedule(limits.wal_bytes_max, phase)
+        self._checkpoint_schedule = CheckpointSchedule(phase)
         self._mark_synced_at = loop.time()
         self._has_changes = False
         self._is_idle = False
@@ -178,10 +179,14 @@ class Maintenance:
             for shard, one in self._engine.replicas.items()
             if one.failure is None
         }
-        for shard in self._checkpoint_schedule.due(waiting):
+        for shard in self._checkpoint_schedule.due(waiting, self._wal_limit()):
             replica = self._engine.replicas.get(shard)
             if replica is not None and replica.failure is None:
                 await self.make_durable(replica)
+
+    def _wal_limit(self) -> int:
+        sizes = [one.store.file_bytes for one in self._engine.replicas.values()]
+        return wal_limit(sizes, self._limits.wal_bytes_max)
 
     async def _truncate_due(self) -> None:
         limits = self._limits
@@ -237,7 +242,7 @@ class Maintenance:
             if replica.failure is not None:
                 return False
             stored = (replica.stored_index, replica.stored_term)
-            result = await self._worker.run(replica.store.checkpoint)
+            result = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))
         self.checkpoints += 1
         if result.complete:
             replica.note_durable(*stored)

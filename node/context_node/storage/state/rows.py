@@ -94,14 +94,13 @@ class StateChanges:
     """(first, last) row ids (`contexts.shard.changes.rowid`), both included, of messages to
     delete."""
     messages: list[tuple[int, bytes, bytes]] = field(default_factory=list)
-    """(row_id, body, info)."""
+    """(row_id, body as JSON, info)."""
     message_ids: list[tuple[int, str, int, int, int, bytes]] = field(default_factory=list)
     """(ordinal, id, seq, version, estimate, digest)."""
     keys: list[tuple[int, str, int, int, bytes, bytes]] = field(default_factory=list)
     """(ordinal, key, number, at, digest, result)."""
     keys_below: list[tuple[int, int, int]] = field(default_factory=list)
-    """(ordinal, number, at): deletes keys with a lower number or an earlier time. Times must not
-    descend as numbers ascend."""
+    """(ordinal, number, at): deletes keys with a lower number or an earlier time."""
     rewrites: list[tuple[int, int, bytes]] = field(default_factory=list)
     """(ordinal, version, record)."""
     shares: list[tuple[int, int, int, int]] = field(default_factory=list)

@@ -28,6 +28,7 @@ from typing import Any, Final
 import apsw
 import apsw.sqlite_extra
 import msgspec
+import zstandard
 
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.context import BodyInfoRow, BodyRow, IdRow
@@ -50,6 +51,7 @@ from context_node.storage.errors import (
 from context_node.storage.sqlite import (
     CACHE_BYTES_MIN,
     WAL_FRAME_BYTES,
+    WAL_KEEP_BYTES,
     DatabaseOptions,
     Synchronous,
     abandon,
@@ -61,6 +63,7 @@ from context_node.storage.sqlite import (
 )
 from context_node.storage.state import tables as sql
 from context_node.storage.state.listing import Order, listing
+from context_node.storage.state.packing import name_hash, pack, unpack
 from context_node.storage.state.rows import (
     NOTHING_APPLIED,
     Applied,
@@ -81,6 +84,9 @@ holds the event loop."""
 _VACUUM_ROWS: Final = 20_000
 _CONTEXTS: Final = (
     "SELECT ordinal, id, status, created_at, updated_at, metadata, record FROM contexts"
+)
+_MESSAGES: Final = (
+    "SELECT row_id & 4294967295, packed FROM messages WHERE row_id BETWEEN ? AND ? ORDER BY row_id"
 )
 
 
@@ -127,8 +133,11 @@ class StateStore:
         self._execute = self._database.execute
         try:
             self._applied = self._initialize()
+            self.file_bytes = options.disk.size(path)
+            """Size of the database without its WAL, as of the last checkpoint."""
         except (
             apsw.Error,
+            OSError,
             StorageError,
             KeyError,
             TypeError,
@@ -164,14 +173,10 @@ class StateStore:
     ) -> list[BodyInfoRow]:
         """Return (seq, body, info) of the messages in `ranges`, which include both ends, in the
         order of the ranges. Here and below `sources` are those of a fork."""
-        found: list[Any] = []
+        found: list[BodyInfoRow] = []
         for first, last in ranges:
             for span in message_ranges(ordinal, sources, first, last):
-                found += self._all(
-                    "SELECT row_id & 4294967295, body, info FROM messages WHERE row_id BETWEEN ?"
-                    " AND ? ORDER BY row_id",
-                    _rowids(*span),
-                )
+                found += self._unpacked(_MESSAGES, _rowids(*span))
         return found
 
     def page(
@@ -186,14 +191,13 @@ class StateStore:
         """Return (seq, body) of at most `limit` messages with seq in [first, last], descending if
         `reverse`."""
         spans = list(message_ranges(ordinal, sources, first, last))
-        found: list[Any] = []
+        found: list[BodyInfoRow] = []
         for span in reversed(spans) if reverse else spans:
-            found += self._all(
-                "SELECT row_id & 4294967295, body FROM messages WHERE row_id BETWEEN ? AND ?"
-                " ORDER BY row_id" + (" DESC LIMIT ?" if reverse else " LIMIT ?"),
+            found += self._unpacked(
+                _MESSAGES + (" DESC LIMIT ?" if reverse else " LIMIT ?"),
                 (*_rowids(*span), limit - len(found)),
             )
-        return found
+        return [(seq, body) for seq, body, _ in found]
 
     def message_ids(
         self, ordinal: int, ids: Iterable[str], sources: Sequence[Source] = ()
@@ -206,7 +210,7 @@ class StateStore:
                 row = self._one(
                     "SELECT seq, version, estimate, digest FROM message_ids WHERE ordinal=? AND"
                     " id=? AND seq<=?",
-                    (owner, message_id, last_seq),
+                    (owner, name_hash(message_id), last_seq),
                 )
                 if row is not None:
                     found[message_id] = IdRow(*row)
@@ -216,7 +220,8 @@ class StateStore:
     def key(self, ordinal: int, key: str) -> IdempotencyRow | None:
         """The stored idempotency key; None if it is unknown."""
         row = self._one(
-            "SELECT number, at, digest, result FROM keys WHERE ordinal=? AND key=?", (ordinal, key)
+            "SELECT number, at, digest, result FROM keys WHERE ordinal=? AND key=?",
+            (ordinal, name_hash(key)),
         )
         return IdempotencyRow(*row) if row is not None else None
 
@@ -313,12 +318,17 @@ class StateStore:
 
     # --- for a worker -------------------------------------------------------------------------
 
-    def checkpoint(self) -> CheckpointResult:
-        """Make all flushed changes durable, and restart the WAL."""
+    def checkpoint(self, wal_keep_bytes: int = WAL_KEEP_BYTES) -> CheckpointResult:
+        """Make all flushed changes durable, and restart the WAL. Its file is used again, or emptied
+        if it is larger than `wal_keep_bytes`."""
         self._check_usable()
         applied_index, written = self._applied.index, self._pages
         with self._worker_connection("checkpoint") as connection:
             complete = self._mark.checkpoint(connection)
+            self.file_bytes = self._options.disk.size(self.path)
+            if complete and self._options.disk.size(self.path + "-wal") > wal_keep_bytes:
+                # If a reader is in the way, the next checkpoint tries again.
+                self._mark.checkpoint(connection, truncate=True)
         if complete:
             self._wal_start = written
         return CheckpointResult(complete, applied_index)
@@ -454,6 +464,13 @@ class StateStore:
         except (apsw.Error, UnicodeDecodeError) as error:
             raise self._fail("read", error) from error
 
+    def _unpacked(self, statement: str, values: Sequence[Any]) -> list[BodyInfoRow]:
+        try:
+            return [(seq, *unpack(packed)) for seq, packed in self._all(statement, values)]
+        except zstandard.ZstdError as error:
+            damage = StorageCorrupt(self.path, "read", f"a message is damaged: {error}")
+            raise self._fail("read", damage) from error
+
     def _write(self, changes: StateChanges) -> None:
         many = self._database.executemany
         if changes.deleted_contexts:
@@ -466,9 +483,9 @@ class StateStore:
         for statement, rows in (
             (sql.PUT_CONTEXT, changes.contexts),
             (sql.TRIM, changes.trimmed),
-            (sql.PUT_MESSAGE, changes.messages),
-            (sql.PUT_MESSAGE_ID, changes.message_ids),
-            (sql.PUT_KEY, changes.keys),
+            (sql.PUT_MESSAGE, [(at, pack(body, info)) for at, body, info in changes.messages]),
+            (sql.PUT_MESSAGE_ID, _with_name_hashes(changes.message_ids)),
+            (sql.PUT_KEY, _with_name_hashes(changes.keys)),
             (sql.DELETE_KEYS_BELOW, changes.keys_below),
             (sql.PUT_REWRITE, changes.rewrites),
             (sql.PUT_SHARE, changes.shares),
@@ -538,6 +555,10 @@ class StateStore:
         elif not isinstance(failure, DiskFull):
             self._poison = self._poison or failure
         return failure
+
+
+def _with_name_hashes(rows: Iterable[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
+    return [(ordinal, name_hash(name), *rest) for ordinal, name, *rest in rows]
 
 
 def _rowids(ordinal: int, first: int, last: int) -> tuple[int, int]:

@@ -1,7 +1,7 @@
 """Tables of a state database, and the statements that write them.
 
-Messages are clustered by context in one rowid table, so that a window is one range read. Tables
-that are searched by text are WITHOUT ROWID, under the ordinal of the context. `graves` holds the
+Messages are clustered by context in one rowid table, so that a window is one range read. Keys and
+message ids are found by their hash, under the ordinal of the context (`packing`). `graves` has the
 ordinals of deleted contexts that still have rows: deleting a long history takes several
 transactions, and ordinals are never reused. `shares` has the ordinals of forks, and up to which seq
 and version they share the rows of another context. Such rows stay when that one is deleted; its
@@ -14,6 +14,7 @@ from typing import Any, Final
 import apsw
 import apsw.ext
 
+from context_node.storage.state.packing import CHECKSUM_BYTES
 from context_node.storage.state.rows import Applied
 
 FORMAT_VERSION: Final = 1
@@ -25,15 +26,14 @@ CREATE TABLE contexts(
     created_at INTEGER NOT NULL,
     updated_at INTEGER NOT NULL, metadata TEXT NOT NULL, record BLOB NOT NULL);
 CREATE INDEX contexts_by_update ON contexts(updated_at DESC, id, status);
-CREATE TABLE messages(row_id INTEGER PRIMARY KEY, body BLOB NOT NULL, info BLOB NOT NULL);
+CREATE TABLE messages(row_id INTEGER PRIMARY KEY, packed BLOB NOT NULL);
 CREATE TABLE message_ids(
-    ordinal INTEGER NOT NULL, id TEXT NOT NULL, seq INTEGER NOT NULL, version INTEGER NOT NULL,
+    ordinal INTEGER NOT NULL, id BLOB NOT NULL, seq INTEGER NOT NULL, version INTEGER NOT NULL,
     estimate INTEGER NOT NULL, digest BLOB NOT NULL, PRIMARY KEY(ordinal, id)) WITHOUT ROWID;
 CREATE TABLE keys(
-    ordinal INTEGER NOT NULL, key TEXT NOT NULL, number INTEGER NOT NULL,
+    ordinal INTEGER NOT NULL, key BLOB NOT NULL, number INTEGER NOT NULL,
     at INTEGER NOT NULL, digest BLOB NOT NULL,
     result BLOB NOT NULL, PRIMARY KEY(ordinal, key)) WITHOUT ROWID;
-CREATE INDEX keys_by_number ON keys(ordinal, number, at);
 CREATE TABLE rewrites(
     ordinal INTEGER NOT NULL, version INTEGER NOT NULL, record BLOB NOT NULL,
     PRIMARY KEY(ordinal, version)) WITHOUT ROWID;
@@ -62,17 +62,12 @@ PUT_CONTEXT: Final = (
     " status=excluded.status, updated_at=excluded.updated_at, metadata=excluded.metadata,"
     " record=excluded.record"
 )
-PUT_MESSAGE: Final = "INSERT OR REPLACE INTO messages VALUES(?,?,?)"
+PUT_MESSAGE: Final = "INSERT OR REPLACE INTO messages VALUES(?,?)"
 TRIM: Final = "DELETE FROM messages WHERE row_id BETWEEN ? AND ?"
 PUT_MESSAGE_ID: Final = "INSERT OR REPLACE INTO message_ids VALUES(?,?,?,?,?,?)"
 PUT_KEY: Final = "INSERT OR REPLACE INTO keys VALUES(?,?,?,?,?,?)"
-# Times ascend with numbers, so the scan ends at the first key that is recent enough. Its cost
-# depends only on the number of deleted keys.
-DELETE_KEYS_BELOW: Final = (
-    "DELETE FROM keys WHERE ordinal=?1 AND number < max(?2, coalesce((SELECT number FROM keys"
-    " INDEXED BY keys_by_number WHERE ordinal=?1 AND at>=?3 ORDER BY number LIMIT 1),"
-    " 9223372036854775807))"
-)
+# Reads all keys of the context, but seldom. An index would take more than half their space again.
+DELETE_KEYS_BELOW: Final = "DELETE FROM keys WHERE ordinal=? AND (number<? OR at<?)"
 PUT_REWRITE: Final = "INSERT OR REPLACE INTO rewrites VALUES(?,?,?)"
 PUT_PREAMBLE: Final = "INSERT OR REPLACE INTO preambles VALUES(?,?)"
 PUT_POLICY: Final = "INSERT OR REPLACE INTO policies VALUES(?,?,?,?)"
@@ -107,7 +102,10 @@ SWEEPS: Final = (
 _GONE: Final = "(SELECT ordinal FROM graves)"
 DIGESTED: Final = (
     "SELECT * FROM contexts ORDER BY ordinal",
-    f"SELECT * FROM messages WHERE row_id>>32 NOT IN {_GONE} ORDER BY row_id",
+    (
+        f"SELECT row_id, substr(packed, -{CHECKSUM_BYTES}) AS checksum FROM messages"
+        f" WHERE row_id>>32 NOT IN {_GONE} ORDER BY row_id"
+    ),
     f"SELECT * FROM message_ids WHERE ordinal NOT IN {_GONE} ORDER BY ordinal, id",
     f"SELECT * FROM keys WHERE ordinal NOT IN {_GONE} ORDER BY ordinal, key",
     f"SELECT * FROM rewrites WHERE ordinal NOT IN {_GONE} ORDER BY ordinal, version",

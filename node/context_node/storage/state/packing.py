@@ -1,0 +1,67 @@
+"""The compact forms in which a state database has messages, message ids and idempotency keys.
+
+    unpack(pack(body, info)) == (body, info)
+
+A message is one Zstandard frame (RFC 8878) of its own, so rows are read, trimmed and erased one by
+one. Versions of the library may compress differently, but the last `CHECKSUM_BYTES` of a frame
+depend on its content alone (section 3.1.1). Replicas compare those.
+"""
+
+import threading
+from hashlib import blake2b
+from typing import Final
+
+import zstandard
+
+from context_node.storage.state.dictionary import DICTIONARY
+
+CHECKSUM_BYTES: Final = 4
+
+SHORT_BYTES_MAX: Final = 1024
+"""Short messages are hard to shrink and get a thorough level. Long ones get the fastest, because a
+flush holds the event loop."""
+
+NAME_BYTES: Final = 12
+"""Among a million names of one context, two have the same hash with a probability of 1e-17."""
+
+_SEPARATOR: Final = b"\0"
+
+
+def pack(body: bytes, info: bytes) -> bytes:
+    """Compress a message. `body` is JSON, so it has no zero byte."""
+    compressor = _codecs.thorough if len(body) <= SHORT_BYTES_MAX else _codecs.fast
+    return compressor.compress(_SEPARATOR.join((body, info)))
+
+
+def unpack(packed: bytes) -> tuple[bytes, bytes]:
+    """The body and the info of a message. Raises `zstandard.ZstdError` if it is damaged."""
+    body, _, info = _codecs.decompressor.decompress(packed).partition(_SEPARATOR)
+    return body, info
+
+
+def name_hash(name: str) -> bytes:
+    """What is stored of an idempotency key or a message id. They are looked up, but never
+    listed."""
+    return blake2b(name.encode(), digest_size=NAME_BYTES).digest()
+
+
+class _Codecs(threading.local):
+    """Two threads must not use the same one at once. All shards share those of the event loop."""
+
+    def __init__(self) -> None:
+        self.thorough = _compressor(level=5)
+        self.fast = _compressor(level=1)
+        self.decompressor = zstandard.ZstdDecompressor(dict_data=_dictionary())
+
+
+def _compressor(level: int) -> zstandard.ZstdCompressor:
+    dictionary = _dictionary()
+    dictionary.precompute_compress(level=level)
+    return zstandard.ZstdCompressor(level, dict_data=dictionary, write_checksum=True)
+
+
+def _dictionary() -> zstandard.ZstdCompressionDict:
+    return zstandard.ZstdCompressionDict(DICTIONARY, dict_type=zstandard.DICT_TYPE_RAWCONTENT)
+
+
+_codecs = _Codecs()
