@@ -21,13 +21,15 @@ RATE = 500
 room."""
 
 ROWS = 1_000
-SHORT, LONG = ANSWER[:160], ANSWER * 8
+PROSE = " ".join((Path(__file__).parents[2] / "LICENSE").read_text().split())
+"""Text that does not repeat itself, so it is not compressed more than a real message."""
+SHORT, LONG = ANSWER[:160], PROSE[:4_000]
 MIB = 2**20
 TURNS = 5
 CALM_RATE = 5
 """Messages per second that hardly matter."""
-FULL_BYTES = 90 * MIB
-"""Amount of data after which all caches of a node are full."""
+FULL_BYTES = 55 * MIB
+"""Amount of stored data after which all caches of a node are full."""
 
 
 Chats = Sequence[Sequence[str]]
@@ -156,23 +158,26 @@ def of_caches(folder: Path) -> dict[str, float]:
     """Memory of a node that is written and read until its caches are full, and the size of its
     log."""
     with running(folder, 1, 1) as node:
-        start, cached, number = node.memory_bytes(), 0.0, 0
+        start, cached, logged, number = node.memory_bytes(), 0.0, 0.0, 0
         while (stored := sum(node.stored_bytes().values())) < FULL_BYTES:
             if number == 1:
                 cached = (node.memory_bytes() - start) / stored
+                logged = log_bytes(node) / stored
             chats = names(f"chat-{number}", FILLED)
             node.play(chats, [batch(100, SHORT)], once=True)
             node.play(chats, [WINDOW_READ], once=True)
             number += 1
-        logs = [path.stat().st_size for path in node.folder.rglob("log.db*")]
-        journals = [path.stat().st_size for path in node.folder.rglob("state/*-wal")]
         return {
             "start": start / MIB,
             "cached": cached,
             "full": node.memory_bytes() / MIB,
-            "log": sum(logs) / MIB,
-            "journal": sum(journals) / len(journals) / MIB,
+            "logged": logged,
+            "log": log_bytes(node) / MIB,
         }
+
+
+def log_bytes(node: Nodes) -> int:
+    return sum(path.stat().st_size for path in node.folder.rglob("log.db*"))
 
 
 def of_three_nodes(folder: Path, seconds: float, alone: dict[str, float]) -> dict[str, float]:

@@ -28,7 +28,7 @@ CONNECTIONS = 8
 
 
 SIZES = "SELECT name, sum(pgsize) FROM dbstat GROUP BY name"
-KINDS = {"messages": "messages", "keys": "keys", "keys_by_number": "keys"}
+KINDS = {"messages": "messages", "keys": "keys"}
 """What the tables of a shard hold. All others belong to contexts."""
 
 

@@ -9,14 +9,14 @@ from pathlib import Path
 
 from calculator import use
 from conversations import ANSWER
-from costs import MIB, WINDOW_READ, batch, count_tokens, message, names, window_tokens
+from costs import MIB, PROSE, WINDOW_READ, batch, count_tokens, message, names, window_tokens
 from loads import TEXT as QUESTION
 from nodes import Nodes, Step, running
 from support.archive.postgres import postgres_server
 from systems import until_ready
 
 BATCH = 10
-TOOL_RESULT = ANSWER * 3
+TOOL_RESULT = PROSE[:1_500]
 
 
 @dataclass(frozen=True, slots=True)

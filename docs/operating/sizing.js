@@ -12,20 +12,22 @@ const COSTS = {
   windowToken: [0.00117, "µs", "for each of its tokens"],
   windowDetour: [669, "µs", "CPU time if another node is asked for the window"],
   awake: [44.3, "ms", "CPU time a second of a node that gets few requests"],
-  message: [167, "bytes", "of disk for a message without its text"],
-  token: [4.58, "bytes", "of disk for each of its tokens"],
-  key: [102, "bytes", "of disk for the idempotency key that our clients send with it"],
-  context: [209, "bytes", "of disk for a context without its messages"],
+  message: [76.5, "bytes", "of disk for a message without its text"],
+  token: [3.12, "bytes", "of disk for each of its tokens, compressed"],
+  key: [49.2, "bytes", "of disk for the idempotency key that our clients send with it"],
+  context: [217, "bytes", "of disk for a context without its messages"],
+  logged: [1.64, "bytes", "of disk for the log for each byte that was stored, until it is full"],
   log: [75.9, "MiB", "of disk for the log, at most"],
-  journal: [2.43, "MiB", "of disk for the write-ahead file of a shard, at most"],
   start: [141, "MiB", "of memory for an empty node"],
-  cached: [2.97, "bytes", "of memory for each byte that was written, until the caches are full"],
+  cached: [4.01, "bytes", "of memory for each byte that was stored, until the caches are full"],
   full: [342, "MiB", "of memory for a node with full caches"],
 };
 
 const BUSY_MAX = 0.7; // of a core, while one node is unreachable
 const MEMORY_MAX = 0.5;
 const DISK_MAX = 0.75;
+const WAL_SHARE = 0.25; // of the data
+const WAL_MIB = [0.25, 4]; // the lowest and the highest limit, for each shard
 const SHARDS_MIN = 32;
 const SHARDS_PER_NODE = 8;
 const NODES_MAX = 128; // has 1,024 shards, the most
@@ -69,8 +71,9 @@ function use(load, nodes) {
   const rest = messages * cost.key + contexts * cost.context;
   const data = share * (kept * text + rest);
   const written = share * (messages * text + rest);
-  const log = Math.min(written, cost.log * MIB);
-  const journals = Math.min(written, cost.journal * MIB * shardsFor(nodes) * share);
+  const log = Math.min(written * cost.logged, cost.log * MIB);
+  const [low, high] = WAL_MIB.map((each) => each * MIB * shardsFor(nodes) * share);
+  const journals = Math.min(Math.max(low, WAL_SHARE * data), high);
   const caches = Math.min(written * cost.cached, (cost.full - cost.start) * MIB);
   return {
     cores: cpu / 1e6 / nodes + cost.awake / 1e3,
