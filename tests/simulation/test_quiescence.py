@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from context_node.cluster.rpc import RAFT
+from context_node.cluster.rpc import BEAT, RAFT, REPORT
 from context_node.replication.shards import shard_for
 from simulation.faults import Faults
 from simulation.network import SimulatedTransport
@@ -59,6 +59,31 @@ def test_an_idle_cluster_sends_only_heartbeats_and_reports() -> None:
         # A heartbeat every second tick and four reports a second, from each of three nodes to the
         # two others.
         assert sum(sent.values()) <= 6 * 20 * (1 / (2 * TICK_S) + 4) * 1.1
+
+    run_story(story)
+
+
+def test_writes_cause_no_reports_and_busy_groups_need_no_liveness_messages() -> None:
+    async def story(world: World, _validator: Validator, _faults: Faults) -> None:
+        await until_quiesced(world)
+        sent: Counter[tuple[bytes, int]] = Counter()
+        on_sent = world.network.on_sent
+
+        def count(source: SimulatedTransport, node: int, payload: bytes) -> None:
+            sent[payload[:1], source.identity.node] += 1
+            on_sent(source, node, payload)
+
+        world.network.on_sent = count
+        await asyncio.sleep(5)
+        idle = sent.copy()
+        for seconds in (1, 5):  # The first second wakes the groups.
+            sent.clear()
+            end = asyncio.get_running_loop().time() + seconds
+            while asyncio.get_running_loop().time() < end:
+                await write(world, 8)
+                await asyncio.sleep(4 * TICK_S)
+        assert len({node for kind, node in sent if kind == BEAT}) == 1, "the system group is idle"
+        assert all(sent[REPORT, node] <= 1.5 * idle[REPORT, node] for node in (1, 2, 3))
 
     run_story(story)
 

@@ -13,6 +13,7 @@ from context_node.cluster.raft_messages import RaftMessages
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import BEAT, ReportedShard
 from context_node.cluster.status.members_watch import MembersWatch
+from context_node.replication.quiescence import watchers
 from context_node.replication.replica_store import ReplicaStore
 from context_node.replication.stalls import Pauses
 
@@ -67,8 +68,9 @@ class Heartbeat:
                 self._raft_messages.send_quiesce_notices(node, notices)
             # Three beats in the time after which a node counts as silent.
             if ticks % max(1, options.election_ticks // 3) == 0:
-                for member in self._members.others():
-                    self._connections.send(member.number, BEAT)
+                for node in watchers(engine.replicas.values()):
+                    if node != self._members.number:
+                        self._connections.send(node, BEAT)
             if engine.has_new_leader:
                 engine.has_new_leader = False
                 self._reports.report_due.set()

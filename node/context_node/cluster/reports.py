@@ -87,10 +87,11 @@ class Reports:
         )
         if NodeCondition.DATA_CORRUPT in conditions:
             self.changed.set()
-        content = _encode(report)
+        # Every write changes an applied index, and the time always differs. Neither is compared.
+        shards = tuple(msgspec.structs.replace(each, applied=0) for each in report.led)
+        content = _encode(msgspec.structs.replace(report, led=shards))
         if content != self._sent_report or is_due:
             self._sent_report = content
-            # The time always differs, so it is not compared.
             body = _encode(msgspec.structs.replace(report, clock_ms=self._now_ms()))
             for member in others:
                 self._connections.send(member.number, REPORT, body)

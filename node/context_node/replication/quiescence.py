@@ -5,7 +5,7 @@ announces this to the members. A member with the same term, leader and commit in
 any other reports back, and the leader wakes. A proposal, a read, a change of members or any message
 except a late heartbeat response wakes a replica.
 
-While groups are quiesced, nodes watch each other: each sends a small frame to every other node at
+While a group is quiesced, its members watch the leader's node, which sends them a small frame at
 intervals. If a node is silent for an election timeout, or its connection breaks, the groups that it
 led wake.
 
@@ -99,6 +99,12 @@ class Watch:
         for node in silent:
             del self._heard[node]
         return silent
+
+
+def watchers(replicas: Iterable[Replica]) -> list[int]:
+    """The nodes with members of the quiesced groups that these replicas lead."""
+    led = (replica for replica in replicas if replica.is_quiesced and replica.leads)
+    return sorted({host_node(member) for replica in led for member in replica.members.members})
 
 
 def led_by(replicas: Iterable[Replica], node: int) -> Sequence[Replica]:
