@@ -32,6 +32,9 @@ def test_1_install_and_use(cluster: Cluster) -> None:
     ]
     assert "3/3" in row
     assert "32/32" in row
+    hosts = {node.client_url.partition("://")[2] for node in view(cluster).nodes}
+    peers = f"{cluster.name}-peers.{cluster.namespace}.svc:4000"
+    assert hosts == {f"{cluster.pod(ordinal)}.{peers}" for ordinal in range(3)}
     assert {one["type"] for one in cluster.get()["status"]["conditions"]} >= {
         "Ready",
         "Available",

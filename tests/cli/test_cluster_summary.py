@@ -26,7 +26,7 @@ def node(number: int, *conditions: str, **changes: Any) -> NodeView:
         "name": f"n{number}",
         "zone": "",
         "peer_address": f"h{number}:4001",
-        "client_address": "",
+        "client_url": "",
         "is_alive": is_alive,
         "is_ready": is_alive,
         "version": "1",

@@ -88,43 +88,6 @@ def test_a_call_that_waits_says_so(caplog: pytest.LogCaptureFixture) -> None:
     )
 
 
-def test_a_request_goes_to_the_leader_of_its_context() -> None:
-    now = 0.0
-    nodes = Nodes(["http://a", "http://b", "http://c"], lambda: now)
-    exchange = Exchange(nodes, {}, 60.0)
-    leader = "n2"
-    dead: set[str] = set()
-
-    def asked(context: str) -> list[str]:
-        """The hosts that get a request. `http://a` is node n1, and so on."""
-        steps, hosts = exchange.send(Request("GET", f"/v1/contexts/{context}/tail?limit=1")), []
-        outcome: Response | Lost | None = None
-        try:
-            while True:
-                step = steps.send(outcome)
-                outcome = None
-                if isinstance(step, Send):
-                    hosts.append(step.url.removeprefix("http://")[0])
-                    name = f"n{'abc'.index(hosts[-1]) + 1}"
-                    headers = {"X-Context-Node": name, "X-Context-Leader": leader}
-                    outcome = Lost("dead") if hosts[-1] in dead else Response(200, headers, b"{}")
-        except StopIteration:
-            return hosts
-
-    assert [asked("x"), asked("x"), asked("x")] == [["a"], ["b"], ["b"]]
-    leader = "n3"
-    assert [asked("x"), asked("x"), asked("x"), asked("y")] == [["b"], ["c"], ["c"], ["a"]]
-    dead = {"c"}
-    assert [asked("x"), asked("x")] == [["c", "a"], ["a"]], "it is not asked again at once"
-    now, dead = 61.0, set()
-    assert asked("x") == ["c"]
-
-    # The leader is not the first of those that have not responded.
-    nodes = Nodes(["http://a", "http://b", "http://c"], lambda: now)
-    exchange, dead = Exchange(nodes, {}, 60.0), {"b"}
-    assert [asked("x"), asked("x"), asked("x")] == [["a"], ["b", "c"], ["c"]]
-
-
 def test_a_write_whose_response_is_lost_takes_effect_once(node: RunningNode) -> None:
     with (
         tcp_proxy(int(node.url.rpartition(":")[2])) as wire,

@@ -14,6 +14,7 @@ import yaml
 
 from context_node.config.settings import Settings
 from context_node.contexts.compaction.strategies import parse_strategy
+from context_node.server.options import client_url
 from context_operator.planning.observed import Desired, Observed
 from context_operator.planning.shortfall import QUORUM_RUNBOOK
 from context_operator.planning.status import build_status
@@ -94,6 +95,25 @@ def test_nodes_know_every_setting_from_the_operator() -> None:
     assert given["parts_max"] == "9"
     assert (given["default_policy"], given["default_model"]) == ("p", "gpt-5.2")
     assert given["wal_bytes_max"] == "8MiB"
+
+
+def test_a_pod_advertises_its_dns_name_which_its_certificate_has() -> None:
+    secured = cluster({"tls": {"mode": "SelfSigned"}})
+    variables = {
+        each["name"]: each.get("value") for each in statefulset.container(secured, "")["env"]
+    }
+    peer = variables["CONTEXTSTORE_PEER_ADDRESS"].replace("$(POD_NAME)", "demo-2")
+    given = settings.settings(secured)
+    node = Settings(
+        host=given["host"],
+        peer_address=peer.replace("$(POD_NAMESPACE)", "apps"),
+        tls_cert_file=Path(given["tls_cert_file"]),
+        tls_key_file=Path(given["tls_key_file"]),
+        open=True,
+    )
+    assert client_url(node, names.CLIENT_PORT) == "https://demo-2.demo-peers.apps.svc:4000"
+    assert "*.demo-peers.apps.svc" in tls.hosts_needed(secured)
+    assert services.HTTP in services.peers(secured)["spec"]["ports"]
 
 
 def test_settings_of_the_operator_are_refused_in_config() -> None:

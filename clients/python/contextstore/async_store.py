@@ -2,12 +2,14 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from functools import partial
 from types import EllipsisType
 from typing import Any, TypeVar, cast
 
 import anyio
 import httpx
 
+from contextstore.core.background import AsyncBackground
 from contextstore.core.contexts import (
     ContextCalls,
     Instructions,
@@ -17,7 +19,7 @@ from contextstore.core.contexts import (
     listing,
 )
 from contextstore.core.errors import Unavailable
-from contextstore.core.exchange import Lost, Response, Send, Steps
+from contextstore.core.exchange import PROBE_TIMEOUT_S, Lost, Probe, Response, Send, Spawn, Steps
 from contextstore.core.following import Follower
 from contextstore.core.options import AsyncHttp, AsyncHttpClient, find_transport_error, shared
 from contextstore.core.responses import (
@@ -59,6 +61,7 @@ class AsyncStore:
         timeout_s: float = 10.0,
         retry_s: float = 60.0,
         window_cache_bytes: int = CACHE_BYTES,
+        discover: bool = True,
         http: AsyncHttpClient | None = None,
     ) -> None:
         """Sends nothing yet.
@@ -71,6 +74,8 @@ class AsyncStore:
             retry_s: Seconds for which a call is retried after its first failure.
             window_cache_bytes: Memory for the windows that were read, of which nodes then send only
                 what is new. 0 turns the cache off.
+            discover: Whether to find the nodes of a cluster, and send requests straight to the
+                leaders that can be reached. With False, all requests go to `url`.
             http: Your own client of httpx or httpx2, for proxies and certificates. `timeout_s`
                 replaces its timeouts, and `close` closes it.
 
@@ -78,7 +83,8 @@ class AsyncStore:
             ValueError: A URL or the key is malformed.
             TypeError: `http` is another kind of client.
         """
-        self._shared = shared(url, api_key, timeout_s, retry_s, window_cache_bytes)
+        self._shared = shared(url, api_key, timeout_s, retry_s, window_cache_bytes, discover)
+        self._background = AsyncBackground()
         # httpx2 has the same calls as httpx, but its own errors.
         self._http = AsyncHttp() if http is None else cast(httpx.AsyncClient, http)
         self._transport_error = find_transport_error(self._http, httpx.AsyncClient)
@@ -153,6 +159,7 @@ class AsyncStore:
 
     async def close(self) -> None:
         """Close the connections."""
+        self._background.cancel()
         await self._http.aclose()
 
     async def __aenter__(self) -> "AsyncStore":
@@ -169,6 +176,11 @@ class AsyncStore:
                 step = steps.send(outcome)
                 if isinstance(step, Send):
                     outcome = await self._send(step)
+                elif isinstance(step, Probe):
+                    outcome = await self._probe(step)
+                elif isinstance(step, Spawn):
+                    self._background.start(partial(self._run, step.steps))
+                    outcome = None
                 else:
                     await asyncio.sleep(step.seconds)
                     outcome = None
@@ -190,6 +202,16 @@ class AsyncStore:
         except self._transport_error as error:
             return Lost(str(error) or type(error).__name__)
         return Response(response.status_code, response.headers, response.content)
+
+    async def _probe(self, step: Probe) -> Response | Lost:
+        request = self._http.build_request("GET", step.url, timeout=PROBE_TIMEOUT_S)
+        for name in set(request.headers) - {"host"}:  # The app's own client may have credentials.
+            del request.headers[name]
+        try:
+            response = await self._http.send(request, auth=None, follow_redirects=False)
+        except self._transport_error as error:
+            return Lost(str(error) or type(error).__name__)
+        return Response(response.status_code, response.headers, b"")
 
 
 class AsyncContext:

@@ -426,6 +426,24 @@ export interface components {
             window?: components["schemas"]["WindowResponse"];
         };
         /**
+         * ShardMap
+         * @description The leaders of all shards, as far as one node knows.
+         */
+        ShardMap: {
+            shards: number;
+            nodes: components["schemas"]["MappedNode"][];
+        };
+        /**
+         * MappedNode
+         * @description A node that clients may call.
+         */
+        MappedNode: {
+            name: string;
+            id: string;
+            url: string;
+            shards: number[];
+        };
+        /**
          * TicketResponse
          * @description A short-lived ticket for one stream, for clients that cannot set headers. Send it as
          *         `?ticket=`.
@@ -469,6 +487,8 @@ export type Message = components['schemas']['Message'];
 export type MessagesResponse = components['schemas']['MessagesResponse'];
 export type PolicyPreviewResponse = components['schemas']['PolicyPreviewResponse'];
 export type PolicyTrialResponse = components['schemas']['PolicyTrialResponse'];
+export type ShardMap = components['schemas']['ShardMap'];
+export type MappedNode = components['schemas']['MappedNode'];
 export type TicketResponse = components['schemas']['TicketResponse'];
 export type VersionResponse = components['schemas']['VersionResponse'];
 export type $defs = Record<string, never>;

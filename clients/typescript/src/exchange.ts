@@ -1,20 +1,20 @@
 /**
  * Requests with retries.
  *
- * A request goes to the node that leads the context. Until a response has named it, the node that
- * responded last is asked. If a node fails or is busy, the next one is tried. Writes have an
- * idempotency key, so a retry never acts twice.
+ * A request goes to the node that leads the context, if the `ShardMap` has it. Otherwise, or if that
+ * node fails, it goes to the given URL that responded last. If that one fails or is busy, the next
+ * one is tried. Writes have an idempotency key, so a retry never acts twice.
  */
 
 import { type ContextStoreError, parseError, ServerError, Unavailable } from "./errors.js";
+import { type Node, ShardMap } from "./shard-map.js";
 
 const PAUSE_FIRST_MS = 50;
 const PAUSE_MAX_MS = 2_000;
 const RETRY_AFTER_MAX_MS = 60_000;
 /** Time for which a node that failed gets only requests that no other node serves. */
 const UNREACHABLE_MS = 60_000;
-/** Maximum number of contexts whose leader a client remembers. */
-const LEADERS_MAX = 10_000;
+const PROBE_TIMEOUT_MS = 2_000;
 
 /** One request. `path` is escaped and has its query. `key` is its idempotency key. */
 export interface Request {
@@ -35,6 +35,10 @@ export interface RequestOptions {
 export interface Received {
   text: string;
   headers: Headers;
+}
+
+interface Fetched extends Received {
+  response: Response;
 }
 
 /** The JSON of a response. */
@@ -68,15 +72,12 @@ const DEFAULT_RUNTIME: Runtime = {
 
 /** Sends requests to the nodes until one of them responds. */
 export class Exchange {
-  /** The node that is asked next. */
+  /** The given URL that is asked next. */
   current = 0;
   readonly runtime: Runtime;
   private readonly busyUntil: number[] = [];
   private readonly unreachableUntil: number[] = [];
-  /** By the name of a node: the index of its URL. */
-  private readonly indexes = new Map<string, number>();
-  /** By context: the name of the node that leads it. Other nodes forward its requests there. */
-  private readonly leaders = new Map<string, string>();
+  private readonly map: ShardMap;
 
   constructor(
     readonly urls: readonly string[],
@@ -84,8 +85,15 @@ export class Exchange {
     readonly timeoutMs: number,
     readonly retryMs: number,
     runtime: Partial<Runtime> = {},
+    private readonly discovers = true,
   ) {
     this.runtime = { ...DEFAULT_RUNTIME, ...runtime };
+    this.map = new ShardMap(
+      urls,
+      this.runtime.now,
+      () => this.readMap(),
+      async (url) => (await this.fetch(url, {}, PROBE_TIMEOUT_MS)).headers,
+    );
     for (const url of urls.length ? urls : [""]) {
       if (!/^https?:\/\/[^/]/.test(url) || !URL.canParse(url)) {
         throw new TypeError(`"${url}" is not the URL of a node, such as http://127.0.0.1:4000`);
@@ -104,67 +112,85 @@ export class Exchange {
     if (body !== undefined) headers["Content-Type"] = "application/json";
     if (key !== undefined) headers["Idempotency-Key"] = key;
     const retries = new RetryBudget(this);
+    const contextId = contextInPath(path);
+    let triesLeader = true;
     for (;;) {
-      const node = this.bestFor(path);
-      let outcome: ContextStoreError;
-      let busyMs = 0;
-      const stop = new AbortController();
-      const timer = setTimeout(() => stop.abort(new Error("timeout")), this.timeoutMs);
+      const given = this.current;
+      const leader: Node | undefined = triesLeader ? this.map.leader(contextId) : undefined;
+      const node = leader ?? this.spare();
+      const url = node?.url ?? this.urls[given]!;
+      let received: Fetched | undefined;
+      let error: ContextStoreError | undefined;
       try {
-        const response = await this.runtime.fetch(this.urls[node] + path, {
-          method,
-          headers,
-          body,
-          signal: stop.signal,
-          cache: "no-store", // Next.js would cache responses
-          redirect: "manual", // `fetch` would follow with a GET, and so lose a write
-        });
-        const text = await response.text();
-        this.note(node, path, response.headers);
-        if (response.ok) return { text, headers: response.headers };
-        outcome = responseError(response, text);
-        busyMs = retryAfterMs(response);
-      } catch (error) {
-        outcome = lost(this.urls[node]!, error);
-      } finally {
-        clearTimeout(timer);
+        received = await this.fetch(url + path, { method, headers, body }, this.timeoutMs);
+        if (!received.response.ok) error = responseError(received.response, received.text);
+      } catch (reason) {
+        error = lost(url, reason);
       }
-      if (!(outcome instanceof Unavailable)) throw outcome;
-      outcome.key = key;
-      await this.runtime.sleep(retries.after(node, outcome, busyMs));
+      if (contextId && this.discovers) this.map.note(!!leader, received?.headers);
+      if (
+        node &&
+        (!this.map.confirm(node, received?.headers) || this.needsDetour(error, !!leader))
+      ) {
+        // The app has not asked for this node, so its failure costs no pause and no budget.
+        triesLeader = false;
+        continue;
+      }
+      if (!error) return received!;
+      if (!(error instanceof Unavailable)) throw error;
+      error.key = key;
+      const busyMs = received ? retryAfterMs(received.response) : 0;
+      await this.runtime.sleep(retries.after(node ? undefined : given, error, busyMs));
     }
   }
 
-  /** The node for a request: the leader of its context if that is known. */
-  private bestFor(path: string): number {
-    const leader = this.leaders.get(contextInPath(path));
-    if (leader === undefined) return this.current;
-    const known = this.indexes.get(leader);
-    const named = new Set(this.indexes.values());
-    const now = this.runtime.now();
-    // A leader without an index is one of those that have not responded yet.
-    const index = this.urls.findIndex(
-      (_, at) =>
-        (known === undefined ? !named.has(at) : at === known) &&
-        !(this.unreachableUntil[at]! > now),
-    );
-    return index < 0 ? this.current : index;
+  private async fetch(url: string, init: RequestInit, timeoutMs: number): Promise<Fetched> {
+    const stop = new AbortController();
+    const timer = setTimeout(() => stop.abort(new Error("timeout")), timeoutMs);
+    try {
+      const response = await this.runtime.fetch(url, {
+        ...init,
+        signal: stop.signal,
+        cache: "no-store", // Next.js would cache responses
+        redirect: "manual", // `fetch` would follow with a GET, and so lose a write
+      });
+      return { response, text: await response.text(), headers: response.headers };
+    } finally {
+      clearTimeout(timer);
+    }
   }
 
-  /** Learn from a response who this node is, and which one leads the context. */
-  private note(node: number, path: string, headers: Headers): void {
-    const name = headers.get("X-Context-Node");
-    const leader = headers.get("X-Context-Leader");
-    if (this.urls.length === 1 || !name || !leader) return;
-    if (this.leaders.size >= LEADERS_MAX) this.leaders.clear();
-    this.indexes.set(name, node);
-    this.leaders.set(contextInPath(path), leader);
+  /** A node of the map, while the given URL does not respond. */
+  private spare(): Node | undefined {
+    const isUnreachable = this.unreachableUntil[this.current]! > this.runtime.now();
+    return isUnreachable ? this.map.anyNode() : undefined;
+  }
+
+  /** Whether the given URL may succeed where a node of the map has responded with this error. */
+  private needsDetour(error: ContextStoreError | undefined, isLeader: boolean): boolean {
+    if (error?.status === 401) {
+      this.map.suspend(); // A proxy at the given URL may add the key.
+      return true;
+    }
+    // Other nodes would only forward the request to an overloaded leader.
+    return isLeader && error?.status === 503 && error.code !== "overloaded";
+  }
+
+  private async readMap(): Promise<any> {
+    const { headers, timeoutMs } = this;
+    const spare = this.spare();
+    const url = spare?.url ?? this.urls[this.current];
+    const received = await this.fetch(`${url}/v1/shards`, { headers }, timeoutMs);
+    if (!received.response.ok || (spare && !this.map.confirm(spare, received.headers))) {
+      throw responseError(received.response, received.text);
+    }
+    return read(received);
   }
 
   /** Ask the next node after a failure of this one, which wants no request for `busyMs`. */
   leave(node: number, busyMs: number): void {
     this.busyUntil[node] = this.runtime.now() + busyMs;
-    this.unreachableUntil[node] = this.runtime.now() + (busyMs || UNREACHABLE_MS);
+    this.unreachableUntil[node] = busyMs ? 0 : this.runtime.now() + UNREACHABLE_MS;
     if (this.current === node) this.current = (node + 1) % this.urls.length;
   }
 
@@ -192,15 +218,15 @@ export class RetryBudget {
   }
 
   /**
-   * The time until the next attempt, after a failure of this node. Throws the error if that would
-   * be too late.
+   * The time until the next attempt, after a failure of this given node, or else of one of the map.
+   * Throws the error if that would be too late.
    */
-  after(node: number, error: Unavailable, busyMs = 0): number {
+  after(node: number | undefined, error: Unavailable, busyMs = 0): number {
     const { exchange } = this;
     const now = exchange.runtime.now();
     if (!this.failures++) this.until = now + exchange.retryMs;
-    exchange.leave(node, busyMs);
-    const pauseMs = exchange.pauseMs(this.failures);
+    if (node !== undefined) exchange.leave(node, busyMs);
+    const pauseMs = exchange.pauseMs(this.failures) + (node === undefined ? busyMs : 0);
     if (now + pauseMs > this.until) throw error;
     if (this.failures === exchange.urls.length) {
       const limit = exchange.retryMs < Infinity ? ` for ${exchange.retryMs / 1000} s` : "";
@@ -210,9 +236,9 @@ export class RetryBudget {
   }
 }
 
-/** The escaped id in `/v1/contexts/ID/…`; empty for other paths. */
+/** The id in `/v1/contexts/ID/…`; empty for other paths. */
 function contextInPath(path: string): string {
-  return /\/contexts\/([^/?]+)/.exec(path)?.[1] ?? "";
+  return decodeURIComponent(/^\/v1\/contexts\/([^/?]+)/.exec(path)?.[1] ?? "");
 }
 
 /** The error in a response. */

@@ -26,7 +26,15 @@ export interface StoreOptions {
    * 64 MiB. 0 turns the cache off.
    */
   windowCacheBytes?: number;
-  /** Your own `fetch`, for proxies and certificates. */
+  /**
+   * Whether to find the nodes of a cluster, and send requests straight to the leaders that can be
+   * reached. With false, all requests go to `baseUrl`. By default true, except in browsers.
+   */
+  discover?: boolean;
+  /**
+   * Your own `fetch`, for proxies and certificates. If it adds credentials, set `discover: false`:
+   * it also gets the probes of hosts that are not verified yet.
+   */
   fetch?: typeof fetch;
 }
 
@@ -68,7 +76,8 @@ export class Store {
     }
     const headers: Record<string, string> = key ? { Authorization: `Bearer ${key}` } : {};
     const runtime: Partial<Runtime> = options.fetch ? { fetch: options.fetch } : {};
-    const exchange = new Exchange(urls, headers, timeoutMs, retryMs, runtime);
+    const discover = options.discover ?? !("document" in globalThis);
+    const exchange = new Exchange(urls, headers, timeoutMs, retryMs, runtime, discover);
     this.shared = new Shared(exchange, new WindowCache(windowCacheBytes), ticket);
   }
 

@@ -88,38 +88,3 @@ test("a call that waits says so", async (context) => {
   assert.equal(warn.mock.callCount(), 1);
   assert.match(warn.mock.calls[0].arguments[0], /http:\/\/n1 does not respond.* Retrying for 60 s/);
 });
-
-test("a request goes to the leader of its context", async () => {
-  let leader = "n2";
-  /** @type {string[]} */
-  let asked = [];
-  let dead = "";
-  let now = 0;
-  const exchange = new Exchange(["http://n1", "http://n2", "http://n3"], {}, 10_000, 60_000, {
-    async fetch(url) {
-      const { host } = new URL(`${url}`);
-      asked.push(host);
-      if (host === dead) throw LOST;
-      return new Response("{}", {
-        headers: { "X-Context-Node": host, "X-Context-Leader": leader },
-      });
-    },
-    now: () => now,
-    async sleep() {},
-    random: () => 0.5,
-  });
-  /** @param {string} context */
-  const hosts = async (context) => {
-    asked = [];
-    await exchange.send({ method: "GET", path: `/v1/contexts/${context}/tail?limit=1` });
-    return asked.join(" ");
-  };
-  assert.equal(`${await hosts("x")}, ${await hosts("x")}, ${await hosts("x")}`, "n1, n2, n2");
-  leader = "n3";
-  assert.equal(`${await hosts("x")}, ${await hosts("x")}, ${await hosts("y")}`, "n2, n3, n1");
-  dead = "n3";
-  assert.equal(`${await hosts("x")}, ${await hosts("x")}`, "n3 n1, n1");
-  now = 61_000;
-  dead = "";
-  assert.equal(await hosts("x"), "n3");
-});

@@ -7,5 +7,6 @@
   and `endpoint` makes.
 - Members: `members` lists them, `join` and `membership` change the list.
 - Replicas: `conf_change`, `leader_transfer`, `snapshot_transfer` and `consistency_check`.
+- For clients: `shard_map` names the leaders.
 - For administrators: `admin` takes their steps, and `status` describes nodes and shards.
 """

@@ -9,6 +9,7 @@ import logging
 
 import msgspec
 
+from context_node.cluster.shard_map import public_id
 from context_node.contexts.shard.cluster_state import ClusterState, NodeRecord
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
@@ -147,6 +148,11 @@ class Members:
             del self._moved[node.number]
             said = ""
         return said or node.peer
+
+    def public_id(self) -> str:
+        """This node's id for clients; empty while it belongs to no cluster."""
+        own = self._record(self.number)
+        return "" if own is None else public_id(own.store)
 
     def node_name(self, number: int) -> str:
         """A node's name; `node NUMBER` if the name is not known."""

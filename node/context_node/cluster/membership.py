@@ -54,6 +54,7 @@ class Membership:
         self._endpoint = endpoint
         self._now_ms = now_ms
         self._joined_asked = 0
+        self._client_url = ""
         endpoint.serve(rpc.join, self._register)
         endpoint.serve(rpc.nodes, self._nodes)
         endpoint.serve(rpc.mark_node, self._mark_node)
@@ -62,6 +63,10 @@ class Membership:
         endpoint.serve(rpc.advance_epoch, self._advance_epoch)
 
     # --- being a member -----------------------------------------------------------------------
+
+    def advertise(self, client_url: str) -> None:
+        """Set the URL of this node's HTTP API. Call it before the node starts."""
+        self._client_url = client_url
 
     async def join(self) -> Welcome:
         """Ask the nodes of `ClusterOptions.join` and the last known members in turn, until one
@@ -175,7 +180,7 @@ class Membership:
             self._connections.transport.identity.store,
             self._members.name,
             self._connections.advertised,
-            options.client,
+            self._client_url,
             options.zone,
             self._members.revision,
             belongs_to,

@@ -16,8 +16,6 @@ class ClusterOptions:
     secrets: ClusterSecrets
     advertise: str = ""
     """The address that other nodes dial (`host:port`). Empty: `host` and `port`."""
-    client: str = ""
-    """The address of this node's HTTP API, for administrators."""
     zone: str = ""
     join: tuple[str, ...] = ()
     """Nodes to ask for membership. Without any, an empty data directory starts a new cluster."""

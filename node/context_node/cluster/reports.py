@@ -4,6 +4,7 @@ They are how a node finds the leader of a shard of which it has no replica.
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
@@ -12,6 +13,7 @@ import msgspec
 from context_node.cluster.connections import MemberConnections
 from context_node.cluster.members import Members
 from context_node.cluster.rpc import REPORT, Report, ReportedShard
+from context_node.cluster.shard_map import MappedNode, ShardMap, public_id
 from context_node.health.conditions import NodeCondition
 from context_node.replication.quiescence import led_by
 from context_node.replication.replica_store import ReplicaStore
@@ -111,6 +113,19 @@ class Reports:
         ):
             return host_node(leader)
         return self._reported.get(shard, (0, 0))[1]
+
+    def shard_map(self) -> ShardMap:
+        """The shards that this node and each connected one lead, as far as this node knows."""
+        count = self._store.shards.count
+        led: defaultdict[int, list[int]] = defaultdict(list)
+        for shard in range(count):
+            led[self.find_leader(shard)].append(shard)
+        nodes = (
+            MappedNode(node.name, public_id(node.store), node.client, tuple(led[node.number]))
+            for node in self._members.all()
+            if node.number == self._members.number or self._connections.is_connected(node.number)
+        )
+        return ShardMap(count, tuple(nodes))
 
     def full_nodes(self) -> list[int]:
         """The numbers of the other nodes that reported a full disk."""

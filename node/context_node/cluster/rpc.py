@@ -31,7 +31,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     peer: str
     """The address that other nodes dial (`host:port`)."""
     client: str
-    """The address of its HTTP API."""
+    """The URL of its HTTP API."""
     zone: str
     revision: int = 1
     """The newest revision of commands that it understands."""

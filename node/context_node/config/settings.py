@@ -93,6 +93,12 @@ class Settings:
         None, group=CLUSTER, low=3, high=300,
         reason="HOST:PORT at which other nodes reach this one, if it is not peer_host:peer_port",
     )
+    client_url: str | None = setting(
+        None, group=CLUSTER, low=8, high=300, pattern=r"https?://[A-Za-z0-9._:\[\]-]+",
+        reason="URL without a path at which clients reach this very node, so that they can send "
+        "requests straight to the leaders. By default `host` and `port`; if `host` is 0.0.0.0 or "
+        "::, the host of `peer_address`",
+    )
     join: tuple[str, ...] = setting(
         (), group=CLUSTER, high=16, advanced=False,
         reason="HOST:PORT (peer_port) of nodes to join, separated by commas; without it, a node "

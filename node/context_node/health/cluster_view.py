@@ -75,7 +75,7 @@ class NodeView(msgspec.Struct, frozen=True):
     name: str
     zone: str
     peer_address: str
-    client_address: str
+    client_url: str
     is_alive: bool
     is_ready: bool
     version: str

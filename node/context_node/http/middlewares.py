@@ -138,6 +138,8 @@ class Middlewares:
         headers["Server"] = "contextstore"
         headers["X-Content-Type-Options"] = "nosniff"
         headers["X-Context-Node"] = environment.node_name
+        if node_id := environment.service.node_id:
+            headers["X-Context-Node-Id"] = node_id
         headers["X-Request-Id"] = request[REQUEST_ID]
         if environment.access.cors_origins and (origin := request.headers.get("Origin")):
             headers.extend(auth.cors_headers(origin, environment.access.cors_origins))

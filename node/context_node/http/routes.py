@@ -3,6 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
+from context_node.cluster.shard_map import ShardMap
 from context_node.health.cluster_view import ClusterView, SelfView, ShardComparison
 from context_node.http.handlers import (
     cluster,
@@ -307,6 +308,13 @@ def cluster_routes() -> tuple[Route, ...]:
         "errors": (400, 401, 403, 413, 415, 422, 503),
     }
     return (
+        Route(
+            method="GET", path="/v1/shards", name="getShardMap", tag="Cluster", scope=Scope.READ,
+            summary="Show the URL of each shard's leader",
+            description="For clients that send requests straight to the leaders. The shard of a "
+            "context is the BLAKE2b hash of its id (digest size 8, big-endian) modulo `shards`.",
+            handler=cluster.get_shard_map, responses={200: ShardMap}, errors=(400, 401, 403, 503),
+        ),
         Route(
             method="GET", path="/v1/cluster", name="getCluster", tag="Cluster", scope=Scope.ADMIN,
             summary="Show nodes and shards",

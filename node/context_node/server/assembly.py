@@ -26,6 +26,7 @@ from context_node.server.node import Node
 from context_node.server.options import (
     archive_options,
     cache_sizes,
+    client_url,
     connections_within,
     for_reading,
     http_limits,
@@ -143,13 +144,20 @@ def build_http_api(
         registry=registry,
         cors_origins=settings.cors_origins,
         host=settings.host,
-        allowed_hosts=settings.allowed_hosts,
+        allowed_hosts=allowed_hosts(settings),
         access_log=settings.access_log,
         tracer=tracer,
         admin=node.admin,
         overview=node.overview,
         ticket_keys=ticket_keys(settings, secrets),
     )
+
+
+def allowed_hosts(settings: Settings) -> tuple[str, ...]:
+    """The setting, and the host that a node of a cluster advertises."""
+    if not settings.is_clustered:
+        return settings.allowed_hosts
+    return (*settings.allowed_hosts, client_url(settings, settings.port).partition("://")[2])
 
 
 def ticket_keys(

@@ -66,7 +66,6 @@ def cluster_options(
         port=settings.peer_port,
         secrets=secrets,
         advertise=settings.peer_address or "",
-        client=f"{settings.host}:{settings.port}",
         zone=settings.zone,
         join=settings.join,
         tick_s=settings.raft_tick_s,
@@ -78,6 +77,17 @@ def cluster_options(
         renews=settings.renew_removed,
         tls=credentials if settings.tls_ca_file is not None else None,
     )
+
+
+def client_url(settings: Settings, port: int) -> str:
+    """The URL that a node advertises to clients. `port` is the one that it listens on."""
+    if settings.client_url is not None:
+        return settings.client_url
+    host = settings.host
+    if host in ("0.0.0.0", "::"):
+        host = address(settings.peer_address)[0] if settings.peer_address else settings.peer_host
+    scheme = "http" if settings.tls_cert_file is None else "https"
+    return f"{scheme}://[{host}]:{port}" if ":" in host else f"{scheme}://{host}:{port}"
 
 
 def leader_wait_s(settings: Settings) -> float:

@@ -126,6 +126,8 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
     # Listen before the node is ready, so that probes find a live process and clients get the reason
     # for the wait.
     server = await listen(http_api, settings, credentials)
+    if node.cluster is not None:
+        node.cluster.membership.advertise(options.client_url(settings, server.port))
     files_watch = asyncio.create_task(watch_files(files), name="files")
     files_watch.add_done_callback(shutdown.task_ended)
     node.health.use(

@@ -27,6 +27,7 @@ from context_node.cluster.endpoint import Endpoint
 from context_node.cluster.members import Members
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import RemoteCall
+from context_node.cluster.shard_map import ShardMap
 from context_node.contexts.api.errors import Unavailable
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
@@ -171,6 +172,15 @@ class OperationRouter:
     def number(self) -> int:
         """The number of this node."""
         return self._members.number
+
+    @property
+    def node_id(self) -> str:
+        """The id of this node for clients; empty until it has joined."""
+        return self._members.public_id()
+
+    def shard_map(self) -> ShardMap:
+        """The leaders of all shards, as far as this node knows."""
+        return self._reports.shard_map()
 
     @property
     def wait_s_max(self) -> float:

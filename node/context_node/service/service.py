@@ -1,5 +1,6 @@
 """All operations of a node in one object, and whether the node serves."""
 
+from context_node.cluster.shard_map import ShardMap
 from context_node.health.conditions import Readiness
 from context_node.service.deltas import Deltas
 from context_node.service.forks import Forks
@@ -47,6 +48,16 @@ class Service(Steps, Deltas, Previews, Forks, Restores, Reads, StreamReads, Name
     def ready(self) -> Readiness:
         """Whether this node serves."""
         return self._node.ready()
+
+    @property
+    def node_id(self) -> str:
+        """The id of this node in the shard map; empty without a cluster."""
+        return "" if self._router is None else self._router.node_id
+
+    def shard_map(self) -> ShardMap:
+        """The leaders of all shards, as far as this node knows."""
+        router = self._router
+        return ShardMap(self._shards.count, ()) if router is None else router.shard_map()
 
     def leader_name(self, context_id: str) -> str:
         """The name of the node that leads the context's shard, as far as this node knows."""

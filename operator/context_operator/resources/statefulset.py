@@ -206,6 +206,7 @@ def container(cluster: Cluster, image: str) -> Object:
     ]
     environment += [
         {"name": "CONTEXTSTORE_NODE_NAME", "value": "$(POD_NAME)"},
+        # The node also advertises this host to clients.
         {"name": "CONTEXTSTORE_PEER_ADDRESS", "value": f"{host}:{names.PEER_PORT}"},
         {
             "name": "CONTEXTSTORE_CLUSTER_ID",

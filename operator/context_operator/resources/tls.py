@@ -15,8 +15,8 @@ class Pair:
 
 
 def hosts_needed(cluster: Cluster) -> list[str]:
-    """The host names that every certificate must have: those of the pods, by which nodes connect to
-    each other, and that of the Service."""
+    """The host names that every certificate must have: those of the pods, by which nodes and
+    clients connect to a node, and that of the Service."""
     meta = cluster.metadata
     return [f"{meta.name}.{meta.namespace}.svc", f"*.{names.peers(meta.name)}.{meta.namespace}.svc"]
 

@@ -3,9 +3,9 @@
 Each call of the client is a generator. It yields what is to be done next, a request or a pause, and
 gets the outcome back. `Store` and `AsyncStore` do it, each in its way.
 
-A request goes to the node that leads the context. Until a response has named it, the node that
-responded last is asked. If a node fails or is busy, the next one is tried. Writes have an
-idempotency key, so a retry never acts twice.
+A request goes to the node that leads the context, if the `ShardMap` has it. Otherwise, or if that
+node fails, it goes to the given URL that responded last. If that one fails or is busy, the next one
+is tried. Writes have an idempotency key, so a retry never acts twice.
 """
 
 import json
@@ -15,9 +15,10 @@ import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias, TypeVar
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 from contextstore.core.errors import ContextStoreError, ServerError, Unavailable, parse_error
+from contextstore.core.shard_map import NODE_ID, Node, ShardMap
 
 logger = logging.getLogger("contextstore")
 
@@ -27,8 +28,9 @@ PAUSE_MAX_S = 2.0
 RETRY_AFTER_MAX_S = 60.0
 UNREACHABLE_S = 60.0
 """Time for which a node that failed gets only requests that no other node serves."""
-LEADERS_MAX = 10_000
-"""Maximum number of contexts whose leader a client remembers."""
+PROBE_TIMEOUT_S = 2.0
+PROBES_FAILED_MAX = 2
+"""Number of failed probes after which a client that has never reached a node stops probing."""
 
 T = TypeVar("T")
 
@@ -51,6 +53,21 @@ class Send:
     url: str
     headers: Mapping[str, str]
     body: bytes | None
+
+
+@dataclass(frozen=True)
+class Probe:
+    """Send a GET without any credentials to a host that may be foreign, with `PROBE_TIMEOUT_S`. The
+    outcome is a `Response` without its body, or `Lost`."""
+
+    url: str
+
+
+@dataclass(frozen=True)
+class Spawn:
+    """Take these steps in the background. There is no outcome."""
+
+    steps: "Steps[None]"
 
 
 @dataclass(frozen=True)
@@ -84,12 +101,12 @@ class Lost:
     reason: str
 
 
-Steps: TypeAlias = Generator[Send | Pause, Response | Lost | None, T]
+Steps: TypeAlias = Generator[Send | Probe | Spawn | Pause, Response | Lost | None, T]
 
 
 @dataclass
 class Nodes:
-    """The nodes that a client knows, and which of them it asks next. Threads may share it."""
+    """The URLs that a client was given, and which of them it asks next. Threads may share it."""
 
     urls: Sequence[str]
     clock: Callable[[], float] = time.monotonic
@@ -98,10 +115,6 @@ class Nodes:
     _current: int = 0
     _busy_until: dict[int, float] = field(default_factory=dict)
     _unreachable_until: dict[int, float] = field(default_factory=dict)
-    _indexes: dict[str, int] = field(default_factory=dict)
-    """By the name of a node: the index of its URL."""
-    _leaders: dict[str, str] = field(default_factory=dict)
-    """By context: the name of the node that leads it. Other nodes forward its requests there."""
 
     def __post_init__(self) -> None:
         if not self.urls:
@@ -120,36 +133,15 @@ class Nodes:
     def current(self) -> int:
         return self._current
 
-    def best_for(self, path: str) -> int:
-        """The node for a request: the leader of its context if that is known."""
-        leader = self._leaders.get(_context_in_path(path)) if len(self.urls) > 1 else None
-        if leader is None:
-            return self._current
-        index = self._indexes.get(leader)
-        if index is None:
-            # It is one of those that have not responded yet. Other threads may change the dict.
-            named = set(self._indexes.values())
-            indexes = [at for at in range(len(self.urls)) if at not in named]
-        else:
-            indexes = [index]
-        now = self.clock()
-        present = (at for at in indexes if self._unreachable_until.get(at, 0.0) <= now)
-        return next(present, self._current)
-
-    def note(self, node: int, path: str, headers: Mapping[str, str]) -> None:
-        """Learn from a response who this node is, and which one leads the context."""
-        name, leader = headers.get("X-Context-Node"), headers.get("X-Context-Leader")
-        if len(self.urls) == 1 or not name or not leader:
-            return
-        if len(self._leaders) >= LEADERS_MAX:
-            self._leaders.clear()
-        self._indexes[name] = node
-        self._leaders[_context_in_path(path)] = leader
+    @property
+    def is_unreachable(self) -> bool:
+        """Whether the current node has failed lately."""
+        return self._unreachable_until.get(self._current, 0.0) > self.clock()
 
     def leave(self, node: int, busy_s: float) -> None:
         """Ask the next node after a failure of this one, which wants no request for `busy_s`."""
         self._busy_until[node] = self.clock() + busy_s
-        self._unreachable_until[node] = self.clock() + (busy_s or UNREACHABLE_S)
+        self._unreachable_until[node] = 0.0 if busy_s else self.clock() + UNREACHABLE_S
         if self._current == node:
             self._current = (node + 1) % len(self.urls)
 
@@ -166,10 +158,14 @@ class Nodes:
 class Exchange:
     """Sends requests to the nodes until one of them responds."""
 
-    def __init__(self, nodes: Nodes, headers: Mapping[str, str], retry_s: float) -> None:
+    def __init__(
+        self, nodes: Nodes, headers: Mapping[str, str], retry_s: float, *, discover: bool = True
+    ) -> None:
         self.nodes = nodes
         self.headers = headers
         self.retry_s = retry_s
+        self._discovers = discover
+        self._map = ShardMap(nodes.urls, nodes.clock)
 
     def send(self, request: Request) -> Steps[Response]:
         """A successful response. Raises a `ContextStoreError`."""
@@ -179,23 +175,63 @@ class Exchange:
         if request.key is not None:
             headers = {**headers, "Idempotency-Key": request.key}
         retries = RetryBudget(self.nodes, self.retry_s)
+        context_id = _context_in_path(request.path)
+        tries_leader = True
         while True:
-            node = self.nodes.best_for(request.path)
-            outcome = yield Send(
-                request.method, self.nodes.urls[node] + request.path, headers, request.body
-            )
+            given = self.nodes.current
+            leader = self._map.leader(context_id) if tries_leader else None
+            node = leader or self._spare()
+            url = node.url if node else self.nodes.urls[given]
+            outcome = yield Send(request.method, url + request.path, headers, request.body)
             assert outcome is not None
+            if context_id and self._discovers:
+                self._map.note(_headers(outcome), is_direct=leader is not None)
+                if self._map.begin_refresh():
+                    yield Spawn(self._refresh())
+            if node and self._needs_detour(node, outcome, is_leader=leader is not None):
+                # The app has not asked for this node, so its failure costs no pause and no budget.
+                tries_leader = False
+                continue
             if isinstance(outcome, Response):
-                self.nodes.note(node, request.path, outcome.headers)
                 if outcome.status < 300:
                     return outcome
                 if outcome.status not in RETRIED:
                     raise _error(outcome)
             try:
-                yield Pause(retries.after(node, outcome))
+                yield Pause(retries.after(None if node else given, outcome))
             except Unavailable as error:
                 error.key = request.key
                 raise
+
+    def _spare(self) -> Node | None:
+        """A node of the map, while the given URL does not respond."""
+        return self._map.any_node() if self.nodes.is_unreachable else None
+
+    def _needs_detour(self, node: Node, outcome: Response | Lost, *, is_leader: bool) -> bool:
+        """Whether the given URL may succeed where a node of the map has not."""
+        if not self._map.confirm(node, _headers(outcome)) or isinstance(outcome, Lost):
+            return True
+        if outcome.status == 401:  # A proxy at the given URL may add the key.
+            self._map.suspend()
+            return True
+        # Other nodes would only forward the request to an overloaded leader.
+        return is_leader and outcome.status == 503 and _error(outcome).code != "overloaded"
+
+    def _refresh(self) -> Steps[None]:
+        """Read the map, and probe the nodes that are not verified."""
+        spare = self._spare()
+        url = spare.url if spare else self.nodes.urls[self.nodes.current]
+        outcome = yield Send("GET", f"{url}/v1/shards", self.headers, None)
+        is_own = spare is None or self._map.confirm(spare, _headers(outcome))
+        if is_own and isinstance(outcome, Response) and outcome.status == 200:
+            self._map.read(outcome.body)
+        failures = 0
+        for url in self._map.candidates():
+            outcome = yield Probe(f"{url}/health/live")
+            failures += not self._map.verify(url, _headers(outcome).get(NODE_ID, ""))
+            if failures == PROBES_FAILED_MAX and not self._map.has_reached:
+                break
+        self._map.end_refresh()
 
 
 class RetryBudget:
@@ -211,9 +247,9 @@ class RetryBudget:
         self._until: float | None = None
         self._failures = 0
 
-    def after(self, node: int, outcome: Response | Lost) -> float:
-        """The seconds until the next attempt, after a failure of this node. Raises `Unavailable` if
-        that would be too late."""
+    def after(self, node: int | None, outcome: Response | Lost) -> float:
+        """The seconds until the next attempt, after a failure of this given node, or with None a
+        response of another. Raises `Unavailable` if that would be too late."""
         now = self._nodes.clock()
         if self._until is None:
             self._until = now + self._retry_s
@@ -221,14 +257,15 @@ class RetryBudget:
             error = _error(outcome)
             busy_s = _retry_after_s(outcome.headers.get("Retry-After"))
         else:
-            url, reason = self._nodes.urls[node], outcome.reason.rstrip(".")
+            url, reason = self._nodes.urls[node or 0], outcome.reason.rstrip(".")
             error = Unavailable(
                 f"{url} does not respond: {reason}. Check the URL, and that a node runs there."
             )
             busy_s = 0.0
         self._failures += 1
-        self._nodes.leave(node, busy_s)
-        pause_s = self._nodes.pause_s(self._failures)
+        if node is not None:
+            self._nodes.leave(node, busy_s)
+        pause_s = self._nodes.pause_s(self._failures) + (busy_s if node is None else 0.0)
         if now + pause_s > self._until:
             raise error
         if self._failures == len(self._nodes.urls):
@@ -237,8 +274,12 @@ class RetryBudget:
 
 
 def _context_in_path(path: str) -> str:
-    """The escaped id in `/v1/contexts/ID/…`; empty for other paths."""
-    return path.partition("/contexts/")[2].partition("/")[0].partition("?")[0]
+    """The id in `/v1/contexts/ID/…`; empty for other paths."""
+    return unquote(path.partition("?")[0].partition("/contexts/")[2].partition("/")[0])
+
+
+def _headers(outcome: Response | Lost | None) -> Mapping[str, str]:
+    return outcome.headers if isinstance(outcome, Response) else {}
 
 
 def _error(response: Response) -> ContextStoreError:

@@ -99,6 +99,7 @@ def shared(
     timeout_s: float,
     retry_s: float,
     window_cache_bytes: int,
+    discover: bool,
 ) -> Shared:
     """Options that are None come from the environment."""
     given = url or os.environ.get("CONTEXTSTORE_URL") or URL
@@ -113,7 +114,7 @@ def shared(
     nodes = Nodes([each.strip().rstrip("/").removesuffix("/v1") for each in urls])
     connect_s = min(timeout_s, CONNECT_TIMEOUT_S)
     return Shared(
-        Exchange(nodes, headers, retry_s),
+        Exchange(nodes, headers, retry_s, discover=discover),
         (connect_s, timeout_s, timeout_s, timeout_s),
         (connect_s, STREAM_TIMEOUT_S, timeout_s, timeout_s),
         WindowCache(window_cache_bytes),

@@ -65,7 +65,7 @@ def _node(
         name=node.name,
         zone=node.zone,
         peer_address=node.peer,
-        client_address=node.client,
+        client_url=node.client,
         is_alive=status is not None,
         is_ready=False,
         version="",

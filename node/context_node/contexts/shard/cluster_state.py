@@ -31,7 +31,7 @@ class NodeRecord(msgspec.Struct, frozen=True, array_like=True):
     peer: str
     """`host:port` for other nodes."""
     client: str
-    """`host:port` for clients; may be empty."""
+    """The URL for clients; may be empty."""
     zone: str
     registered_at_ms: int
     revision: int

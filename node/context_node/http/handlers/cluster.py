@@ -42,6 +42,12 @@ _BEGIN = msgspec.json.Decoder(BeginBody)
 BODY_BYTES_MAX = 64 * 1024
 
 
+async def get_shard_map(request: web.Request) -> web.Response:
+    """GET /v1/shards"""
+    read_query(request, NoQuery)
+    return json_response(200, _ENCODE(request.app[ENVIRONMENT].service.shard_map()))
+
+
 async def get_cluster(request: web.Request) -> web.Response:
     """GET /v1/cluster"""
     environment = request.app[ENVIRONMENT]
