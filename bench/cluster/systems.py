@@ -16,6 +16,10 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "peers"))
 
+import msgspec
+
+from context_node.health.cluster_view import ClusterView, cluster_info
+from context_node.placement.planner import MOVES_MAX, plan
 from peer_builds import PEERS
 from support.nodes.clusters import free_port
 
@@ -154,11 +158,11 @@ def until_ready(check: Any, what: str) -> Any:
 
 @contextlib.contextmanager
 def our_nodes(
-    folder: Path, *settings: str, command: Path = OUR_COMMAND
+    folder: Path, *settings: str, command: Path = OUR_COMMAND, nodes: int = NODES
 ) -> Iterator[tuple[list[int], list[subprocess.Popen[bytes]]]]:
-    """Run an empty cluster of Context Store with a replica of every shard on every node. Yields the
+    """Run an empty cluster of Context Store with up to three replicas of every shard. Yields the
     ports and the processes of its nodes. `command` is the `contextstore` of another version."""
-    ports, peers = [free_port() for _ in range(NODES)], [free_port() for _ in range(NODES)]
+    ports, peers = [free_port() for _ in range(nodes)], [free_port() for _ in range(nodes)]
     commands = [
         [
             str(command),
@@ -171,7 +175,7 @@ def our_nodes(
         + ["--port", str(ports[number]), "--peer-port", str(peers[number])]
         + (["--join", f"127.0.0.1:{peers[0]}"] if number else [])
         + list(settings)
-        for number in range(NODES)
+        for number in range(nodes)
     ]
     with started(
         commands, folder, "ours", {"CONTEXTSTORE_CLUSTER_SECRET": "a secret of a benchmark's nodes"}
@@ -181,12 +185,17 @@ def our_nodes(
         def is_whole() -> bool:
             view, _ = ask(f"{url}/v1/cluster")
             return view["shards_healthy"] == view["shards_total"] and all(
-                sum(one["is_voter"] for one in shard["replicas"]) == NODES
+                sum(one["is_voter"] for one in shard["replicas"]) >= min(nodes, NODES)
                 for shard in view["shards"]
             )
 
+        def is_balanced() -> bool:
+            view = msgspec.convert(ask(f"{url}/v1/cluster")[0], ClusterView)
+            planned = plan(cluster_info(view), MOVES_MAX)
+            return len(view.nodes) == nodes and not (planned.steps or planned.moves_left)
+
         until_ready(is_whole, "our cluster")
-        time.sleep(5)  # until the leaderships are balanced
+        until_ready(is_balanced, "the balance of our cluster")
         yield ports, processes
 
 

@@ -1,0 +1,232 @@
+"""`make bench NAME=scaling`: how many more steps of agents more nodes take.
+
+    scaling.py [--data FILE] [--plot FILE] [--agents 32] [--quick]
+
+A step appends a message and reads the window in OpenAI's format. Clusters of 1, 3, 5 and 9 nodes
+take turns under the same load, 32 agents without pauses. All run on this machine, so their rates
+say nothing. On machines of their own, the busiest node would limit the rate; so its CPU time per
+step is compared.
+
+Every shard has the same number of chats, as it nearly has among many thousands.
+"""
+
+import argparse
+import asyncio
+import contextlib
+import itertools
+import json
+import random
+import statistics
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "report"))
+
+import aiohttp
+
+import systems
+from context_node.replication.shards import shard_for
+from contextstore import AsyncStore
+from results import Spread, spread
+from scaling_plot import plot
+from support.formats.datasets import SAMPLE, read_conversations
+
+ANY_NODE, CLIENT = "requests to any node", "our client, from one URL"
+BUDGET_TOKENS = 9_300
+"""A window is half full after a compaction, so it has 7k tokens on average."""
+FILLED_CHARACTERS = (20_000, 40_000)
+"""Chats begin with different sizes, so that their compactions are spread over the turns."""
+CHATS_MIN = 280
+STEPS_PER_CHAT = 2
+"""In one turn."""
+
+Message = dict[str, Any]
+Step = Callable[[str, Message], Awaitable[None]]
+
+
+@dataclass(frozen=True, slots=True)
+class Cluster:
+    urls: list[str]
+    pids: list[int]
+    chats: dict[str, Iterator[Message]]
+    """By id: the messages that follow."""
+
+    def cpu_s(self) -> list[float]:
+        """For each node: the CPU time of its threads. /proc/…/stat counts only hundredths."""
+        threads = (Path(f"/proc/{pid}/task").glob("*/schedstat") for pid in self.pids)
+        return [sum(int(file.read_text().split()[0]) for file in each) / 1e9 for each in threads]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("--data", type=Path, default=SAMPLE, help="conversations, as JSON Lines")
+    parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3, 5, 9])
+    parser.add_argument("--agents", type=int, default=32, help="steps at the same time")
+    parser.add_argument("--shards", help="instead of the default")
+    parser.add_argument("--plot", type=Path, default=Path("build/scaling.svg"))
+    parser.add_argument("--quick", action="store_true", help="two turns, with 3 and 9 nodes")
+    arguments = parser.parse_args()
+    sizes = [3, 9] if arguments.quick else sorted({3, *arguments.nodes})
+    settings = ["--shards", arguments.shards] if arguments.shards else []
+    conversations = read_conversations(arguments.data)
+    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
+
+        def start(size: int) -> Cluster:
+            return stack.enter_context(started(Path(folder), size, settings, conversations))
+
+        with ThreadPoolExecutor(len(sizes)) as threads:
+            clusters = dict(zip(sizes, threads.map(start, sizes), strict=True))
+        turns = asyncio.run(measure(clusters, arguments.agents, 2 if arguments.quick else 6))
+    gains = {way: report(way, by_size) for way, by_size in turns.items()}
+    arguments.plot.parent.mkdir(parents=True, exist_ok=True)
+    arguments.plot.write_text(plot(gains), "utf-8")
+    print(f"\nThe plot is in {arguments.plot}.")
+
+
+@contextlib.contextmanager
+def started(
+    folder: Path, size: int, settings: Sequence[str], conversations: Sequence[dict[str, Any]]
+) -> Iterator[Cluster]:
+    """A balanced cluster without contexts."""
+    (folder := folder / str(size)).mkdir()
+    with systems.our_nodes(folder, *settings, nodes=size) as (ports, processes):
+        urls = [f"http://127.0.0.1:{port}" for port in ports]
+        shards = systems.ask(f"{urls[0]}/v1/shards")[0]["shards"]
+        chats = {id: dialogue(conversations, number) for number, id in enumerate(chat_ids(shards))}
+        yield Cluster(urls, [process.pid for process in processes], chats)
+
+
+def chat_ids(shards: int) -> Iterator[str]:
+    each, taken = -(-CHATS_MIN // shards), Counter[int]()
+    for id in map("chat-{}".format, itertools.count()):
+        if taken[shard := shard_for(id, shards)] < each:
+            taken[shard] += 1
+            yield id
+        if taken.total() == each * shards:
+            return
+
+
+def dialogue(conversations: Sequence[dict[str, Any]], number: int) -> Iterator[Message]:
+    """One system prompt, then all other messages without an end, from conversation `number` on."""
+    yield from (each for each in conversations[0]["messages"] if each["role"] == "system")
+    for position in itertools.count(number):
+        messages = conversations[position % len(conversations)]["messages"]
+        yield from (each for each in messages if each["role"] != "system")
+
+
+async def measure(
+    clusters: dict[int, Cluster], agents: int, count: int
+) -> dict[str, dict[int, list[list[float]]]]:
+    """By way and size of the cluster, for each turn: the CPU seconds per step of each node."""
+    turns: dict[str, dict[int, list[list[float]]]] = {ANY_NODE: {}, CLIENT: {}}
+    async with (
+        aiohttp.ClientSession(raise_for_status=True) as http,
+        contextlib.AsyncExitStack() as stack,
+    ):
+        steps: dict[tuple[str, int], list[Step]] = {}
+        for size, cluster in clusters.items():
+            await fill(http, cluster)
+            steps[ANY_NODE, size] = [to_any_node(http, cluster.urls)] * agents
+            # A store for each agent: a pool of httpx is slow with many requests at once.
+            stores = [AsyncStore(cluster.urls[0]) for _ in range(agents)]
+            steps[CLIENT, size] = [through_client(store) for store in stores]
+            for store in stores:
+                stack.push_async_callback(store.close)
+        for number in range(1 + count):
+            for (way, size), each in steps.items():
+                cpu_s = await turn(clusters[size], each)
+                if number:  # The first turn fills caches, and the clients find the nodes.
+                    turns[way].setdefault(size, []).append(cpu_s)
+    return turns
+
+
+async def fill(http: aiohttp.ClientSession, cluster: Cluster) -> None:
+    sizes = random.Random(1)
+    for id, messages in cluster.chats.items():
+        url, batch, left = (
+            f"{cluster.urls[0]}/v1/contexts/{id}",
+            [],
+            sizes.randint(*FILLED_CHARACTERS),
+        )
+        while left > 0:
+            batch.append(next(messages))
+            left -= len(json.dumps(batch[-1]))
+        await call(http, "PUT", url, {"token_budget": BUDGET_TOKENS, "trigger_ratio": 1})
+        await call(http, "POST", f"{url}/messages", {"messages": batch})
+
+
+async def call(http: aiohttp.ClientSession, method: str, url: str, body: object = None) -> None:
+    async with http.request(
+        method, url, json=body, headers={"Accept-Encoding": "identity"}
+    ) as response:
+        await response.read()
+
+
+def to_any_node(http: aiohttp.ClientSession, urls: Sequence[str]) -> Step:
+    """Two plain requests, each to the next node, as behind a load balancer."""
+    nodes = itertools.cycle(urls)
+
+    async def step(id: str, message: Message) -> None:
+        await call(http, "POST", f"{next(nodes)}/v1/contexts/{id}/messages", {"message": message})
+        await call(http, "GET", f"{next(nodes)}/v1/contexts/{id}/context?format=openai")
+
+    return step
+
+
+def through_client(store: AsyncStore) -> Step:
+    """One request, which returns only what is new in the window."""
+
+    async def step(id: str, message: Message) -> None:
+        await store.context(id).step("openai", message)
+
+    return step
+
+
+async def turn(cluster: Cluster, steps: Sequence[Step]) -> list[float]:
+    """Let each agent take steps in its own chats, without pauses. Returns each node's CPU seconds
+    per step."""
+
+    async def work(step: Step, ids: Sequence[str]) -> None:
+        for id in ids:
+            await step(id, next(cluster.chats[id]))
+
+    ids = list(cluster.chats)
+    shares = [ids[number :: len(steps)] * STEPS_PER_CHAT for number in range(len(steps))]
+    before = cluster.cpu_s()
+    await asyncio.gather(*map(work, steps, shares))
+    count = sum(map(len, shares))
+    return [(end - start) / count for start, end in zip(before, cluster.cpu_s(), strict=True)]
+
+
+def report(way: str, turns: dict[int, list[list[float]]]) -> dict[int, Spread]:
+    """Print a table. Returns by size of the cluster how many times the steps of three it takes."""
+    print(f"\n{way}\nnodes  CPU ms per step: busiest  average  all nodes  steps, 3 nodes = 1")
+    gains = {}
+    for size, each in turns.items():
+        gain = gains[size] = spread(
+            [a / b for a, b in zip(busiest(turns[3]), busiest(each), strict=True)]
+        )
+        total = statistics.median(map(sum, each)) * 1000
+        most = statistics.median(busiest(each)) * 1000
+        print(
+            f"{size:5} {most:25.2f} {total / size:8.2f} {total:10.2f}"
+            f"  {gain.median:.2f} ({gain.least:.2f} to {gain.most:.2f})"
+        )
+    return gains
+
+
+def busiest(turns: Sequence[Sequence[float]]) -> list[float]:
+    """The turns of the node that is busiest in all of them together. The maximum of each turn
+    would measure chance, which is larger among more nodes."""
+    return list(max(zip(*turns, strict=True), key=sum))
+
+
+if __name__ == "__main__":
+    main()
