@@ -3,9 +3,14 @@
 import asyncio
 import threading
 
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
 from context_node import tokens
 from context_node.contexts.api.requests import NewMessage
-from context_node.service.preparation import MessagePreparer, are_long, prepare_all
+from context_node.contexts.window.cuts import all_cuts
+from context_node.service.preparation import MessagePreparer, _cut_sizes, are_long, prepare_all
+from support.machine.effort import examples
 
 
 def text_message(text: str) -> NewMessage:
@@ -39,3 +44,26 @@ def test_a_long_message_in_a_batch_is_counted_in_a_thread() -> None:
     assert are_long(messages, tokens.DEFAULT_TOKENIZER)
     prepared_messages = asyncio.run(MessagePreparer(1).make(messages, tokens.DEFAULT_TOKENIZER))
     assert prepared_messages == prepare_all(messages, tokens.DEFAULT_TOKENIZER, True)
+
+
+WORDS = st.sampled_from(["Word", " and", " " * 40, "\n", '{"a": 12}', "日本", "'s", "x" * 90])
+IMAGE = " data:image/png;base64,iVBORw0KGg" + "A" * 1_190 + " "
+
+
+@settings(max_examples=examples(100), deadline=None)
+@given(
+    st.lists(WORDS | st.sampled_from([IMAGE, " many words" * 30]), min_size=8).map("".join),
+    st.sampled_from(["", "gpt-5.2", "claude-opus-4-7", "llama-3.3-70b", "qwen3-32b"]),
+)
+def test_the_cuts_of_a_part_cost_what_each_costs_by_itself(text: str, model: str) -> None:
+    tokenizer = tokens.DEFAULT_TOKENIZER
+    for part in (
+        {"type": "text", "text": text},
+        {"type": "reasoning", "text": text},
+        {"type": "tool_result", "tool_call_id": "a", "output": text},
+        {"type": "tool_result", "tool_use_id": "a", "content": text, "is_error": True},
+        {"type": "tool-result", "toolCallId": "a", "output": {"type": "text", "value": text}},
+        {"type": "tool-f", "toolCallId": "a", "state": "output-available", "output": text},
+    ):
+        each = [sum(tokens.count_parts(tokenizer, [cut], model)) for cut in all_cuts(part)]
+        assert _cut_sizes(tokenizer, part, model) == each

@@ -13,7 +13,7 @@ from context_node.admission.scheduler import next_slice, thread_job
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.shard.commands import Recount
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
-from context_node.contexts.window.cuts import WHOLE_TOKENS_MAX, all_cuts
+from context_node.contexts.window.cuts import WHOLE_TOKENS_MAX, all_cuts, cut_texts
 from context_node.contexts.window.items import Item
 from context_node.contexts.window.parts import shown_part, with_short_arguments
 
@@ -126,12 +126,23 @@ def _count_cuts(
         return ()
     costs_by_part = []
     for position, (part, count, cost) in enumerate(zip(parts, counted, costs, strict=True)):
-        cuts = all_cuts(part) if cost > WHOLE_TOKENS_MAX and count else ()
+        sizes = _cut_sizes(tokenizer, part, model) if cost > WHOLE_TOKENS_MAX and count else []
         staying = beside.get(position, 0)
-        # `count_parts` adds the markup of a message, which any part may have to carry.
-        sizes = [sum(tokens.count_parts(tokenizer, [cut], model)) + staying for cut in cuts]
-        costs_by_part.append(tuple(-(-size * cost // count) for size in sizes))
+        costs_by_part.append(tuple(-(-(size + staying) * cost // count) for size in sizes))
     return tuple(costs_by_part)
+
+
+def _cut_sizes(tokenizer: str, part: Mapping[str, Any], model: str) -> list[int]:
+    """The tokens of each of `all_cuts`, with the markup of a message, which any part may have to
+    carry."""
+    sizes = (sum(tokens.count_parts(tokenizer, [cut], model)) for cut in all_cuts(part))
+    texts = cut_texts(part) if tokens.is_plain_text(tokenizer, part, model) else []
+    if len(texts) < 2:
+        return list(sizes)
+    # The cuts differ only in their text, so the rest of the part is made and counted once.
+    counts = [tokens.count_text(tokenizer, text) for text in texts]
+    rest = next(sizes) - counts[0]
+    return [rest + count for count in counts]
 
 
 def add_sent_beside(

@@ -17,6 +17,7 @@ from context_node.tokens.counting import (
     count_parts,
     count_text,
     distribute,
+    is_plain_text,
     needs_thread,
     with_markup,
 )
@@ -49,6 +50,7 @@ __all__ = [
     "distribute",
     "find_rates",
     "is_loaded",
+    "is_plain_text",
     "needs_thread",
     "preload",
     "with_markup",

@@ -317,6 +317,18 @@ def count_outputs(
     return costs
 
 
+def is_plain_text(tokenizer: str, part: Mapping[str, Any], model: str = "") -> bool:
+    """Whether the part is a text or a result that a model gets as the string that it is. It then
+    costs `count_text` of that string, and a rest that does not depend on the string."""
+    if part["type"] == "text":
+        return True
+    match _tool_pieces(part):
+        case [Piece(value=str(text)) as piece] if piece.kind == RESULT and text.strip():
+            is_quoted = find_rates(tokenizer, model).template.quotes_results
+            return not (is_quoted or may_hold_media(text))
+    return False
+
+
 def needs_thread(parts: Sequence[Mapping[str, Any]], chars_max: int = THREAD_CHARS_MIN) -> bool:
     """Whether counting these parts may block an event loop for too long: whether they have more
     than `chars_max` characters, or may have a file to read. Stops at the limit."""

@@ -89,6 +89,16 @@ def all_cuts(part: Mapping[str, Any]) -> Iterator[Mapping[str, Any]]:
             yield _with_content(part, content, chars, _COSTLY_SEQ)
 
 
+def cut_texts(part: Mapping[str, Any]) -> list[str]:
+    """If the content of a part is one string: that string in each of `all_cuts`. Else nothing."""
+    content = _content(part)
+    if [type(value) for value in content.values()] != [str]:
+        return []
+    ((name, text),) = content.items()
+    cutter = _Cutter(_COSTLY_SEQ, has_media=name not in _TEXT_FIELDS)
+    return [cutter.cut(text, chars) for chars in _kept_chars(content)]
+
+
 def cut_part(part: Mapping[str, Any], depth: int, seq: int) -> Mapping[str, Any]:
     """The part of message `seq` at a depth of `all_cuts`, from 1."""
     content = _content(part)
