@@ -159,8 +159,8 @@ MUTANTS = (
         (
             (
                 MAINTENANCE,
-                "        result = await self._worker.run(replica.store.checkpoint)\n",
-                "        result = await self._worker.run(replica.store.checkpoint)\n        stored = (replica.stored_index, replica.stored_term)\n",
+                "        result = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))\n",
+                "        result = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))\n        stored = (replica.stored_index, replica.stored_term)\n",
             ),
         ),
     ),
@@ -170,7 +170,7 @@ MUTANTS = (
         (
             (
                 MAINTENANCE,
-                "        result = await self._worker.run(replica.store.checkpoint)\n",
+                "        result = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))\n",
                 "        result = await self._worker.run(lambda: type('Faked', (), {'complete': True}))\n",
             ),
         ),
