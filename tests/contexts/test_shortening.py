@@ -311,7 +311,11 @@ def test_w1_a_recount_counts_the_cuts_again() -> None:
     context = chat.context("c")
     assert context is not None
     before = chat.window()["used_tokens"]
-    chat.put(recounts=_recount(context.window.items, "cl100k_base", "", keeps_given=False))
+    recounts = [
+        _recount(item, json.loads(item.original), "cl100k_base", "", keeps_given=False)
+        for item in context.window.items
+    ]
+    chat.put(recounts=tuple(recounts))
     window = checked(chat, tokenizer="cl100k_base")
     assert shortened(window) == [3] and window["used_tokens"] != before
     assert chat.past_window(window["version"])["messages"] == window["messages"]
