@@ -48,7 +48,8 @@ test("only new text is sent, and followers get whole messages", async () => {
     format: "openai",
     onDelta: (each) => revisions.push(each.revision),
   });
-  const [message, seen] = [answer(""), []];
+  const message = answer("");
+  const seen = [];
   for (const piece of ["Not", " lost", " \ud83d", "\ude00 e", "\u0301"]) {
     message.content += piece;
     await chat.append(message);
