@@ -15,7 +15,7 @@ bench-overload: setup ## Send three times the capacity to one node and to three,
 bench-versions: setup ## Compare the speed of this checkout with another commit (REF=COMMIT; needs wrk and Go; 10 min)
 	$(BIN)/python bench/cluster/versions.py $(or $(REF),HEAD) $(ARGS)
 
-bench-scaling: setup ## Measure how many more steps 3, 5 and 9 nodes take, and plot it (DATA=FILE for your conversations; 4 min, 1 min with ARGS=--quick)
+bench-scaling: setup ## Measure how many more steps 3, 5 and 9 nodes take, and plot it (DATA=FILE for your conversations; 4 min, 2 min with ARGS=--quick)
 	$(BIN)/python bench/cluster/scaling.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 
 bench-memory: setup ## Measure the memory of a node with 100,000 contexts, and during an import of 1,000,000 messages (10 min)

@@ -1,6 +1,6 @@
 """`make bench NAME=scaling`: how many more steps of agents more nodes take.
 
-    scaling.py [--data FILE] [--plot FILE] [--agents 32] [--quick]
+    scaling.py [--data FILE] [--plot FILE] [--agents 32] [--grow] [--quick]
 
 A step appends a message and reads the window in OpenAI's format. Clusters of 1, 3, 5 and 9 nodes
 take turns under the same load, 32 agents without pauses. All run on this machine, so their rates
@@ -44,8 +44,6 @@ BUDGET_TOKENS = 9_300
 FILLED_CHARACTERS = (20_000, 40_000)
 """Chats begin with different sizes, so that their compactions are spread over the turns."""
 CHATS_MIN = 280
-STEPS_PER_CHAT = 2
-"""In one turn."""
 
 Message = dict[str, Any]
 Step = Callable[[str, Message], Awaitable[None]]
@@ -69,6 +67,7 @@ def main() -> None:
     parser.add_argument("--data", type=Path, default=SAMPLE, help="conversations, as JSON Lines")
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3, 5, 9])
     parser.add_argument("--agents", type=int, default=32, help="steps at the same time")
+    parser.add_argument("--grow", action="store_true", help="those agents for each three nodes")
     parser.add_argument("--shards", help="instead of the default")
     parser.add_argument("--plot", type=Path, default=Path("build/scaling.svg"))
     parser.add_argument("--quick", action="store_true", help="two turns, with 3 and 9 nodes")
@@ -83,7 +82,8 @@ def main() -> None:
 
         with ThreadPoolExecutor(len(sizes)) as threads:
             clusters = dict(zip(sizes, threads.map(start, sizes), strict=True))
-        turns = asyncio.run(measure(clusters, arguments.agents, 2 if arguments.quick else 6))
+        agents = {size: arguments.agents * (size if arguments.grow else 3) // 3 for size in sizes}
+        turns = asyncio.run(measure(clusters, agents, 2 if arguments.quick else 6))
     gains = {way: report(way, by_size) for way, by_size in turns.items()}
     arguments.plot.parent.mkdir(parents=True, exist_ok=True)
     arguments.plot.write_text(plot(gains), "utf-8")
@@ -122,7 +122,7 @@ def dialogue(conversations: Sequence[dict[str, Any]], number: int) -> Iterator[M
 
 
 async def measure(
-    clusters: dict[int, Cluster], agents: int, count: int
+    clusters: dict[int, Cluster], agents: dict[int, int], count: int
 ) -> dict[str, dict[int, list[list[float]]]]:
     """By way and size of the cluster, for each turn: the CPU seconds per step of each node."""
     turns: dict[str, dict[int, list[list[float]]]] = {ANY_NODE: {}, CLIENT: {}}
@@ -133,9 +133,9 @@ async def measure(
         steps: dict[tuple[str, int], list[Step]] = {}
         for size, cluster in clusters.items():
             await fill(http, cluster)
-            steps[ANY_NODE, size] = [to_any_node(http, cluster.urls)] * agents
+            steps[ANY_NODE, size] = [to_any_node(http, cluster.urls)] * agents[size]
             # A store for each agent: a pool of httpx is slow with many requests at once.
-            stores = [AsyncStore(cluster.urls[0]) for _ in range(agents)]
+            stores = [AsyncStore(cluster.urls[0]) for _ in range(agents[size])]
             steps[CLIENT, size] = [through_client(store) for store in stores]
             for store in stores:
                 stack.push_async_callback(store.close)
@@ -160,6 +160,13 @@ async def fill(http: aiohttp.ClientSession, cluster: Cluster) -> None:
             left -= len(json.dumps(batch[-1]))
         await call(http, "PUT", url, {"token_budget": BUDGET_TOKENS, "trigger_ratio": 1})
         await call(http, "POST", f"{url}/messages", {"messages": batch})
+
+    async def read_all(node: str) -> None:
+        for id in cluster.chats:
+            await call(http, "GET", f"{node}/v1/contexts/{id}/context?format=openai")
+
+    # Each replica writes a window once from nothing.
+    await asyncio.gather(*map(read_all, cluster.urls))
 
 
 async def call(http: aiohttp.ClientSession, method: str, url: str, body: object = None) -> None:
@@ -190,19 +197,18 @@ def through_client(store: AsyncStore) -> Step:
 
 
 async def turn(cluster: Cluster, steps: Sequence[Step]) -> list[float]:
-    """Let each agent take steps in its own chats, without pauses. Returns each node's CPU seconds
-    per step."""
+    """Let each agent take a step in each of its chats, without pauses. Returns each node's CPU
+    seconds per step."""
 
     async def work(step: Step, ids: Sequence[str]) -> None:
         for id in ids:
             await step(id, next(cluster.chats[id]))
 
     ids = list(cluster.chats)
-    shares = [ids[number :: len(steps)] * STEPS_PER_CHAT for number in range(len(steps))]
+    shares = [ids[number :: len(steps)] for number in range(len(steps))]
     before = cluster.cpu_s()
     await asyncio.gather(*map(work, steps, shares))
-    count = sum(map(len, shares))
-    return [(end - start) / count for start, end in zip(before, cluster.cpu_s(), strict=True)]
+    return [(end - start) / len(ids) for start, end in zip(before, cluster.cpu_s(), strict=True)]
 
 
 def report(way: str, turns: dict[int, list[list[float]]]) -> dict[int, Spread]:
