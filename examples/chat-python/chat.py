@@ -48,13 +48,14 @@ async def answer(chat: AsyncContext, question: dict, response: web.StreamRespons
     async with await chat.turn(question) as turn:
         if turn.answer is not None:  # The question was repeated.
             await write(response, turn.answer)
+        window = await chat.window("openai")
         while turn.answer is None:
-            window = await chat.window("openai")
             results = [
                 {"role": "tool", "tool_call_id": call["id"], "content": track(**call["input"])}
                 for call in window.waiting_calls
             ]
-            await turn.append(*(results or [await speak(window, response)]), window=window)
+            said = results or [await speak(window, response)]
+            window = await turn.step("openai", *said, window=window)
 
 
 async def speak(window: Window, response: web.StreamResponse) -> ParsedChatCompletion:

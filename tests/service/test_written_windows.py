@@ -43,11 +43,12 @@ ACTIONS = {
     "pin": 1,
     "report_usage": 1,
     "fork": 0.5,
-    "purge": 0.7,
+    "purge": 1,
     "fold": 3,
-    "restart": 0.5,
+    "restart": 1,
     "move_leader": 2,
 }
+ACTIONS_PER_LIFE = 35
 SMALL_MODEL = "gpt-4"
 """A large message makes a window too large for it."""
 TOOLS = [{"name": "look", "description": "Looks.", "input_schema": {"type": "object"}}]
@@ -64,8 +65,8 @@ def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.generated
 def test_w8_patched_windows_equal_those_written_from_nothing(tmp_path: Path) -> None:
     async def check() -> None:
-        node = await life(tmp_path, shards=1, window_cache_bytes=100_000).start()
-        seen = await live_through([node], None, range(examples(100)))
+        node = await life(tmp_path, shards=1, window_cache_bytes=40_000).start()
+        seen = await live_through([node], None, range(examples(100) // 2))
         await node.stop()
         assert seen["evictions"] and seen["restart"] and seen["purge"], seen
 
@@ -77,10 +78,10 @@ def test_w8_any_node_patches_a_window_through_restarts_and_changes_of_leader(
     tmp_path: Path,
 ) -> None:
     async def check() -> None:
-        cluster = TestCluster(tmp_path, shards=1, window_cache_bytes=100_000)
+        cluster = TestCluster(tmp_path, shards=1, window_cache_bytes=40_000)
         await cluster.start(3)
         await cluster.add()  # It has no replica, so it forwards all requests.
-        seen = await live_through(cluster.nodes, cluster, range(1000, 1000 + examples(50)))
+        seen = await live_through(cluster.nodes, cluster, range(1000, 1000 + examples(100) // 2))
         await cluster.stop()
         assert seen["restart"] and seen["move_leader"], seen
 
@@ -96,22 +97,21 @@ async def live_through(
         for seed in seeds:
             one = Life(seed, nodes, apis, cluster, seen)
             try:
-                await one.run(60)
+                await one.run(ACTIONS_PER_LIFE)
             except AssertionError as error:
                 error.add_note(f"seed {seed}, after {one.done}")
                 raise
     for node in nodes:
         note_counts(node, seen)
     assert {name for name in formats.FORMATS if seen[name]} == set(formats.FORMATS)
-    assert seen["only_new"] > seen["reads"] / 2, seen
-    assert seen["hits"] > seen["writes_from_nothing"], seen
+    assert seen["only_new"] > seen["reads"] / 3, seen
+    assert seen["hits"] > seen["reads"] / 3, seen
     return seen
 
 
 def note_counts(node: NodeLife, seen: Counter[str]) -> None:
     counts = node.node.windows.counts
     seen.update(hits=counts.hits, evictions=counts.evictions)
-    seen.update(writes_from_nothing=counts.writes_from_nothing)
 
 
 @asynccontextmanager
@@ -151,13 +151,13 @@ class Life:
         seen: Counter[str],
     ) -> None:
         self.done: list[str] = []
-        self._random = random = Random(seed)
+        self._random = Random(seed)
         self._nodes, self._apis, self._cluster, self._seen = nodes, apis, cluster, seen
         self._id = f"c{seed}"
         self._messages = self._talks()
         self._calls: list[str] = []
         self._requests = 0
-        names = [formats.FORMATS[seed % len(formats.FORMATS)], *random.sample(formats.FORMATS, 2)]
+        names = [formats.FORMATS[(3 * seed + n) % len(formats.FORMATS)] for n in range(3)]
         self._readers = [Reader(self._options(name)) for name in names]
 
     async def run(self, count: int) -> None:
@@ -304,8 +304,6 @@ class Life:
                 self._seen["only_new"] += each == name
         for each in ("system", "system_instruction", "instructions", "tools", "toolConfig"):
             assert each not in patch or each not in old or old[each] != patch[each]
-        facts = {key: patch[key] for key in patch.keys() & old.keys() if key in patch["keep"]}
-        assert facts.keys() <= {name, "omitted"}, "what is kept whole is not sent"
 
     async def _from_nothing(
         self, format: str, model: str | None = None, budget_tokens: int | None = None

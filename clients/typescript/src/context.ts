@@ -18,7 +18,13 @@ import { encode, extractMessages, withBytes } from "./messages.js";
 import { differs, fingerprint, toApiFields, type Settings, warnOnce } from "./settings.js";
 import type { Shared } from "./shared.js";
 import { Turn } from "./turn.js";
-import { type Format, type Formatted, type Window, parseWindow } from "./window.js";
+import {
+  type Format,
+  type Formatted,
+  type Window,
+  type WindowOptions,
+  parseWindow,
+} from "./window.js";
 
 /** Number of messages that `history` reads at once. */
 const PAGE = 500;
@@ -36,21 +42,6 @@ export interface AppendOptions {
   key?: string;
   /** The size of the message in tokens, if you know it better. */
   tokenCount?: number;
-}
-
-export interface WindowOptions {
-  /** The model that gets the window. The window is fitted to one that takes less. */
-  model?: string;
-  /** The real name of `model` if that is an alias. */
-  modelFamily?: string;
-  /** A smaller budget in tokens, for this window only. */
-  budget?: number;
-  /** The version that the window must have. */
-  ifVersion?: number;
-  /** Gives the window as it was at this version. */
-  atVersion?: number;
-  /** Adds `explanation`: what became of each message, and why. */
-  explain?: boolean;
 }
 
 /** Those of `append`, and those that say which window follows. */

@@ -12,11 +12,10 @@
  */
 
 import type { Message, MessagesResponse, Part } from "./api.js";
-import type { WindowOptions } from "./context.js";
 import { Conflict, TurnTaken, WindowNotRead } from "./errors.js";
 import { newKey, read, type Received, type RequestOptions, toHex } from "./exchange.js";
 import { extractMessages, withMetadata } from "./messages.js";
-import type { Format, Window } from "./window.js";
+import type { Format, Window, WindowOptions } from "./window.js";
 
 /** Time between two polls for the answer of another worker. */
 const POLL_INTERVAL_MS = 500;

@@ -18,6 +18,21 @@ export interface Requests {
 
 export type Format = keyof Requests;
 
+export interface WindowOptions {
+  /** The model that gets the window. The window is fitted to one that takes less. */
+  model?: string;
+  /** The real name of `model` if that is an alias. */
+  modelFamily?: string;
+  /** A smaller budget in tokens, for this window only. */
+  budget?: number;
+  /** The version that the window must have. */
+  ifVersion?: number;
+  /** Gives the window as it was at this version. */
+  atVersion?: number;
+  /** Adds `explanation`: what became of each message, and why. */
+  explain?: boolean;
+}
+
 /** Messages as the SDK of a format has them. */
 export type Formatted<F extends Format> = F extends "parts" ? Message : any;
 

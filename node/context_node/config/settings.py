@@ -424,7 +424,7 @@ class Settings:
     compression: bool = setting(
         True, group=PROCESS,
         reason="compress responses with gzip or zstd if the client accepts it; streams are never "
-        "compressed",
+        "compressed, and windows only for public addresses and through proxies",
     )
     compression_bytes_min: int = setting(
         KIB, group=PROCESS, unit="bytes", low=64, high=MIB,

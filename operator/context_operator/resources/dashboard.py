@@ -203,6 +203,12 @@ DISK_AND_MEMORY = (
         _rate("contexts_evicted_total"),
         "ops",
     ),
+    _per_node_graph(
+        "Windows converted whole",
+        "Normal after a compaction. If most reads are, the memory limit is too low.",
+        _rate("window_writes_from_nothing_total"),
+        "ops",
+    ),
 )
 
 ARCHIVE = (

@@ -106,10 +106,11 @@ class _Run(AbstractCapability[Any]):
     async def before_model_request(
         self, ctx: RunContext[Any], request_context: ModelRequestContext
     ) -> ModelRequestContext:
-        await self._save(each for each in ctx.messages if each.run_id == ctx.run_id)
+        own = (each for each in ctx.messages if each.run_id == ctx.run_id)
+        window = await self._save(own, wants_window=True)
         if self._first_version is None:
             return request_context
-        window = await self._chat.window("parts", explain=True)
+        window = window or await self._chat.window("parts", explain=True)
         if window.body["rewritten_version"] < self._first_version:
             return request_context
         stored = await _stored_in(self._chat, window)
@@ -124,8 +125,11 @@ class _Run(AbstractCapability[Any]):
         await self._save(result.new_messages())
         return result
 
-    async def _save(self, messages: Iterable[ModelMessage]) -> None:
-        new = []
+    async def _save(
+        self, messages: Iterable[ModelMessage], wants_window: bool = False
+    ) -> Window | None:
+        """Append what is new. Returns the window after it, if that is wanted and there was any."""
+        new, window = [], None
         for message in messages:
             pairs = zip(message.parts, _keys(message), strict=False)
             parts: Any = [part for part, key in pairs if key not in self._known]
@@ -133,9 +137,13 @@ class _Run(AbstractCapability[Any]):
                 new.append((message, replace(message, parts=parts)))
         if new:
             dumped = json.loads(ModelMessagesTypeAdapter.dump_json([each for _, each in new]))
-            appended = await self._chat.append([list(_stored(each)) for each in dumped])
+            stored = [list(_stored(each)) for each in dumped]
+            if wants_window:
+                window = await self._chat.step("parts", stored, explain=True)
+            appended = (window and window.appended) or await self._chat.append(stored)
             self._first_version = self._first_version or appended.version
             self._known.update(key for message, _ in new for key in _keys(message))
+        return window
 
     def _fitted(
         self, given: Sequence[ModelMessage], shown: Sequence[ModelMessage]

@@ -1,0 +1,160 @@
+"""The cache of written windows: what a read costs, and what stays in memory."""
+
+import asyncio
+import json
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from context_node.contexts.api.requests import Append, PutContext, ReadWindow
+from context_node.service import preambles, preparation
+from context_node.service.windows import elements, written
+from context_node.service.windows.cache import WindowCache
+from support.nodes.clusters import TestCluster, until
+from support.nodes.running_nodes import NodeLife, life, message, run
+
+OPENAI = ReadWindow("openai")
+
+
+async def talk(node: NodeLife, context_id: str, count: int) -> None:
+    """Append questions and answers of 500 bytes, which compress to about a third."""
+    random = Random(f"{context_id} {count}")
+    words = ("order", "flight", "seat", "bag", "refund", "Monday", "gate", "delay")
+    texts = (" ".join(random.choices(words, k=80)) for _ in range(count))
+    batch = [message(text, ("user", "assistant")[n % 2]) for n, text in enumerate(texts)]
+    await node.service.append(context_id, Append(batch, batch=True, create=True))
+
+
+def calls_of(monkeypatch: pytest.MonkeyPatch, module: object, name: str) -> list[tuple[Any, ...]]:
+    """The arguments of each call of a function from now on."""
+    calls, function = [], getattr(module, name)
+
+    def noted(*arguments: Any) -> Any:
+        calls.append(arguments)
+        return function(*arguments)
+
+    monkeypatch.setattr(module, name, noted)
+    return calls
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        OPENAI,
+        ReadWindow("anthropic", "claude-opus-4-5"),
+        ReadWindow("gemini", budget_tokens=20_000),
+        ReadWindow("openai", "gpt-4"),
+    ],
+    ids=["own", "other model", "budget", "smaller model"],
+)
+def test_a_step_writes_and_counts_only_new_messages(
+    read: ReadWindow, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def check() -> None:
+        node = await life(tmp_path, shards=1).start()
+        await node.service.put_context("c", PutContext(token_budget=50_000, instructions=b'"Hi"'))
+        await talk(node, "c", 200)
+        await node.service.window("c", read)
+        writes = calls_of(monkeypatch, written, "_write")
+        recounts = calls_of(monkeypatch, preparation, "_recount")
+        settings = calls_of(monkeypatch, preambles, "preamble_sizes")
+
+        await talk(node, "c", 2)
+        window = await node.service.window("c", read)
+        assert (await node.service.window("c", read)).body == window.body
+
+        assert [len(json.loads(messages)) <= 6 for _, messages, _ in writes] == [True]
+        assert len(recounts) <= 2 and not settings
+        await node.stop()
+
+    run(check())
+
+
+def test_a_window_is_written_once_for_many_reads_and_in_slices(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def check() -> None:
+        node = await life(tmp_path, shards=1).start()
+        await node.service.put_context("c", PutContext(token_budget=100_000))
+        await talk(node, "c", 500)
+        writes = calls_of(monkeypatch, written, "_write")
+        first, *others = (asyncio.create_task(node.service.window("c", OPENAI)) for _ in range(9))
+        while not writes:  # noqa: ASYNC110 - to cancel between two slices
+            await asyncio.sleep(0)
+        first.cancel()
+
+        windows = await asyncio.gather(*others)
+
+        assert first.cancelled() and len({each.body for each in windows}) == 1
+        assert len(json.loads(windows[0].body or b"")["messages"]) == 500
+        assert max(len(messages) for _, messages, _ in writes) < 2 * written.SLICE_BYTES
+        assert sum(len(json.loads(messages)) for _, messages, _ in writes) < 550
+        await node.stop()
+
+    run(check())
+
+
+def test_windows_that_fit_only_compressed_stay_and_are_patched_as_they_are(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def check() -> None:
+        node = await life(tmp_path, shards=1, window_cache_bytes=250_000).start()
+        bases = {}
+        for name in "abcdef":
+            await node.service.put_context(name, PutContext(token_budget=100_000))
+            await talk(node, name, 150)
+            window = await node.service.window(name, ReadWindow("openai", base="none"))
+            assert len(window.body or b"") > 250_000 / 4
+            bases[name] = json.loads(window.body or b"")["base"]
+        unpacked = calls_of(monkeypatch, elements, "_decompress")
+
+        for name, base in bases.items():
+            await talk(node, name, 2)
+            patch = await node.service.window(name, ReadWindow("openai", base=base))
+            assert len(json.loads(patch.body or b"")["messages"]) == 2
+
+        cache = node.node.windows
+        assert not unpacked and cache.size_bytes <= 250_000
+        assert (cache.counts.hits, cache.counts.patches, cache.counts.evictions) == (6, 6, 0)
+        whole = await node.service.window("a", OPENAI)
+        assert unpacked and len(json.loads(whole.body or b"")["messages"]) == 152
+        await node.stop()
+
+    run(check())
+
+
+def test_most_reads_hit_if_contexts_take_turns_and_a_tenth_does_not_fit() -> None:
+    cache, hits = WindowCache(100 * 4_000), 0
+    for number in range(110 * 20):
+        entry = cache.entry(0, f"c{number % 110}", None)
+        hits += entry.size_bytes > 0
+        cache.account(entry)
+        assert cache.size_bytes <= 100 * 4_000
+
+    assert hits > 0.6 * 110 * 20 and cache.counts.evictions
+
+
+def test_a_purge_drops_the_windows_on_every_replica_and_a_step_takes_one_hop(
+    tmp_path: Path,
+) -> None:
+    async def check() -> None:
+        cluster = await TestCluster(tmp_path, shards=1).start(2)
+        leader = await cluster.leader(0)
+        (other,) = (node for node in cluster.nodes if node is not leader)
+        stepped = await other.service.step("c", Append([message()], create=True), OPENAI, 60)
+        assert stepped.window is not None
+        assert leader.node.windows.size_bytes and not other.node.windows.size_bytes
+        assert (await other.service.window("c", OPENAI)).body == stepped.window.body
+        assert other.node.windows.size_bytes
+
+        await leader.service.purge_context("c")
+
+        async def are_empty() -> bool:
+            return not any(node.node.windows.size_bytes for node in cluster.nodes)
+
+        await until(are_empty)
+        await cluster.stop()
+
+    run(check())
