@@ -238,6 +238,24 @@ def test_windows_are_folded_before_contexts_are_dropped(tmp_path: Path) -> None:
     run(check())
 
 
+def test_windows_that_overfill_the_cache_are_stored_early(tmp_path: Path) -> None:
+    async def check() -> None:
+        limits = MaintenanceLimits(
+            flush_age_s=1e6, flush_bytes=300_000, hot_bytes_max=40_000, interval_s=1e6
+        )
+        node = await life(tmp_path, maintenance=limits).start()
+        for number in range(100):
+            await append(node.service, f"c{number}", "words")
+
+        for _ in range(2):
+            await node.maintenance.round()
+
+        assert node.maintenance.cache.bytes <= 40_000
+        await node.stop()
+
+    run(check())
+
+
 def test_the_cache_measures_only_contexts_that_were_used(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

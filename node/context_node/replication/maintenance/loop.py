@@ -153,9 +153,11 @@ class Maintenance:
         self.dirty_bytes = sum(sizes)
         since = [now if one.dirty_since is None else one.dirty_since for one in waiting]
         due = self._flush_schedule.due(list(zip(since, sizes, strict=True)), now)
+        limits = self._limits
         if (
-            sum(one.machine.changes.pending_bytes for one in replicas)
-            > self._limits.dirty_bytes_max
+            sum(one.machine.changes.pending_bytes for one in replicas) > limits.dirty_bytes_max
+            # A fork or a rewrite has few new rows, but its window stays whole until it is stored.
+            or self.cache.bytes > limits.hot_bytes_max + limits.flush_bytes
         ):
             due = list(range(len(waiting)))
         for position in due:
