@@ -9,7 +9,7 @@ bench-report: setup ## Compare Context Store with what teams build instead, and 
 bench-step: setup ## Compare an agent's step, an append and its window, with a table in Postgres (needs Postgres and Redis; 20 min; less with ARGS="--sizes 100k --formats openai")
 	$(BIN)/python bench/report/report.py --parts step --page build/report/step.md $(if $(DATA),--data "$(DATA)") $(ARGS)
 
-bench-overload: setup ## Send three times the capacity to one node and to three, with a second key and probes (needs Go; 3 min; 1 min with ARGS=--quick)
+bench-overload: setup ## Send three times the capacity to one node and to three, with a second key and probes (needs Go; 4 min; 2 min with ARGS=--quick)
 	$(BIN)/python bench/cluster/overload.py $(ARGS)
 
 bench-versions: setup ## Compare the speed of this checkout with another commit (REF=COMMIT; needs wrk and Go; 10 min)

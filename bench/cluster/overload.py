@@ -3,7 +3,8 @@
     overload.py [--nodes 1 3] [--only WORD] [--quick] [--command CONTEXTSTORE]
 
 For each load it measures the second key's small appends on quiet nodes, then the capacity in a
-closed loop, then the overload in an open loop, from clients that honour `Retry-After`. A probe
+closed loop, then the overload in an open loop, from clients that honour `Retry-After`, and the
+capacity again: contexts grow, and the machine's speed drifts. A probe
 opens a connection and fails after 1 s, as Kubernetes' does. Requests go to any node.
 """
 
@@ -15,7 +16,6 @@ import random
 import subprocess
 import sys
 import tempfile
-import time
 import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -32,9 +32,10 @@ from systems import ask, our_nodes
 
 HEAVY_KEY, OTHER_KEY = (f"cs_{name}_{'x' * 43}" for name in ("heavy", "other"))
 FACTOR = 3
-CLIENTS_MIN, CLIENTS_MAX = 200, 6000
-"""Between these, each client of the overload has one task a second."""
+CLIENTS_MIN, CLIENTS_MAX = 200, 4000
+"""Between these, each client of the overload has `FACTOR` tasks a second."""
 OTHER_RATE = 50
+CHATS = 128
 WINDOWS, WINDOW_MESSAGES, WORDS = 4, 2000, 400
 """A message of `WORDS` words has as many tokens, so a window has 800k."""
 VOCABULARY = ("the", "flight", "booking", "was", "changed", "because", "your", "seat", "is", "free")
@@ -71,7 +72,7 @@ def main() -> None:
         with tempfile.TemporaryDirectory() as folder, nodes(count, folder, options.command) as all:
             for load in loads():
                 if options.only in load.name:
-                    print(measure(all, load, 3.0 if options.quick else 10.0), flush=True)
+                    print(measure(all, load, 4.0 if options.quick else 10.0), flush=True)
 
 
 @contextlib.contextmanager
@@ -91,6 +92,8 @@ def nodes(count: int, folder: str, command: Path) -> Iterator[list[str]]:
             urllib.request.urlopen(put).close()
             for _ in range(WINDOW_MESSAGES // 100):
                 ask(f"{url}/messages", batch(100, WORDS))
+        for number in range(CHATS):  # Full windows: their compactions are part of an append's cost.
+            ask(f"http://{targets[0]}/v1/contexts/s{number}/messages?create=true", batch(200, 40))
         yield targets
 
 
@@ -101,7 +104,9 @@ def loads() -> list[Load]:
         for number in range(WINDOWS)
     ]
     return [
-        Load("small appends", [[append(f"s{number}", batch(1, 40))] for number in range(256)], 64),
+        Load(
+            "small appends", [[append(f"s{number}", batch(1, 40))] for number in range(CHATS)], 64
+        ),
         Load("large appends", [[append(f"l{n}", batch(100, WORDS))] for n in range(32)], 8),
         Load("large windows", steps, 4),
     ]
@@ -116,11 +121,12 @@ def measure(targets: list[str], load: Load, seconds: float) -> str:
     heavy = {"tasks": load.tasks, "clients": load.clients * len(targets), "timeout": 30}
 
     quiet = run(targets, 0.5, seconds / 2, other=other)["other"]
-    capacity = run(targets, 1.0, seconds / 2, heavy=heavy)["heavy"]["rate"]
-    terms, rate = sum_of_terms(targets), FACTOR * capacity
-    heavy |= {"rate": rate, "clients": min(CLIENTS_MAX, max(CLIENTS_MIN, round(rate)))}
-    results = run(targets, 4.0, seconds, heavy=heavy, other=other, probes=probes)
-    time.sleep(2)  # The nodes finish what they have begun.
+    before = run(targets, 2.0, seconds / 2, heavy=heavy)["heavy"]["rate"]
+    terms, clients = sum_of_terms(targets), min(CLIENTS_MAX, max(CLIENTS_MIN, round(before)))
+    too_many = {**heavy, "rate": FACTOR * before, "clients": clients}
+    results = run(targets, 4.0, seconds, heavy=too_many, other=other, probes=probes)
+    # The warm-up lets the nodes finish what they have begun.
+    capacity = (before + run(targets, 2.0, seconds / 2, heavy=heavy)["heavy"]["rate"]) / 2
     elections = sum_of_terms(targets) - terms
 
     for name, result in results.items():

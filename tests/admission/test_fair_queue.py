@@ -72,7 +72,7 @@ class Loop:
             self.queue.leave(ticket)
             self.refused[request.client] += 1
             self.now_s += REFUSAL_S
-            request.due_s = self.now_s + self.queue.retry_after_s(ticket.flow, self.now_s)
+            request.due_s = self.now_s + self.queue.retry_after_s(ticket, self.now_s)
             heapq.heappush(self._due, request)
         self.now_s += TURN_S
         self.longest_turn_s = max(self.longest_turn_s, self.now_s - began_s)
@@ -188,7 +188,7 @@ def test_when_waiting_bodies_fill_the_memory_only_long_queues_refuse_at_once() -
 
 def test_the_pause_grows_with_the_refusals_of_a_flow() -> None:
     queue = FairQueue(LIMITS)
-    heavy, light = (queue.arrive((name, Lane.READS), 0, 0).flow for name in ("heavy", "light"))
+    heavy, light = (queue.arrive((name, Lane.READS), 0, 0) for name in ("heavy", "light"))
 
     pauses = Counter(queue.retry_after_s(heavy, 0) for _ in range(20 * REFUSALS_PER_S))
 

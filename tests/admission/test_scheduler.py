@@ -3,7 +3,7 @@
 import asyncio
 import threading
 
-from context_node.admission.fair_queue import SLICE_S, Lane
+from context_node.admission.fair_queue import MIB, SLICE_S, AdmissionLimits, Lane
 from context_node.admission.scheduler import (
     THREADS_PER_FLOW_MAX,
     Admission,
@@ -77,6 +77,13 @@ async def test_a_task_that_outlives_its_request_calls_other_nodes_for_no_client(
         later = asyncio.create_task(caller())
 
     assert await later is None
+
+
+async def test_requests_that_wait_for_another_node_do_not_block_its_calls() -> None:
+    admission, flow = Admission(AdmissionLimits(queue_wait_s=0.01)), ("app", Lane.UPLOADS)
+
+    with await admission.admit(flow, 40 * MIB), await admission.admit_call((flow, True)):
+        assert admission.refused == 0
 
 
 async def test_a_flow_leaves_threads_to_others() -> None:

@@ -1,6 +1,7 @@
 """S2: overload and timeouts, and errors that reveal no internal details."""
 
 import asyncio
+import gc
 import importlib
 import logging
 import pkgutil
@@ -16,7 +17,7 @@ from prometheus_client import CollectorRegistry
 import context_node
 from context_node.admission.fair_queue import REQUEST_BYTES, AdmissionLimits
 from context_node.admission.scheduler import Admission
-from context_node.contexts.api.errors import ApiError, Overloaded, Unavailable
+from context_node.contexts.api.errors import ApiError, Overloaded, Unavailable, VersionConflict
 from context_node.http import connections, responses
 from context_node.http.limits import MIB, HttpLimits
 from context_node.replication.shards import NotShardLeader
@@ -123,6 +124,19 @@ async def test_a_client_that_does_not_read_is_disconnected_once_others_need_its_
             assert (await api.get("/v1/contexts/c1")).status == 200
 
             assert metrics.slow_readers == 1
+
+
+async def test_a_failed_request_leaves_no_frames_to_the_garbage_collector() -> None:
+    async with http_api() as api:
+        await api.append("c1")
+        gc.collect()
+        gc.disable()
+        try:
+            assert (await api.append("c1", "of a failed append", if_seq=7)).status == 409
+            kept = [one for one in gc.get_objects() if isinstance(one, VersionConflict)]
+        finally:
+            gc.enable()
+    assert not kept
 
 
 def test_a_turn_of_uvloop_accepts_many_connections() -> None:

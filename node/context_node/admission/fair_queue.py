@@ -16,7 +16,7 @@ from itertools import chain, islice
 
 KIB, MIB = 2**10, 2**20
 
-SLICE_S = 0.002
+SLICE_S = 0.001
 """Time after which a turn starts no more work."""
 REST_TURNS = 2
 """Turns after a full slice in which only light flows run, so that requests in progress advance.
@@ -31,7 +31,7 @@ SHORT_QUEUE = 8
 JOBS_MAX = 8
 """Number of a flow's requests between two slices or in threads at which it starts no more."""
 REFUSALS_PER_TURN_MAX = 8
-REFUSALS_PER_S = 400
+REFUSALS_PER_S = 100
 """Rate of a flow's refusals above which `retry_after_s` grows, because refusing takes time too."""
 RETRY_AFTER_S_MAX = 10
 REQUEST_BYTES = 32 * KIB
@@ -245,9 +245,10 @@ class FairQueue:
         self.is_busy = self._is_contended = is_resting or bool(called or refused)
         return called, refused
 
-    def retry_after_s(self, flow: Flow, now_s: float) -> int:
-        """The pause for one more refused request of a flow."""
-        return_at_s = max(flow.return_at_s, now_s) + 1 / REFUSALS_PER_S
+    def retry_after_s(self, ticket: Ticket, now_s: float) -> int:
+        """The pause for a refused request. A large one counts as several: its body is discarded."""
+        flow, count = ticket.flow, 1 + ticket.body_bytes // REQUEST_BYTES
+        return_at_s = max(flow.return_at_s, now_s) + count / REFUSALS_PER_S
         flow.return_at_s = min(return_at_s, now_s + RETRY_AFTER_S_MAX)
         return min(RETRY_AFTER_S_MAX, 1 + int(flow.return_at_s - now_s))
 

@@ -61,6 +61,16 @@ class Admission:
                 raise
         return Admitted(self, flow, ticket)
 
+    async def admit_call(self, caller: Caller) -> "Admitted":
+        """As `admit`, for a call of another node. That node counts the body.
+
+        Such calls have flows of their own. Otherwise two nodes could fill a client's memory with
+        requests that wait for each other."""
+        (client, lane), is_new = caller
+        admitted = await self.admit((f"forwarded {client}", lane), is_new=is_new)
+        admitted.may_be_refused = False
+        return admitted
+
     async def resume(self, ticket: Ticket) -> None:
         """Wait until a request that has started may run."""
         if self.queue.try_run(ticket, self._clock()):
@@ -109,7 +119,7 @@ class Admission:
         self.refused += 1
         raise Overloaded(
             "The node is overloaded, and nothing was written; retry after the given time.",
-            retry_after_s=self.queue.retry_after_s(ticket.flow, self._clock()),
+            retry_after_s=self.queue.retry_after_s(ticket, self._clock()),
         )
 
     def _released(self) -> None:

@@ -14,7 +14,7 @@ from context_node.cluster.connections import MemberConnections
 from context_node.cluster.members import Members
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import RemoteCall
-from context_node.contexts.api.errors import ApiError, Overloaded, Unavailable
+from context_node.contexts.api.errors import ApiError, Overloaded, Unavailable, drop_tracebacks
 from context_node.replication.proposals import outcome_unknown
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
@@ -192,6 +192,7 @@ class Endpoint:
         try:
             return rpc.encode_result(await self._handlers[call](*arguments))
         except ApiError as api_error:
+            drop_tracebacks(api_error)
             return rpc.encode_error(api_error)
 
     def _non_member_error(self, peer: PeerIdentity) -> ApiError:

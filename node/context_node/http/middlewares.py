@@ -13,7 +13,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from context_node.admission.fair_queue import FlowId, Lane
-from context_node.contexts.api.errors import ApiError, OutcomeUnknown, Unavailable
+from context_node.contexts.api.errors import ApiError, OutcomeUnknown, Unavailable, drop_tracebacks
 from context_node.http import auth, compression
 from context_node.http.auth import ANYONE
 from context_node.http.connections import ClientConnection
@@ -62,6 +62,7 @@ class Middlewares:
             raise
         except Exception as error:
             response = self._convert_error(request, error)
+            drop_tracebacks(error)
         finally:
             metrics.in_flight -= 1
         seconds = environment.clock() - started

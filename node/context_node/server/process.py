@@ -249,13 +249,13 @@ def explained_start_errors(settings: Settings) -> Iterator[None]:
         raise CannotStart(str(error)) from error
 
 
-COLLECTED_AFTER = (1_000, 10, 200)
+COLLECTED_AFTER = (30_000, 1, 40)
 """Thresholds of the cyclic garbage collector (`gc.set_threshold`).
 
-A full collection blocks the event loop (7 to 32 ms in a node after 20 s of load) and frees almost
-nothing, since the garbage of requests is young. With these thresholds it runs after two million
-surviving objects instead of some ten thousand. Python's own rule, that a quarter of all objects
-must be new, does not help while there are few objects.
+Requests leave almost no cycles, so a collection blocks the event loop for nothing. The first
+threshold is above the objects of some hundred waiting requests, whose number swings under load. A
+full collection runs after two million surviving objects. Python's own rule, that a quarter of all
+objects must be new, does not help while there are few objects.
 """
 
 

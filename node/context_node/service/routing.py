@@ -151,13 +151,7 @@ class OperationRouter:
     async def _handle(
         self, operation: _Operation, service: Routed, caller: Caller | None, *arguments: Any
     ) -> Any:
-        admitted = None
-        if caller is not None:
-            flow, is_new = caller
-            # The calling node counts the body, and so bounds the memory here too.
-            admitted = await self._admission.admit(flow, is_new=is_new)
-            admitted.may_be_refused = False
-        with admitted or nullcontext():
+        with nullcontext() if caller is None else await self._admission.admit_call(caller):
             if operation.on is not On.NODE:
                 self._endpoint.require_leader(self._shard(operation, arguments))
             return await operation.method(service, *arguments)

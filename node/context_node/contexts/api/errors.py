@@ -143,6 +143,13 @@ def to_result(error: ApiError) -> ErrorResult:
     return ErrorResult(error.code, error.message, dict(error.details))
 
 
+def drop_tracebacks(error: BaseException | None) -> None:
+    """Call this when an error has become a response. Its frames hold the request's body, often in
+    a cycle with the error, and the garbage collector runs seldom."""
+    while error is not None:
+        error.__traceback__, error = None, error.__context__
+
+
 def accepted(result: CommandResult) -> CommandResult:
     """Return `result`. If it is an error, raise it as the matching `ApiError` instead."""
     if type(result) is ErrorResult:

@@ -42,8 +42,9 @@ class MaintenanceLimits:
 
     flush_age_s: float = 5.0
     """Maximum time that a change waits in memory."""
-    flush_bytes: int = 4 << 20
-    """Size of one shard's changes at which they are flushed without waiting for their turn."""
+    flush_bytes: int = 512 << 10
+    """Size of one shard's changes at which they are flushed without waiting for their turn. A flush
+    of this size holds the event loop for some milliseconds."""
     wal_bytes_max: int = 4 << 20
     """WAL size of one state database at which it is checkpointed without waiting for its turn.
     Small databases have a lower limit (`wal_limit`)."""
