@@ -63,6 +63,11 @@ def test_a_node_is_left_alone_for_as_long_as_it_asks() -> None:
     assert 5.0 <= Played(2, busy("5"), busy("7"), OK).now < 6.0
 
 
+def test_after_an_overload_no_node_is_asked_before_the_pause_and_some_jitter() -> None:
+    body = b'{"error":"overloaded","message":"Wait.","details":{}}'
+    assert Played(3, Response(503, {"Retry-After": "4"}, body), OK).paused == [5.0]
+
+
 def test_another_server_is_recognised() -> None:
     with pytest.raises(contextstore.ContextStoreError, match="status 301"):
         Played(1, Response(301, {}, b""))

@@ -226,7 +226,11 @@ export class RetryBudget {
     const now = exchange.runtime.now();
     if (!this.failures++) this.until = now + exchange.retryMs;
     if (node !== undefined) exchange.leave(node, busyMs);
-    const pauseMs = exchange.pauseMs(this.failures) + (node === undefined ? busyMs : 0);
+    let pauseMs = exchange.pauseMs(this.failures) + (node === undefined ? busyMs : 0);
+    if (error.code === "overloaded") {
+      // Another node would forward the request to the same leader.
+      pauseMs = Math.max(pauseMs, busyMs * (1 + exchange.runtime.random() / 2));
+    }
     if (now + pauseMs > this.until) throw error;
     if (this.failures === exchange.urls.length) {
       const limit = exchange.retryMs < Infinity ? ` for ${exchange.retryMs / 1000} s` : "";

@@ -62,6 +62,12 @@ test("a node is left alone for as long as it asks", async () => {
   assert(now >= 5_000 && now < 6_000);
 });
 
+test("after an overload, no node is asked before the pause and some jitter", async () => {
+  const body = '{"error":"overloaded","message":"Wait.","details":{}}';
+  const overloaded = () => new Response(body, { status: 503, headers: { "Retry-After": "4" } });
+  assert.deepEqual((await play(3, [overloaded, OK])).paused, [5_000]);
+});
+
 test("pauses grow, and end with the last error", async () => {
   await assert.rejects(play(1, [LOST], 20_000), (error) => {
     assert(error instanceof Unavailable);

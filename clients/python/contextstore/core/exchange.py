@@ -266,6 +266,9 @@ class RetryBudget:
         if node is not None:
             self._nodes.leave(node, busy_s)
         pause_s = self._nodes.pause_s(self._failures) + (busy_s if node is None else 0.0)
+        if error.code == "overloaded":
+            # Another node would forward the request to the same leader.
+            pause_s = max(pause_s, busy_s * (1 + self._nodes.jitter() / 2))
         if now + pause_s > self._until:
             raise error
         if self._failures == len(self._nodes.urls):
