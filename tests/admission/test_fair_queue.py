@@ -10,7 +10,7 @@ import pytest
 from context_node.admission.fair_queue import (
     JOBS_MAX,
     MIB,
-    REFUSALS_PER_S,
+    REJECTIONS_PER_S,
     RETRY_AFTER_S_MAX,
     SLICE_S,
     AdmissionLimits,
@@ -190,8 +190,8 @@ def test_the_pause_grows_with_the_refusals_of_a_flow() -> None:
     queue = FairQueue(LIMITS)
     heavy, light = (queue.arrive((name, Lane.READS), 0, 0) for name in ("heavy", "light"))
 
-    pauses = Counter(queue.retry_after_s(heavy, 0) for _ in range(20 * REFUSALS_PER_S))
+    pauses = Counter(queue.retry_after_s(heavy, 0) for _ in range(20 * REJECTIONS_PER_S))
 
     assert sorted(pauses) == list(range(1, RETRY_AFTER_S_MAX + 1))
-    assert pauses[2] == pytest.approx(REFUSALS_PER_S, abs=2)
+    assert pauses[2] == pytest.approx(REJECTIONS_PER_S, abs=2)
     assert queue.retry_after_s(light, 0) == queue.retry_after_s(heavy, 60) == 1

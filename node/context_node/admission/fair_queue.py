@@ -30,8 +30,8 @@ SHORT_QUEUE = 8
 """Number of waiting requests of a flow that are no overload, however slow the node is."""
 JOBS_MAX = 8
 """Number of a flow's requests between two slices or in threads at which it starts no more."""
-REFUSALS_PER_TURN_MAX = 8
-REFUSALS_PER_S = 100
+REJECTIONS_PER_TURN_MAX = 8
+REJECTIONS_PER_S = 100
 """Rate of a flow's refusals above which `retry_after_s` grows, because refusing takes time too."""
 RETRY_AFTER_S_MAX = 10
 REQUEST_BYTES = 32 * KIB
@@ -86,7 +86,7 @@ class Flow:
     is_overloaded: bool = False
     """Whether that period is longer than a burst. Then an empty queue does not end it."""
     return_at_s: float = 0.0
-    """When all its refused requests will have returned, at `REFUSALS_PER_S`."""
+    """When all its refused requests will have returned, at `REJECTIONS_PER_S`."""
 
 
 @dataclass(slots=True, eq=False)
@@ -234,7 +234,7 @@ class FairQueue:
             return [], []
         flows = sorted(self._backlogged, key=lambda flow: flow.spent_s)
         late = chain.from_iterable(self._late(flow, now_s) for flow in reversed(flows))
-        refused = list(islice(late, REFUSALS_PER_TURN_MAX))
+        refused = list(islice(late, REJECTIONS_PER_TURN_MAX))
         for ticket in refused:
             self.withdraw(ticket)
         is_resting = self._rest_turns > 0
@@ -248,7 +248,7 @@ class FairQueue:
     def retry_after_s(self, ticket: Ticket, now_s: float) -> int:
         """The pause for a refused request. A large one counts as several: its body is discarded."""
         flow, count = ticket.flow, 1 + ticket.body_bytes // REQUEST_BYTES
-        return_at_s = max(flow.return_at_s, now_s) + count / REFUSALS_PER_S
+        return_at_s = max(flow.return_at_s, now_s) + count / REJECTIONS_PER_S
         flow.return_at_s = min(return_at_s, now_s + RETRY_AFTER_S_MAX)
         return min(RETRY_AFTER_S_MAX, 1 + int(flow.return_at_s - now_s))
 
