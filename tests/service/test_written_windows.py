@@ -159,6 +159,10 @@ class Life:
         self._requests = 0
         names = [formats.FORMATS[(3 * seed + n) % len(formats.FORMATS)] for n in range(3)]
         self._readers = [Reader(self._options(name)) for name in names]
+        # This format settles every sealed item, so it shows a wrong epoch at once.
+        self._readers.append(
+            Reader({"format": "parts"} | ({"budget_tokens": 900} if seed % 2 else {}))
+        )
 
     async def run(self, count: int) -> None:
         await self.change_policy()
@@ -181,8 +185,10 @@ class Life:
         for is_open in (True, True, self._random.random() < 0.5):
             text += " grows" * self._random.randrange(1, 9)
             parts = [{"type": "text", "text": text}]
-            await self._append([{"id": name, "role": "assistant", "parts": parts, "open": is_open}])
-            await self._read(self._random.choice(self._readers))
+            form = {"id": name, "role": "assistant", "parts": parts, "open": is_open}
+            assert (await self._send("POST", "/messages", {"message": form})).status == 201
+            for reader in self._readers:
+                await self._read(reader)
 
     async def call(self) -> None:
         self._calls.append(name := f"call_{len(self.done)}")
