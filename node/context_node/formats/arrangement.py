@@ -139,7 +139,8 @@ def arrange(
     arrivals = Arrivals(messages, seam, omitted)
     for message in messages:
         speaker = _SPEAKERS.get(message["role"], USER)
-        arrivals.announce(turns, message, speaker)
+        if arrivals.pending:
+            arrivals.announce(turns, message, speaker)
         if "shortened" in message:
             omitted.add_message(message, "shortened to fit the budget; the history has all of it")
         turn: Turn | None = None
@@ -175,7 +176,7 @@ def arrange(
             if joined is not None:
                 turn = joined
             elif turn is None or turn.speaker != by or _begins_step(piece, turn):
-                turn = Turn(by, message, [])
+                turn = Turn(by, message, [], [], [])
                 if by == ASSISTANT:
                     calls.begin_turn()
                     if turns and turns[-1].speaker == ASSISTANT:
@@ -186,7 +187,7 @@ def arrange(
                 turn.calls.append(piece)
                 calls.ask(piece, turn)
     may_go_on = bool(turns and turns[-1].pieces) and turns[-1].pieces[-1].kind == REASONING
-    seam.is_firm = not (may_go_on or arrivals.are_pending)
+    seam.is_firm = not (may_go_on or arrivals.pending)
     arrivals.announce(turns)
     calls.move_seam()
     return _finished(turns, target.rules, seam, omitted)
@@ -196,15 +197,17 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
     """The pieces of a message, with its original if it goes back as it came."""
     if target.rules.is_history:
         return to_pieces(message)
-    original = target.find_original(message)
-    is_other = message["role"] == ASSISTANT and target.is_other_writer(message)
+    role, original = message["role"], target.find_original(message)
+    is_other = (
+        role == ASSISTANT and "model" in message["metadata"] and target.is_other_writer(message)
+    )
     if is_other and target.format in _OF_MANY_PROVIDERS and "source" in message:
         original = None
 
     def keeps_blank(piece: Piece) -> bool:
         is_signed = target.format == "gemini" and piece.signature is not None and not is_other
         is_taken = target.format in _WITH_BLANKS and target.rules.is_openai
-        if original is not None and (is_signed or (is_taken and len(message["parts"]) > 1)):
+        if original is not None and (is_signed or (is_taken and len(piece.message["parts"]) > 1)):
             return True
         omitted.add(piece, "blank text")
         return False
@@ -216,11 +219,12 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
             _report_stand_in(piece, omitted)
     if original is None and not (target.format == "ai-sdk" and _is_ui(message)):
         report_lost_members(message, pieces, target.format, omitted)
-    if message["role"] not in (*_SPEAKERS, USER, "tool"):
+    if role not in _ROLES:
         omitted.add_message(message, "sent as a user's message")
     return pieces
 
 
+_ROLES = {*_SPEAKERS, USER, "tool"}
 _OF_MANY_PROVIDERS = ("openai", "langchain")
 """Formats in which one model's unknown fields may be refused by another."""
 _WITH_BLANKS = ("openai", "openai-responses")
@@ -230,12 +234,15 @@ def _is_ui(message: Message) -> bool:
     return bool((message.get("source") or {}).get("format", "ai-sdk") == "ai-sdk")
 
 
+_STAND_IN = f"an empty result sent as {NO_OUTPUT_TEXT}"
+
+
 def _report_stand_in(result: Piece, omitted: Omissions) -> None:
-    value, why = result.value, f"an empty result sent as {NO_OUTPUT_TEXT}"
+    value, why = result.value, _STAND_IN
     if value == NO_OUTPUT_TEXT:  # The window has it so already.
         omitted.add_message(result.message, why, result.position)
     elif "state" not in result.part and (
-        value is None or (isinstance(value, str) and not value.strip())
+        value is None or (isinstance(value, str) and (not value or value.isspace()))
     ):
         omitted.add(result, why)
 
@@ -292,8 +299,11 @@ def _finished(turns: list[Turn], rules: ModelRules, seam: Seam, omitted: Omissio
     if rules.is_history:
         return Arrangement([turn for turn in turns if turn.pieces or turn.calls], seam)
     for turn in turns:
-        _drop_last_reasoning(turn, omitted)
-        _drop_reasoning_of_cuts(turn, omitted)
+        for piece in turn.pieces:
+            if piece.kind == REASONING:
+                _drop_last_reasoning(turn, omitted)
+                _drop_reasoning_of_cuts(turn, omitted)
+                break
     turns = [turn for turn in turns if turn.pieces]
     waiting = _close(turns, omitted)
     if waiting:  # so that the results can be appended

@@ -22,7 +22,8 @@ class Arrivals:
         self._omitted = omitted
         self._moved: set[int] = set()
         """The seqs of the messages behind which older ones stand."""
-        self._results: list[Piece] = []
+        self.pending: list[Piece] = []
+        """Late results, until the next message decides about their announcement."""
         lowest: int | None = None
         newest = seam.newest_seq
         for message in reversed(messages):
@@ -33,21 +34,17 @@ class Arrivals:
                 self._moved.add(seq)
             else:
                 lowest = seq
-            newest = max(newest, seq)
+            if seq > newest:
+                newest = seq
         if seam.has_begun and lowest is not None and lowest <= seam.newest_seq:
             raise CrossesSeam
         seam.newest_seq = newest
-
-    @property
-    def are_pending(self) -> bool:
-        """Whether the next message decides about an announcement."""
-        return bool(self._results)
 
     def note(self, result: Piece, last: Turn) -> None:
         """Note a result that has found its call. `last` is the newest turn."""
         is_late = result.message["seq"] in self._moved
         if is_late:
-            self._results.append(result)
+            self.pending.append(result)
         if is_late or not (last.results and last.results[-1] is result):
             self._omitted.add_message(result.message, "result moved to its call", result.position)
 
@@ -56,13 +53,13 @@ class Arrivals:
     ) -> None:
         """Add a user's turn for the results that came before the message `following`, or for all.
         None is needed where the user speaks next, or where the model reads results anyway."""
-        if not self._results or speaker == SYSTEM:
+        if not self.pending or speaker == SYSTEM:
             return
         seq = None if following is None else following["seq"]
         if following is not None and (seq is None or seq in self._moved):
             return
-        arrived = [each for each in self._results if seq is None or each.message["seq"] < seq]
-        self._results = [each for each in self._results if each not in arrived]
+        arrived = [each for each in self.pending if seq is None or each.message["seq"] < seq]
+        self.pending = [each for each in self.pending if each not in arrived]
         last = next((turn for turn in reversed(turns) if turn.speaker != SYSTEM), None)
         is_said = last is not None and last.speaker == ASSISTANT and not last.calls
         if arrived and speaker == ASSISTANT and is_said:

@@ -62,9 +62,7 @@ class Calls:
             if not is_approval and not self._seam.approvals.count(result.call_id):
                 self._omitted.add(result, "a result whose call is not in the window")
             return True
-        call, turn = next((each for each in reversed(calls) if not each[0].results), calls[-1])
-        # Calls of one turn with the same id are answered in their order.
-        call = next((one for one, of in calls if of is turn and not one.results), call)
+        call, turn = calls[0] if len(calls) == 1 else _first_open(calls)
         if call.results and result.value == MARKER_TEXT:
             return True  # A person refused the call. The store waits for a result nevertheless.
         if result.value == MARKER_TEXT:
@@ -72,9 +70,9 @@ class Calls:
         elif result.call_id != call.call_id or result.call_id == NO_ID:
             self._omitted.add_message(result.message, _RENAMED, result.position)
         result.call_id, result.name = call.call_id, call.name
-        if _is_running(call):
-            return False
         if call.results:
+            if _is_running(call):
+                return False
             self._omitted.add(call.results[0], "a result that a later one replaces")
             turn.results = [each for each in turn.results if each is not call.results[0]]
         give(result, call, turn)
@@ -134,6 +132,12 @@ class Calls:
                 if _is_running(call):
                     running[given] = call.call_id, call.name
             seam.running_calls = running
+
+
+def _first_open(calls: _Asked) -> tuple[Piece, Turn]:
+    """The call that the next result answers. Those of one turn are answered in their order."""
+    call, turn = next((each for each in reversed(calls) if not each[0].results), calls[-1])
+    return next((one for one, of in calls if of is turn and not one.results), call), turn
 
 
 def _is_running(call: Piece) -> bool:

@@ -86,7 +86,7 @@ class Intake:
         index = len(self.messages)
         self.messages.append(message)
         self._citations.begin(message)
-        if all(map(_is_plain, message["parts"])):
+        if _are_plain(message["parts"]):
             return
         for piece in to_pieces(message):
             place = _Place(index, piece)
@@ -236,15 +236,20 @@ class Intake:
         return {**made, name: output}
 
 
-def _is_plain(part: Part) -> bool:
-    """Whether every model takes a part. Most are such, and need not be read into pieces."""
-    kind = part["type"]
-    if kind == "text":
-        return len(part) == 2
-    if kind == "tool_result":
-        output = part.get("output", part.get("content"))
-        return isinstance(output, str) and not may_hold_media(output)
-    return kind in ("tool_call", "tool_use") and isinstance(part.get("input"), dict)
+def _are_plain(parts: list[Part]) -> bool:
+    """Whether every model takes the parts. Most are such, and need not be read into pieces."""
+    for part in parts:
+        kind = part["type"]
+        if kind == "text":
+            is_plain = len(part) == 2
+        elif kind == "tool_result":
+            output = part.get("output", part.get("content"))
+            is_plain = isinstance(output, str) and not may_hold_media(output)
+        else:
+            is_plain = kind in ("tool_call", "tool_use") and isinstance(part.get("input"), dict)
+        if not is_plain:
+            return False
+    return True
 
 
 def _text(text: str) -> Part:

@@ -116,7 +116,9 @@ def _inner_without_nulls(value: Any, nullable: Collection[str]) -> Any:
 def unknown_members(message: Message) -> dict[str, Any]:
     """The members with a value that a message has outside its parts."""
     source = message.get("source")
-    found = added_members(source, RESPONSE_MEMBERS) if source else ()
+    if not source or len(source) == 1:
+        return {}
+    found = added_members(source, RESPONSE_MEMBERS)
     return {name: value for name, value in found if value and name not in _TRANSLATED}
 
 
@@ -152,15 +154,20 @@ def report_lost_members(
     message: Message, pieces: Sequence[Piece], format: str, omitted: Omissions
 ) -> None:
     """Report the members that a message loses because it is not written from its original."""
-    lost = dict.fromkeys(unknown_members(message))
-    is_tool = all(piece.kind == RESULT for piece in pieces)
-    if is_tool or (format == "openai" and any(piece.by_other_model for piece in pieces)):
-        lost.pop("name", None)  # The call has it, or the dialect keeps it.
+    lost = unknown_members(message)
+    if "name" in lost and (
+        all(piece.kind == RESULT for piece in pieces)
+        or (format == "openai" and any(piece.by_other_model for piece in pieces))
+    ):
+        del lost["name"]  # The call has it, or the dialect keeps it.
     for piece in pieces:
         if len(piece.part) > 2 and piece.kind in (TEXT, CALL, RESULT, MEDIA):
-            unsigned = _UNSIGNED_CALLS if piece.kind == CALL else _UNSIGNED_TEXTS
-            if piece.signature and format in unsigned:
+            if piece.signature and format in (
+                _UNSIGNED_CALLS if piece.kind == CALL else _UNSIGNED_TEXTS
+            ):
                 omitted.add_message(message, SIGNATURE_LOST, piece.position)
+            if _NEVER_LOST.issuperset(piece.part):
+                continue
             places = (*_OPTIONS, "extra_content") if piece.signature else ()
             kept = ("name", *_KEPT.get(format, ()), *places)
             for name, value in piece.part.items():
@@ -170,6 +177,7 @@ def report_lost_members(
         omitted.add_message(message, f"fields left out: {', '.join(lost)[:NAMES_CHARS_MAX]}")
 
 
+_NEVER_LOST = _TRANSLATED | {"name"}
 NAMES_CHARS_MAX = 200
 SIGNATURE_LOST = "a signature left out"
 _UNSIGNED_CALLS = ("anthropic", "bedrock", "openai-responses")
@@ -180,7 +188,7 @@ _UNSIGNED_TEXTS = (*_UNSIGNED_CALLS, "openai")
 def report_joined(pieces: Sequence[Piece], omitted: Omissions) -> None:
     """Report the messages that have become one with others. `pieces` are those of that one. It is
     no change if a format keeps in one message what another has in several, such as results."""
-    if _are_of_one_message(pieces):
+    if len(pieces) < 2 or _are_of_one_message(pieces):
         return
     speakers = {id(piece.message) for piece in pieces if piece.kind in (TEXT, MEDIA)}
     for piece in pieces:
@@ -190,8 +198,9 @@ def report_joined(pieces: Sequence[Piece], omitted: Omissions) -> None:
 
 def sole_original(pieces: Sequence[Piece]) -> dict[str, Any] | None:
     """The original of the pieces, if they are all of one message."""
-    return pieces[0].original if pieces and _are_of_one_message(pieces) else None
+    is_sole = len(pieces) == 1 or (pieces and _are_of_one_message(pieces))
+    return pieces[0].original if is_sole else None
 
 
 def _are_of_one_message(pieces: Sequence[Piece]) -> bool:
-    return len(pieces) < 2 or all(piece.message is pieces[0].message for piece in pieces)
+    return all(piece.message is pieces[0].message for piece in pieces)

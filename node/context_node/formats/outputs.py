@@ -34,7 +34,11 @@ DATA_FIELDS: Final = ("data", "blob", "base64")
 _MIME_FIELDS = ("mimeType", "mediaType", "mime_type", "media_type")
 _BINARY_TYPES = ("image/", "audio/", "video/", "application/pdf")
 _BEGINNINGS = ("iVBORw0KGg", "/9j/", "R0lGOD", "UklGR", "JVBERi0")
-_HINTS = (";base64,", *_MIME_FIELDS, *_BEGINNINGS)
+_HINTS = [
+    (letter, [hint for hint in (";base64,", *_MIME_FIELDS, *_BEGINNINGS) if letter in hint])
+    for letter in ";T_R/"
+]
+"""Each has one of these letters. A search for one letter is many times faster."""
 
 _HEADER = r"data:[\w.+-]{1,64}/[\w.+-]{1,128}(?:;[\w.+-]{1,32}=[^;,\s]{0,128}){0,4};base64,"
 _START = f"(?:{_HEADER}|(?={'|'.join(_BEGINNINGS)}))"
@@ -53,7 +57,13 @@ class Split(NamedTuple):
 
 def may_hold_media(text: str) -> bool:
     """Whether a text or JSON may contain media. A quick check; false positives are possible."""
-    return len(text) >= DATA_CHARS_MIN and any(hint in text for hint in _HINTS)
+    if len(text) >= DATA_CHARS_MIN:
+        for letter, hints in _HINTS:
+            if letter in text:
+                for hint in hints:
+                    if hint in text:
+                        return True
+    return False
 
 
 def split_media(output: Any) -> Split:

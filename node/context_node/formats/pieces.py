@@ -10,7 +10,7 @@ import msgspec
 
 from context_node.formats.media import Media, is_media, parse_media
 from context_node.formats.messages import Message, Part, compact, object_or_empty, string_or_empty
-from context_node.formats.outputs import split_media
+from context_node.formats.outputs import may_hold_media, split_media
 
 TEXT, REASONING, CALL, RESULT, MEDIA, OTHER = range(6)
 """The kinds of piece. An `OTHER` is for one provider only: its own tools and controls."""
@@ -47,7 +47,7 @@ class Signature(NamedTuple):
     """Anthropic's `redacted_thinking`: the value is the reasoning itself, encrypted."""
 
 
-class Piece(msgspec.Struct):
+class Piece(msgspec.Struct, gc=False):
     """A part, or one half of a part that holds a call and its result."""
 
     kind: int
@@ -291,6 +291,8 @@ def contents(result: Piece) -> str | list[Piece]:
     """A result's output as text, or as text and media if media is in it. Never blank. The counter
     counts what this returns."""
     value = result.value
+    if isinstance(value, str) and not may_hold_media(value):
+        return value if value and not value.isspace() else NO_OUTPUT_TEXT
     if value is None or value in ([], {}):
         return NO_OUTPUT_TEXT
     if _is_content(value):

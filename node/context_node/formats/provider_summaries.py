@@ -13,6 +13,8 @@ from context_node.formats.messages import Message, object_or_empty
 from context_node.formats.seams import ChangesWindow, Seam
 from context_node.formats.turns import Omissions
 
+_KINDS = ("compaction", "custom")
+"""The types of parts, other than text, that may be a summary."""
 _FORMATS = {"anthropic": "anthropic", "openai": "openai-responses"}
 
 
@@ -74,9 +76,12 @@ def as_model_reads(
 
 def _newest_summary(messages: Sequence[Message]) -> tuple[int, int] | None:
     """The positions of its message and of its part."""
-    found = None
-    for index, message in enumerate(messages):
-        for position, part in enumerate(message["parts"]):
-            if (len(part) > 2 or part["type"] != "text") and summary_provider(part):
+    for index in reversed(range(len(messages))):
+        found = None
+        for position, part in enumerate(messages[index]["parts"]):
+            kind = part["type"]
+            if (len(part) > 2 if kind == "text" else kind in _KINDS) and summary_provider(part):
                 found = index, position
-    return found
+        if found:
+            return found
+    return None

@@ -66,11 +66,10 @@ def sent_original(format: str, model: str, message: Message) -> dict[str, Any] |
     A request has no use for ids and metadata."""
     source = message.get("source")
     is_bare = source is None or (len(source) == 1 and source["format"] in WITH_CONTENT)
-    if source is None or (is_bare and format in WITH_CONTENT and is_text(message)):
-        is_shared = format in WITH_CONTENT and is_text(message)
-        return (
-            {"role": message["role"], "content": message["parts"][0]["text"]} if is_shared else None
-        )
+    if is_bare and format in WITH_CONTENT and is_text(message):
+        return {"role": message["role"], "content": message["parts"][0]["text"]}
+    if source is None:
+        return None
     came_in = source["format"]
     if came_in == format:
         return rebuild_original(message, DIALECTS[format].build_message)
@@ -80,10 +79,9 @@ def sent_original(format: str, model: str, message: Message) -> dict[str, Any] |
     takes_marks = (
         format == "anthropic" or not model or model.startswith(("claude", "gemini", "qwen"))
     )
-    if any(
-        part["type"] != "text" or (len(part) > 2 and not takes_marks) for part in message["parts"]
-    ):
-        return None
+    for part in message["parts"]:
+        if part["type"] != "text" or (len(part) > 2 and not takes_marks):
+            return None
     said = request_members(rebuild_original(message, DIALECTS[came_in].build_message))
     return said if is_text_alone(said, came_in, format) else None
 
@@ -92,7 +90,8 @@ def is_text(message: Message) -> bool:
     parts = message["parts"]
     return (
         len(parts) == 1
-        and parts[0].keys() == {"type", "text"}
+        and len(parts[0]) == 2
+        and "text" in parts[0]
         and message["role"] in ("user", "assistant", "system")
     )
 

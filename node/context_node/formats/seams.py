@@ -111,7 +111,7 @@ def find_seams(messages: Sequence[Message], last: int) -> Iterator[int]:
     Most formats allow one where the model begins or ends to speak. Some allow one between two
     messages of one side. There two messages must follow, because a call joins the text before it.
     """
-    newest = list(accumulate((message["seq"] or 0 for message in messages[:last]), max))
+    newest = list(accumulate([message["seq"] or 0 for message in messages[:last]], max))
     changes, has_tried_run = 0, False
     for position in range(last, 0, -1):
         before, after = messages[position - 1], messages[position]

@@ -7,7 +7,7 @@ Invariant: a difference never brings back what compaction has taken from the par
 for the other parts.
 """
 
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container
 from typing import Any
 from zlib import crc32
 
@@ -40,17 +40,22 @@ def rebuild_original(message: Message, rebuild: Rebuild) -> dict[str, Any]:
     return made if len(source) == 1 + ("style" in source) else _changed(made, source)
 
 
-def added_members(difference: dict[str, Any], skipped: Container[str]) -> Iterator[tuple[str, Any]]:
+def added_members(difference: dict[str, Any], skipped: Container[str]) -> list[tuple[str, Any]]:
     """The members of a message, at any depth, that its source has and its parts have not. None
     that are inside `skipped` ones."""
-    replaced = difference.get("was", ())
-    yield from (each for each in difference.get("members", {}).items() if each[0] not in replaced)
-    for name, inner in difference.get("inside", {}).items():
-        if name not in skipped:
-            yield from added_members(inner, skipped)
-    for elements in difference.get("each", {}).values():
-        for *_, inner in elements:
-            yield from added_members(inner, skipped)
+    found: list[tuple[str, Any]] = []
+    if "members" in difference:
+        replaced = difference.get("was", ())
+        found += [each for each in difference["members"].items() if each[0] not in replaced]
+    if "inside" in difference:
+        for name, inner in difference["inside"].items():
+            if name not in skipped:
+                found += added_members(inner, skipped)
+    if "each" in difference:
+        for elements in difference["each"].values():
+            for element in elements:
+                found += added_members(element[-1], skipped)
+    return found
 
 
 def _difference(made: dict[str, Any], original: dict[str, Any]) -> dict[str, Any]:
@@ -80,20 +85,24 @@ def _changed(made: dict[str, Any], difference: dict[str, Any]) -> dict[str, Any]
     if not difference:
         return made
     absent, members = difference.get("absent", ()), difference.get("members", {})
-    was = difference.get("was", {})
-    if edited := [name for name in was if _checksum(made.get(name)) != was[name]]:
+    was = difference.get("was")
+    if was and (edited := [name for name in was if _checksum(made.get(name)) != was[name]]):
         # A new member may be an absent one under another name.
         is_renamed = any(name in absent for name in edited)
         members = {} if is_renamed else {n: members[n] for n in members if n not in edited}
         absent = () if is_renamed else absent
-    changed = {name: value for name, value in made.items() if name not in absent}
+    changed = dict(made)
+    for name in absent:
+        changed.pop(name, None)
     changed.update(members)
-    for name, inner in difference.get("inside", {}).items():
-        if isinstance(made.get(name), dict):
-            changed[name] = _changed(made[name], inner)
-    for name, elements in difference.get("each", {}).items():
-        if _are_objects(made.get(name)):
-            changed[name] = _changed_list(made[name], elements)
+    if "inside" in difference:
+        for name, inner in difference["inside"].items():
+            if isinstance(made.get(name), dict):
+                changed[name] = _changed(made[name], inner)
+    if "each" in difference:
+        for name, elements in difference["each"].items():
+            if _are_objects(made.get(name)):
+                changed[name] = _changed_list(made[name], elements)
     return changed
 
 

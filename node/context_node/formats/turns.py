@@ -17,7 +17,7 @@ OPENING_TEXT = "[start]"
 that a user speaks first, and all require it before a call."""
 
 
-class Turn(msgspec.Struct):
+class Turn(msgspec.Struct, gc=False):
     """What one speaker says without a break. Results stand in their calls, not here."""
 
     speaker: str

@@ -141,11 +141,14 @@ def _foreign(arranged: Arrangement) -> set[int]:
     reasoning that share a turn with one."""
     foreign: set[int] = set()
     for turn in arranged.turns:
-        messages = [piece.message for piece in turn.pieces]
-        others = {id(message) for message in messages if not _is_ui_message(message)}
-        if others:
-            foreign |= others
-            foreign |= {id(message) for message in messages if _is_said(message)}
+        said = []
+        for piece in turn.pieces:
+            if _is_ui_message(piece.message):
+                said.append(piece.message)
+            else:
+                foreign.add(id(piece.message))
+        if said and len(said) < len(turn.pieces):
+            foreign.update(id(message) for message in said if _is_said(message))
     return foreign
 
 
@@ -156,11 +159,11 @@ def _is_said(message: Message) -> bool:
 def _is_ui_message(message: Message) -> bool:
     """Whether the message is a UI message already."""
     source = message.get("source")
+    if source is not None and source["format"] != "ai-sdk":
+        return False
     came_as_one = source is not None or message["parts"][0]["type"] == "step-start"
-    return (
-        (source is None or source["format"] == "ai-sdk")
-        and message["role"] in (SYSTEM, USER, ASSISTANT)
-        and all(_is_ui_part(part, came_as_one) for part in message["parts"])
+    return message["role"] in (SYSTEM, USER, ASSISTANT) and all(
+        _is_ui_part(part, came_as_one) for part in message["parts"]
     )
 
 
@@ -375,8 +378,8 @@ def _derived(
             media = text_and_media(result)[1]
             if media:
                 omitted.add(result, "media of a result sent in a user's message")
-            sent = (each.media for each in media if each.media)
-            behind += [made for each in sent if (made := _file(each))]
+                sent = (each.media for each in media if each.media)
+                behind += [made for each in sent if (made := _file(each))]
     while parts and parts[-1]["type"] == "reasoning":
         omitted.add(pieces[-1], "reasoning whose answer is left out")
         parts.pop()

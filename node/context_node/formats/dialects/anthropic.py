@@ -64,6 +64,8 @@ _MEMBERS = {
 """The members that the API knows, by block. It refuses any other, so blocks from other formats
 keep only these."""
 
+_TEXT_MEMBERS = {"type", "text"}
+
 _OWN_TOOLS = ("server_tool_use", "mcp_tool_use", "_tool_result")
 """Ends of the types of blocks in which Anthropic's own tools stand."""
 
@@ -162,11 +164,13 @@ def _message(
     original = sole_original(pieces)
     if original is None:
         return {"role": role, "content": blocks}
-    is_text = len(blocks) == 1 and blocks[0].keys() == {"type", "text"}
+    is_text = len(blocks) == 1 and blocks[0].keys() == _TEXT_MEMBERS
     is_string = is_text and isinstance(original["content"], str) and original["role"] == role
     message = {"role": role, "content": blocks[0]["text"] if is_string else blocks}
     is_answer = original.get("type") == "message"  # All its other members are facts about it.
-    return message if is_answer else message | request_members(original, "role", "content")
+    if is_answer or len(original) == 2:
+        return message
+    return message | request_members(original, "role", "content")
 
 
 def _marked(
@@ -219,7 +223,7 @@ def _blocks(
             elif calls:
                 omitted.add_message(piece.message, "moved before the calls", piece.position)
             blocks.append(block)
-    return [*blocks, *map(_tool_use, calls)]
+    return [*blocks, *map(_tool_use, calls)] if calls else blocks
 
 
 def _run_id(piece: Piece) -> str:

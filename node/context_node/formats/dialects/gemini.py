@@ -7,7 +7,10 @@ for the second call of that name in a message.
 
 from collections import Counter
 from itertools import zip_longest
-from typing import Any, NamedTuple
+from operator import is_not
+from typing import Any
+
+import msgspec
 
 from context_node.formats.acceptance import ANYWHERE, ModelRules
 from context_node.formats.dialects.anthropic import input_object
@@ -249,7 +252,7 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
     return {"system_instruction": {"parts": system} if system else None, "contents": written}
 
 
-class _Content(NamedTuple):
+class _Content(msgspec.Struct, gc=False):
     role: str
     pieces: list[Piece]
     parts: list[Part]
@@ -265,7 +268,8 @@ def _outline(content: _Content) -> _Content:
 
 def _content(content: _Content, omitted: Omissions) -> dict[str, Any]:
     report_joined(content.pieces, omitted)
-    members = request_members(sole_original(content.pieces) or {}, "role", "parts")
+    original = sole_original(content.pieces)
+    members = request_members(original, "role", "parts") if original else {}
     return {"role": content.role, "parts": content.parts, **members}
 
 
@@ -298,6 +302,8 @@ def _answer(turn: Turn, rules: ModelRules, omitted: Omissions, contents: list[_C
         omitted.add_message(calls[0].message, "a stand-in signature added", calls[0].position)
     if turn.pieces:
         _say(contents, _Content(MODEL, list(turn.pieces), parts), rules)
+    if not calls:
+        return
     responses = _Content(USER, [], [])
     behind: list[Part] = []
     for call, part in zip_longest(calls, sent):
@@ -307,7 +313,7 @@ def _answer(turn: Turn, rules: ModelRules, omitted: Omissions, contents: list[_C
             responses.pieces.append(result)
             responses.parts.append(response)
             behind += media
-    if any(a is not b for a, b in zip(responses.pieces, turn.results, strict=False)):
+    if any(map(is_not, responses.pieces, turn.results)):
         for result in responses.pieces:
             omitted.add_message(result.message, "sent in the order of the calls")
     if responses.parts:
@@ -324,7 +330,7 @@ def _member(part: Part, name: str) -> Any:
 def _parts(pieces: list[Piece], rules: ModelRules, omitted: Omissions) -> list[Part]:
     parts = []
     for piece in pieces:
-        if (part := _own_part(piece, rules, omitted)) is not None:
+        if piece.original and (part := _own_part(piece, rules, omitted)) is not None:
             parts.append(part)
             continue
         part = _sent(piece, rules)

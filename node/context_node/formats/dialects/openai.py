@@ -7,6 +7,7 @@ Shapes: types of openai 3.72.0 (`types/chat/chat_completion_*_message_param.py`)
 import json
 from collections.abc import Sequence
 from itertools import groupby
+from operator import is_not
 from typing import Any
 
 from context_node.formats.acceptance import MISTRAL_MODELS, ModelRules
@@ -310,7 +311,11 @@ def _own_members(pieces: Sequence[Piece], rules: ModelRules, omitted: Omissions)
             members["name"] = name
         if piece.original is not None and not _WRITTEN.issuperset(piece.original):
             members |= request_members(piece.original, *_WRITTEN, *_OF_ANSWERS)
-            lost = [name for name in _OF_ANSWERS if _has_value(piece.original.get(name))]
+            lost = [
+                name
+                for name in _OF_ANSWERS
+                if name in piece.original and _has_value(piece.original[name])
+            ]
             if lost:
                 omitted.add_message(piece.message, f"fields of answers only: {', '.join(lost)}")
         if "name" in members and piece.kind != RESULT and rules.model.startswith(MISTRAL_MODELS):
@@ -370,8 +375,11 @@ def media_part(piece: Piece, rules: ModelRules) -> Part | None:
 
 def _assistant(turn: Turn, rules: ModelRules, omitted: Omissions) -> list[dict[str, Any]]:
     """The model's messages, the results of its calls, and what results cannot hold."""
-    answers = [made for each in _by_message(turn.pieces) if (made := _answer(each, rules, omitted))]
-    return answers + _results(turn, rules, omitted) if turn.calls else answers
+    messages = []
+    for pieces in _by_message(turn.pieces):
+        if answer := _answer(pieces, rules, omitted):
+            messages.append(answer)
+    return messages + _results(turn, rules, omitted) if turn.calls else messages
 
 
 def _by_message(pieces: list[Piece]) -> list[list[Piece]]:
@@ -402,8 +410,8 @@ def _answer(pieces: list[Piece], rules: ModelRules, omitted: Omissions) -> dict[
     calls: list[dict[str, Any]] = []
     for piece in pieces:
         is_listed = is_list and _is_content(piece.part, ASSISTANT) and not piece.is_refused
-        if isinstance(piece.part.get("thinking"), list) and not _may_be_mistral(rules):
-            is_listed = False
+        if is_listed and isinstance(piece.part.get("thinking"), list):
+            is_listed = _may_be_mistral(rules)
         if piece.kind == CALL:
             sent = _call_sent(piece, rules, omitted)
             calls.append(sent | _signature_member(piece, not calls, rules, omitted))
@@ -421,7 +429,7 @@ def _answer(pieces: list[Piece], rules: ModelRules, omitted: Omissions) -> dict[
     if said and is_list:
         message["content"] = [_sent(piece, ASSISTANT, rules, omitted) for piece in said]
     elif said:
-        message["content"] = "\n\n".join(piece.text for piece in said)
+        message["content"] = "\n\n".join([piece.text for piece in said])
     elif original is not None and "content" not in original:
         del message["content"]
     elif original is not None and not original["content"]:
@@ -441,7 +449,10 @@ def _reasoning_members(
     """The reasoning of a message: under the names that it came with if the model is its writer,
     else as the model takes that of others."""
     original = sole_original(pieces) or {}
-    own = {name: original[name] for name in _REASONING_FIELDS if original.get(name) is not None}
+    own = {}
+    for name in _REASONING_FIELDS:
+        if original.get(name) is not None:
+            own[name] = original[name]
     if not (own or reasoning or rules.reasoned_calls):
         return {}
     if details := original.get("reasoning_details"):
@@ -539,7 +550,7 @@ def _signature_member(
 def _own_call(call: Piece) -> dict[str, Any] | None:
     """A call as it came, with the id and name that it has now. None for a `function_call`."""
     before = call.message["parts"][: call.position]
-    index = sum(part["type"] == "tool_call" for part in before)
+    index = [part["type"] for part in before].count("tool_call")
     calls = object_or_empty(call.original).get("tool_calls") or ()
     if index >= len(calls):
         return None
@@ -555,7 +566,7 @@ def _own_call(call: Piece) -> dict[str, Any] | None:
 def _results(turn: Turn, rules: ModelRules, omitted: Omissions) -> list[dict[str, Any]]:
     calls = turn.calls
     results = [result for call in calls for result in call.results]
-    if any(a is not b for a, b in zip(results, turn.results, strict=False)):
+    if any(map(is_not, results, turn.results)):
         # Chat templates print results without ids, so there the order pairs them with the calls.
         if rules.is_openai and all(result.original is not None for result in results):
             results = turn.results
