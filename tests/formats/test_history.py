@@ -183,6 +183,11 @@ def test_what_has_the_shape_of_no_format_is_refused(message: Any) -> None:
         read(message)
 
 
+def test_a_dump_of_langchain_that_names_no_class_is_refused() -> None:
+    with pytest.raises(FormatError):
+        read({"lc": 1, "type": "constructor", "id": [], "kwargs": {"content": "hi"}}, "langchain")
+
+
 @pytest.mark.parametrize("format", FORMATS)
 def test_an_empty_object_is_refused_in_every_format(format: str) -> None:
     with pytest.raises(FormatError):

@@ -50,7 +50,8 @@ def parse_message(message: dict[str, Any]) -> ParsedMessage:
     """The role and the canonical parts of a message."""
     data = message_members(message)
     names = message.get("id")
-    kind = names[-1] if "kwargs" in message and isinstance(names, list) else message.get("type")
+    is_dumped = "kwargs" in message and isinstance(names, list)
+    kind = names[-1] if is_dumped and names else message.get("type")
     kind = require_text(kind, "type").removesuffix("Chunk").removesuffix("Message").lower()
     role = _ROLES.get(kind) or require_text(data.get("role"), "data.role")
     content = data.get("content")
