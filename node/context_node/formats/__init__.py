@@ -7,7 +7,7 @@
 `read` gives what the store keeps, `write_history` gives back what came in, and `write_window` what
 a provider accepts, in four steps: `intake` replaces what the model does not take, `pieces` reads
 the parts of all dialects into one shape, `arrangement` puts them into turns by the rules of
-`acceptance`, and `dialects` writes them.
+`acceptance`, and `dialects` writes them. `begin` gives the same writer for a window that grows.
 
 Everything here is a function of its arguments: no I/O, clock or randomness.
 """

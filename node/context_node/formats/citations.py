@@ -13,7 +13,7 @@ import msgspec
 from context_node.formats.media import parse_media
 from context_node.formats.messages import Message, Part, object_or_empty, string_or_empty
 from context_node.formats.pieces import TEXT, Piece
-from context_node.formats.seams import Tally
+from context_node.formats.seams import Counts
 
 NOTE = " [citation left out]"
 
@@ -48,7 +48,7 @@ class Citations(msgspec.Struct):
     _format: str
     _documents: tuple[_Source, ...] = ()
     _search_results: tuple[_Source, ...] = ()
-    _urls: Tally = Tally()
+    _urls: Counts = Counts()
     _tools: frozenset[str] = frozenset()
     _next_seq: int = 1
     _has_gap: bool = False

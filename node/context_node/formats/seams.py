@@ -25,7 +25,7 @@ class ChangesWindow(CrossesSeam):
     """The change may reach every earlier message, so an earlier seam does not help."""
 
 
-class Tally(msgspec.Struct, frozen=True):
+class Counts(msgspec.Struct, frozen=True):
     """How often names have occurred, in 8 bytes each. A set of the call ids of one window would
     take ten times as much, and would be copied at each seam."""
 
@@ -41,14 +41,14 @@ class Tally(msgspec.Struct, frozen=True):
         digest = _digest(name)
         return self._buckets[digest[0] % _BUCKETS].count(digest)
 
-    def plus(self, names: Iterable[str]) -> "Tally":
+    def plus(self, names: Iterable[str]) -> "Counts":
         digests = [_digest(name) for name in names]
         if not digests:
             return self
         buckets = list(self._buckets or (b"",) * _BUCKETS)
         for digest in digests:
             buckets[digest[0] % _BUCKETS] += digest
-        return Tally(tuple(buckets))
+        return Counts(tuple(buckets))
 
     @property
     def size_bytes(self) -> int:
@@ -86,15 +86,15 @@ class Seam(msgspec.Struct):
     """The same in the shape of a chat template."""
     ends_with: str = ""
     """As in `ProviderWindow`."""
-    calls: Tally = Tally()
+    calls: Counts = Counts()
     """The ids that the calls came with."""
-    unanswered_calls: Tally = Tally()
+    unanswered_calls: Counts = Counts()
     running_calls: Mapping[str, tuple[str, str]] = MappingProxyType({})
     """Calls that take further results, by the id that they came with: id and name as sent."""
-    approvals: Tally = Tally()
+    approvals: Counts = Counts()
     role: str = ""
     """Of the last element of the request, where the dialect needs it."""
-    names: Tally = Tally()
+    names: Counts = Counts()
     """What the dialect may send once only, such as the ids of UI messages."""
     of_dialect: Any = None
     """Other small facts, in a type of the dialect's own."""

@@ -252,7 +252,8 @@ class _Answers:
     """
 
     def __init__(self, arranged: Arrangement, omitted: Omissions) -> None:
-        newest, self._has_reasoning, self._lost_reasoning = arranged.seam.of_dialect or _Before()
+        before: _Before = arranged.seam.of_dialect or _Before()
+        newest, self._has_reasoning, self._lost_reasoning = before
         self._omitted = omitted
         pieces = (piece for turn in arranged.turns for piece in (*turn.pieces, *turn.results))
         self._seqs: set[int] = {0, newest, *(piece.message["seq"] or 0 for piece in pieces)}
