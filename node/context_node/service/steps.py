@@ -55,7 +55,9 @@ class Steps(Appends, WindowReads):
         except TimeoutError:
             error = Unavailable("The window was not written in time; read it with GET.")
         except Exception:
-            fields = {"event": "window_failed", "context_id": context_id}
-            logger.exception("the window of an append was not written", extra=fields)
+            logger.exception(
+                "the window of an append was not written",
+                extra={"event": "window_failed", "context_id": context_id},
+            )
             error = Unavailable("The window was not written; read it with GET.")
         return Stepped(appended, error=ErrorResult(error.code, error.message, dict(error.details)))
