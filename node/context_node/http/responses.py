@@ -15,7 +15,9 @@ from context_node.contexts.api import errors
 from context_node.contexts.api.errors import ApiError
 
 
-def json_response(status: int, body: bytes, headers: LooseHeaders | None = None) -> web.Response:
+def json_response(
+    status: int, body: bytes | bytearray, headers: LooseHeaders | None = None
+) -> web.Response:
     """A response with JSON that is already encoded."""
     return web.Response(status=status, body=body, headers=headers, content_type="application/json")
 

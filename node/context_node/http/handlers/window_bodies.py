@@ -29,6 +29,9 @@ def window_response(
         return json_response(status, b"".join(pieces), headers)
     size = sum(map(len, pieces))
     environment.metrics.bytes_out += size
+    if size <= JOINED_BYTES_MAX:
+        # The middlewares count and compress only `bytes`.
+        return json_response(status, bytearray().join(pieces), headers)
     headers = [*headers, ("Content-Type", "application/json"), ("Content-Length", str(size))]
     return web.Response(status=status, body=_writes(pieces), headers=headers)
 
