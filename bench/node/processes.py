@@ -56,6 +56,15 @@ class Server:
         )
 
 
+def threads_cpu_s(pid: int) -> float:
+    """CPU time of the present threads of a process. /proc/…/stat counts only hundredths."""
+    total_ns = 0
+    for file in Path(f"/proc/{pid}/task").glob("*/schedstat"):
+        with contextlib.suppress(OSError):  # The thread has ended.
+            total_ns += int(file.read_text().split()[0])
+    return total_ns / 1e9
+
+
 def peak_bytes(pid: int) -> int:
     """Peak of a process's resident memory."""
     return _status_bytes(pid, "VmHWM")

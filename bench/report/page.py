@@ -131,16 +131,28 @@ def step_figures(size: str, comparisons: Sequence[StepComparison]) -> list[str]:
             amount(each.figure(way, "app_ms")),
             f"{each.figure(way, 'messages').median:,.0f}",
             f"{sum(turn.steps for turn in turns):,}",
-            f"{sum(turn.compactions for turn in turns):,}",
+            compactions([ms for turn in turns for ms in turn.compactions_ms]),
         ]
         for each in chosen
         for way, turns in each.turns.items()
     ]
-    columns = ["format", "", "CPU, ms", "the app waits, ms", "messages", "steps", "compactions"]
+    columns = [
+        "format",
+        "",
+        "CPU, ms",
+        "the app waits, ms",
+        "messages",
+        "steps",
+        "of these, with a compaction",
+    ]
     peak = (
         f"A node had at most {max(each.peak_bytes for each in chosen) / 2**20:,.0f} MiB resident."
     )
     return [f"### {size}", "", *table(columns, rows), "", peak, ""]
+
+
+def compactions(cpu_ms: Sequence[float]) -> str:
+    return f"{len(cpu_ms):,} of {short(spread(cpu_ms).median)} ms" if cpu_ms else "–"
 
 
 def load_part(

@@ -63,7 +63,8 @@ class StepTurn:
     messages: float
     """In the window."""
     steps: int
-    compactions: int
+    compactions_ms: Sequence[float]
+    """CPU time of each step with a compaction. `cpu_ms` includes it."""
 
 
 @dataclass(slots=True)

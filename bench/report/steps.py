@@ -18,7 +18,7 @@ from pathlib import Path
 from apps import App, OverHttp, Seen, over_http, with_client
 from dialogue import Dialogue, Message, Said
 from measuring import WrongResponse
-from processes import peak_bytes
+from processes import peak_bytes, threads_cpu_s
 from results import StepComparison, StepTurn
 from stacks import CLUSTER, OURS, REDIS, STACKS, TABLE, Stack, asleep
 
@@ -133,7 +133,8 @@ class Player:
         """Our turn has a fixed number of steps. The others' steps are all alike, so their turn ends
         after `seconds`."""
         times_s: list[float] = []
-        messages = compactions = 0
+        compactions_s: list[float] = []
+        messages = 0
         steps = self.size.steps(self.dialogue)
         # What a server has put off in its last turn is counted in this one.
         before_s = self.stack.cpu_s()
@@ -142,18 +143,23 @@ class Player:
             while len(times_s) < steps and (self.way.is_ours or time.monotonic() < end):
                 chat = self.chats[self.steps % len(self.chats)]
                 message = next(chat.next_messages).message
-                begun = time.perf_counter()
+                begun_cpu_s, begun = self._nodes_cpu_s(), time.perf_counter()
                 seen = self.app.step(chat.id, message, format)
                 times_s.append(time.perf_counter() - begun)
                 self.steps += 1
                 messages += len(seen.messages)
-                compactions += seen.rewritten_version != chat.seen[1]
+                if seen.rewritten_version != chat.seen[1]:
+                    compactions_s.append(self._nodes_cpu_s() - begun_cpu_s)
                 chat.seen = len(seen.messages), seen.rewritten_version
             cpu_s = self.stack.cpu_s() - before_s
             self._check(chat, seen, format)
         count = len(times_s)
         app_ms = 1e3 * statistics.fmean(times_s)
-        return StepTurn(1e3 * cpu_s / count, app_ms, messages / count, count, compactions)
+        compactions_ms = [1e3 * each for each in compactions_s]
+        return StepTurn(1e3 * cpu_s / count, app_ms, messages / count, count, compactions_ms)
+
+    def _nodes_cpu_s(self) -> float:
+        return sum(map(threads_cpu_s, self.stack.pids)) if self.way.is_ours else 0.0
 
     def _check(self, chat: Chat, seen: Seen, format: str) -> None:
         """The app has the window that a whole read gives, and that ends with a new question."""
