@@ -1,11 +1,14 @@
 """`make bench NAME=scaling`: how many more steps of agents more nodes take.
 
-    scaling.py [--data FILE] [--plot FILE] [--agents 32] [--grow] [--quick]
+    scaling.py [--data FILE] [--plot FILE] [--agents 32] [--rate 25] [--quick]
 
 A step appends a message and reads the window in OpenAI's format. Clusters of 1, 3, 5 and 9 nodes
 take turns under the same load, 32 agents without pauses. All run on this machine, so their rates
 say nothing. On machines of their own, the busiest node would limit the rate; so its CPU time per
 step is compared.
+
+Under the same load a node among nine has smaller batches than one among three. With `--rate` the
+load grows with the cluster, so that each node is about equally busy.
 
 Every shard has the same number of chats, as it nearly has among many thousands.
 """
@@ -19,7 +22,7 @@ import random
 import statistics
 import sys
 import tempfile
-from collections import Counter
+import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -27,6 +30,7 @@ from pathlib import Path
 from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "node"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "report"))
 
 import aiohttp
@@ -34,6 +38,7 @@ import aiohttp
 import systems
 from context_node.replication.shards import shard_for
 from contextstore import AsyncStore
+from processes import threads_cpu_s
 from results import Spread, spread
 from scaling_plot import plot
 from support.formats.datasets import SAMPLE, read_conversations
@@ -44,6 +49,8 @@ BUDGET_TOKENS = 9_300
 FILLED_CHARACTERS = (20_000, 40_000)
 """Chats begin with different sizes, so that their compactions are spread over the turns."""
 CHATS_MIN = 280
+PACED_STEPS = 64
+"""For each node, in a turn with `--rate`: a multiple of the default number of shards."""
 
 Message = dict[str, Any]
 Step = Callable[[str, Message], Awaitable[None]]
@@ -57,9 +64,8 @@ class Cluster:
     """By id: the messages that follow."""
 
     def cpu_s(self) -> list[float]:
-        """For each node: the CPU time of its threads. /proc/…/stat counts only hundredths."""
-        threads = (Path(f"/proc/{pid}/task").glob("*/schedstat") for pid in self.pids)
-        return [sum(int(file.read_text().split()[0]) for file in each) / 1e9 for each in threads]
+        """For each node."""
+        return [threads_cpu_s(pid) for pid in self.pids]
 
 
 def main() -> None:
@@ -67,7 +73,9 @@ def main() -> None:
     parser.add_argument("--data", type=Path, default=SAMPLE, help="conversations, as JSON Lines")
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3, 5, 9])
     parser.add_argument("--agents", type=int, default=32, help="steps at the same time")
-    parser.add_argument("--grow", action="store_true", help="those agents for each three nodes")
+    parser.add_argument(
+        "--rate", type=float, help="steps a second for each node, not without pauses"
+    )
     parser.add_argument("--shards", help="instead of the default")
     parser.add_argument("--plot", type=Path, default=Path("build/scaling.svg"))
     parser.add_argument("--quick", action="store_true", help="two turns, with 3 and 9 nodes")
@@ -82,8 +90,8 @@ def main() -> None:
 
         with ThreadPoolExecutor(len(sizes)) as threads:
             clusters = dict(zip(sizes, threads.map(start, sizes), strict=True))
-        agents = {size: arguments.agents * (size if arguments.grow else 3) // 3 for size in sizes}
-        turns = asyncio.run(measure(clusters, agents, 2 if arguments.quick else 6))
+        count = 2 if arguments.quick else 6
+        turns = asyncio.run(measure(clusters, arguments.agents, arguments.rate, count))
     gains = {way: report(way, by_size) for way, by_size in turns.items()}
     arguments.plot.parent.mkdir(parents=True, exist_ok=True)
     arguments.plot.write_text(plot(gains), "utf-8")
@@ -104,13 +112,11 @@ def started(
 
 
 def chat_ids(shards: int) -> Iterator[str]:
-    each, taken = -(-CHATS_MIN // shards), Counter[int]()
-    for id in map("chat-{}".format, itertools.count()):
-        if taken[shard := shard_for(id, shards)] < each:
-            taken[shard] += 1
-            yield id
-        if taken.total() == each * shards:
-            return
+    """One of each shard, in turn."""
+    ids = map("chat-{}".format, itertools.count())
+    for _ in range(-(-CHATS_MIN // shards)):
+        for shard in range(shards):
+            yield next(id for id in ids if shard_for(id, shards) == shard)
 
 
 def dialogue(conversations: Sequence[dict[str, Any]], number: int) -> Iterator[Message]:
@@ -122,7 +128,7 @@ def dialogue(conversations: Sequence[dict[str, Any]], number: int) -> Iterator[M
 
 
 async def measure(
-    clusters: dict[int, Cluster], agents: dict[int, int], count: int
+    clusters: dict[int, Cluster], agents: int, rate: float | None, count: int
 ) -> dict[str, dict[int, list[list[float]]]]:
     """By way and size of the cluster, for each turn: the CPU seconds per step of each node."""
     turns: dict[str, dict[int, list[list[float]]]] = {ANY_NODE: {}, CLIENT: {}}
@@ -133,15 +139,15 @@ async def measure(
         steps: dict[tuple[str, int], list[Step]] = {}
         for size, cluster in clusters.items():
             await fill(http, cluster)
-            steps[ANY_NODE, size] = [to_any_node(http, cluster.urls)] * agents[size]
+            steps[ANY_NODE, size] = [to_any_node(http, cluster.urls)] * agents
             # A store for each agent: a pool of httpx is slow with many requests at once.
-            stores = [AsyncStore(cluster.urls[0]) for _ in range(agents[size])]
+            stores = [AsyncStore(cluster.urls[0]) for _ in range(agents)]
             steps[CLIENT, size] = [through_client(store) for store in stores]
             for store in stores:
                 stack.push_async_callback(store.close)
         for number in range(1 + count):
             for (way, size), each in steps.items():
-                cpu_s = await turn(clusters[size], each)
+                cpu_s = await turn(clusters[size], each, rate)
                 if number:  # The first turn fills caches, and the clients find the nodes.
                     turns[way].setdefault(size, []).append(cpu_s)
     return turns
@@ -196,18 +202,21 @@ def through_client(store: AsyncStore) -> Step:
     return step
 
 
-async def turn(cluster: Cluster, steps: Sequence[Step]) -> list[float]:
-    """Let each agent take a step in each of its chats, without pauses. Returns each node's CPU
-    seconds per step."""
+async def turn(cluster: Cluster, steps: Sequence[Step], rate: float | None) -> list[float]:
+    """Let the agents take a step in each chat without pauses, or `rate` steps a second for each
+    node. Returns each node's CPU seconds per step."""
+    ids, pause_s = list(cluster.chats), 0.0
+    if rate is not None:
+        pause_s = 1 / (rate * len(cluster.urls))
+        ids = list(itertools.islice(itertools.cycle(ids), PACED_STEPS * len(cluster.urls)))
 
-    async def work(step: Step, ids: Sequence[str]) -> None:
-        for id in ids:
-            await step(id, next(cluster.chats[id]))
+    async def work(agent: int, step: Step) -> None:
+        for number in range(agent, len(ids), len(steps)):
+            await asyncio.sleep(begun + number * pause_s - time.monotonic())
+            await step(ids[number], next(cluster.chats[ids[number]]))
 
-    ids = list(cluster.chats)
-    shares = [ids[number :: len(steps)] for number in range(len(steps))]
-    before = cluster.cpu_s()
-    await asyncio.gather(*map(work, steps, shares))
+    before, begun = cluster.cpu_s(), time.monotonic()
+    await asyncio.gather(*itertools.starmap(work, enumerate(steps)))
     return [(end - start) / len(ids) for start, end in zip(before, cluster.cpu_s(), strict=True)]
 
 
