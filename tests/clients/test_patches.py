@@ -94,10 +94,11 @@ def test_threads_share_a_cache_that_keeps_its_limit(
 
 
 def test_a_deleted_context_leaves_the_cache(store: Store, chat: Context) -> None:
-    chat.step("openai", said(0))
+    chat.step("openai", {**said(0), "id": "a", "open": True})
     chat.delete(purge=True)
 
     assert store._shared.windows.size_bytes == 0
+    assert store._shared.saved.take(chat.id) is None
 
 
 def test_a_step_without_its_window_reads_it_or_says_that_it_has_appended(

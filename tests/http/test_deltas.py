@@ -1,6 +1,8 @@
 """A delta has the effect of a whole save, costs what is new, and is safe to retry."""
 
+import gc
 import os
+import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from copy import deepcopy
@@ -23,6 +25,7 @@ from context_node.replication.replica import Replica
 from context_node.server.node import Node
 from context_node.server.node_options import NodeOptions
 from context_node.service import open_forms
+from context_node.service.deltas import Deltas
 from context_node.service.history import hot_rows
 from contextstore.core.deltas import Saved, apply_changes, find_delta
 from support.contexts.growing_forms import FORMS
@@ -236,6 +239,30 @@ async def test_a_node_that_keeps_no_forms_takes_deltas(
     async with running(tmp_path) as (api, _):
         await grow(api, (await grow(api, await begin(api), " on")).json["version"], " time")
         assert await said(api) == "It is on time"
+
+
+@pytest.mark.parametrize("is_during_delta", [False, True])
+async def test_a_purge_drops_the_form_of_the_open_message(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_during_delta: bool
+) -> None:
+    forms: weakref.WeakSet[open_forms.OpenForm] = weakref.WeakSet()
+    with_bounds = Deltas._with_bounds
+
+    async def watched(self: Deltas, form: open_forms.OpenForm, *others: Any) -> Any:
+        forms.add(form)
+        if is_during_delta:
+            await self.purge_context("c")
+        return await with_bounds(self, form, *others)
+
+    monkeypatch.setattr(Deltas, "_with_bounds", watched)
+    async with running(tmp_path) as (api, _):
+        response = await grow(api, await begin(api), " secret")
+        assert response.status == (404 if is_during_delta else 201)
+        if not is_during_delta:
+            assert forms
+            await api.call("DELETE", f"{PATH}?purge=true")
+        gc.collect()
+        assert not forms
 
 
 async def test_a_delta_that_does_not_fit_is_refused_and_changes_nothing(tmp_path: Path) -> None:

@@ -481,6 +481,7 @@ export class Context {
     }
     this.shared.applied.delete(this.id);
     this.shared.windows.forget(this.id);
+    this.shared.saved.take(this.id);
   }
 
   /** The window with its messages as they are stored. */

@@ -25,6 +25,7 @@ from context_node.server.node_options import NodeOptions
 from context_node.server.recovery import Recovery
 from context_node.server.tasks import Tasks
 from context_node.service.history import Cold, HistoryReader
+from context_node.service.open_forms import OpenForms
 from context_node.service.operations import ServiceParts
 from context_node.service.policies import PolicyCopier
 from context_node.service.preparation import MessagePreparer
@@ -68,6 +69,7 @@ class NodeParts:
         self._archive_note: Callable[[Replica, Event], None] | None = None
         self._archive_health: Callable[[], ArchiveView | None] = lambda: None
         self.windows = WindowCache(options.window_cache_bytes)
+        self.open_forms = OpenForms()
         self.store = self._make_store()
         self.shards = self.store.shards
         self.health = self._make_health()
@@ -175,6 +177,7 @@ class NodeParts:
             histories=self.histories,
             preparer=MessagePreparer(options.counting_threads),
             windows=self.windows,
+            open_forms=self.open_forms,
             leases=Leases(self.runs, self.shards),
             router=router,
             rules=options.rules,
@@ -229,6 +232,7 @@ class NodeParts:
             if event.kind == "erased":
                 return
             self.windows.forget(event.context_id)
+            self.open_forms.take(event.context_id)
             if self.histories.cold is not None:
                 self.histories.cold.forget(event.context_id)
         if self._archive_note is not None:
@@ -251,6 +255,7 @@ class NodeParts:
 
     def _on_unreported_purge(self, shard: int) -> None:
         self.windows.forget_shard(shard)
+        self.open_forms.clear()
         self._note_purge()
 
     def _note_purge(self) -> None:

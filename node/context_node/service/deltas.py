@@ -4,7 +4,7 @@ The leader makes the whole form, and prepares it as an append would. The command
 that the stored form lacks. docs/design/formats.md ("Deltas") has the reasons.
 """
 
-from functools import cached_property, partial
+from functools import partial
 from hashlib import blake2b
 from typing import cast
 
@@ -24,16 +24,12 @@ from context_node.contexts.shard.splices import find_splices
 from context_node.replication.command_needs import id_rows, open_message
 from context_node.replication.replica import Replica
 from context_node.service.appends import Appends
-from context_node.service.open_forms import OpenForm, OpenForms, check_size
+from context_node.service.open_forms import OpenForm, check_size
 from context_node.service.routing import On, write
 
 
 class Deltas(Appends):
     """The operation that saves a delta."""
-
-    @cached_property
-    def _forms(self) -> OpenForms:
-        return OpenForms()
 
     @write(On.SHARD_LEADER)
     async def append_delta(self, context_id: str, delta: Delta) -> Appended:
@@ -61,7 +57,8 @@ class Deltas(Appends):
         opened, config = open_message(context, replica.store), context.meta.config
         assert opened is not None
         counter = config.tokenizer, config.model
-        form = self._forms.take(context.id, (row.digest[:DIGEST_BYTES], *counter))
+        forms = self._parts.open_forms
+        form = forms.take(context.id, (row.digest[:DIGEST_BYTES], *counter))
         form = form or OpenForm(opened.body, *counter)
         message = form.grow(delta)
         # A window that exceeds its budget may cut the message, so it needs the true costs.
@@ -74,8 +71,9 @@ class Deltas(Appends):
             )
             form.note_exact(message, prepared)
         check_size(message, prepared, delta.message_bytes_max)
-        if prepared.stays_open():
-            self._forms.put(context.id, (prepared.digest, *counter), form, len(prepared.fields))
+        # The context may have been purged while the form was counted.
+        if prepared.stays_open() and replica.context(context.id) is context:
+            forms.put(context.id, (prepared.digest, *counter), form, len(prepared.fields))
         return GrowMessage(
             context.id,
             self._now_ms(),

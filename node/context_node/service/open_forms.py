@@ -234,3 +234,8 @@ class OpenForms:
         self._size += max(size_bytes, FORM_BYTES_MIN)
         while self._size > FORMS_BYTES_MAX:
             self.take(next(iter(self._forms)))
+
+    def clear(self) -> None:
+        """Remove all forms."""
+        self._forms.clear()
+        self._size = 0

@@ -7,6 +7,7 @@ from context_node.compactors.leases import Leases
 from context_node.contexts.shard.commands import Defaults, Rules
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.history import HistoryReader
+from context_node.service.open_forms import OpenForms
 from context_node.service.preparation import MessagePreparer
 from context_node.service.routing import OperationRouter
 from context_node.service.windows.cache import WindowCache
@@ -20,6 +21,7 @@ class ServiceParts:
     histories: HistoryReader
     preparer: MessagePreparer
     windows: WindowCache
+    open_forms: OpenForms
     leases: Leases
     router: OperationRouter | None
     """None on a node without a cluster."""

@@ -349,6 +349,7 @@ class ContextCalls:
             pass
         self._applied.pop(self._id, None)
         self._windows.forget(self._id)
+        self._saved.take(self._id)
 
     def get(self, path: str, query: Mapping[str, Any]) -> Steps[Response]:
         return self._send("GET", path, query=query)
