@@ -138,6 +138,33 @@ def test_the_typescript_client_finds_the_leaders(cluster: list[RunningNode]) -> 
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("connects", [True, False])
+def test_typescript_probes_only_a_host_that_connects(connects: bool, tmp_path: Path) -> None:
+    """A `fetch` that cannot connect keeps the process alive for 10 s."""
+    if missing := build_client():
+        skip_outside_ci(missing)
+    program = """
+        import { Store } from "contextstore-client";
+        const send = fetch;
+        globalThis.fetch = (url, init) => {
+          console.log(url);
+          return url.endsWith("/live") ? Promise.reject() : send(url, init);
+        };
+        const chat = new Store({ baseUrl: process.argv[1] }).context("c");
+        for (let count = 0; count < 10; count++) await chat.append({ role: "user", content: "Hi" });
+    """
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as host, socket.socket() as first:
+        if not connects:
+            first.connect(host.getsockname())  # The queue is full, so further packets are dropped.
+        url = f"http://127.0.0.1:{host.getsockname()[1]}"
+        with lone_member(tmp_path, "--client-url", url) as node:
+            command = ["node", "--input-type=module", "--eval", program, node.url]
+            asked = subprocess.check_output(command, cwd=CLIENT, text=True, timeout=60).split()
+    assert f"{node.url}/v1/shards" in asked
+    assert (f"{url}/health/live" in asked) == connects
+
+
+@pytest.mark.slow
 def test_a_client_that_must_not_discover_calls_only_its_url(cluster: list[RunningNode]) -> None:
     traffic = Traffic()
     with Store(cluster[0].url, discover=False, http=traffic.http) as store:

@@ -15,6 +15,7 @@ const RETRY_AFTER_MAX_MS = 60_000;
 /** Time for which a node that failed gets only requests that no other node serves. */
 const UNREACHABLE_MS = 60_000;
 const PROBE_TIMEOUT_MS = 2_000;
+const CONNECT_TIMEOUT_MS = 250;
 
 /** One request. `path` is escaped and has its query. `key` is its idempotency key. */
 export interface Request {
@@ -92,7 +93,10 @@ export class Exchange {
       urls,
       this.runtime.now,
       () => this.readMap(),
-      async (url) => (await this.fetch(url, {}, PROBE_TIMEOUT_MS)).headers,
+      async (url) => {
+        if (!runtime.fetch) await checkConnects(url); // An app's own may use a proxy.
+        return (await this.fetch(url, {}, PROBE_TIMEOUT_MS)).headers;
+      },
     );
     for (const url of urls.length ? urls : [""]) {
       if (!/^https?:\/\/[^/]/.test(url) || !URL.canParse(url)) {
@@ -238,6 +242,23 @@ export class RetryBudget {
     }
     return pauseMs;
   }
+}
+
+/**
+ * Throws unless the host of a URL soon takes a connection. In Node.js an aborted `fetch` goes on
+ * connecting for 10 s, and the process cannot exit meanwhile.
+ */
+async function checkConnects(url: string): Promise<void> {
+  const net = (globalThis as any).process?.getBuiltinModule?.("net");
+  if (!net) return;
+  const { hostname, port, protocol } = new URL(url);
+  const host = hostname.replace(/[[\]]/g, "");
+  const socket = net.connect({ host, port: +port || (protocol === "https:" ? 443 : 80) });
+  await new Promise((resolve, reject) => {
+    socket.on("connect", resolve).on("error", reject);
+    // A busy app first learns of a connection that was made in time.
+    socket.setTimeout(CONNECT_TIMEOUT_MS, () => setTimeout(reject, 10));
+  }).finally(() => socket.destroy());
 }
 
 /** The id in `/v1/contexts/ID/…`; empty for other paths. */
