@@ -123,9 +123,11 @@ class Player:
                     self.http.append(chat.id, batch)
 
     def warm_up(self, format: str) -> None:
-        """Read each window once, as the step before would have."""
+        """Read each window, as the steps before would have. A full cache needs several passes to
+        let go of the last format."""
+        passes = 3 if self.size.memory_limit else 1
         with self.stack.awake():
-            for chat in self.chats if self.way.is_ours else self.chats[:8]:
+            for chat in passes * self.chats if self.way.is_ours else self.chats[:8]:
                 seen = self.app.read(chat.id, format)
                 chat.seen = len(seen.messages), seen.rewritten_version
 
