@@ -37,8 +37,8 @@ conversations with tool calls, joined. `make bench NAME=step` measures only this
 
 An app with aiohttp, uvloop and orjson serves the last two (`bench/peers/stores/`). All windows have
 about the same size on average. Ours are compacted in every turn, at 800k tokens 13 times as often
-as by default. The 1,000 chats are appended in OpenAI's format, and our node is told that it has 512
-MiB.
+as by default. The 1,000 chats are appended in OpenAI's format, and our node's `memory_limit` is
+512 MiB.
 
 The table shows how many times less CPU time our servers need than the table and its app.
 """

@@ -39,7 +39,7 @@ class Size:
     steps_max: int = 1000
     """Of one turn."""
     memory_limit: str | None = None
-    """If set, our node is told this limit, and the chats are filled only once."""
+    """Our node's setting of this name. With it, the chats are filled only once."""
 
     @property
     def budget(self) -> int:

@@ -186,7 +186,7 @@ def test_when_waiting_bodies_fill_the_memory_only_long_queues_refuse_at_once() -
     assert queue.wait(queue.arrive(("light", Lane.UPLOADS), MIB, 0))
 
 
-def test_the_pause_grows_with_the_refusals_of_a_flow() -> None:
+def test_the_pause_grows_with_the_rejections_of_a_flow() -> None:
     queue = FairQueue(LIMITS)
     heavy, light = (queue.arrive((name, Lane.READS), 0, 0) for name in ("heavy", "light"))
 

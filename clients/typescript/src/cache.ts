@@ -8,7 +8,7 @@
 /** What a runtime needs for a value besides its text. */
 const VALUE_BYTES = 32;
 
-/** A window as a node sent it. It never changes, so a patch fits it whatever other calls do. */
+/** A window as a node sent it. It is immutable, so concurrent calls can patch it. */
 export interface Held {
   base: string;
   members: Record<string, any>;

@@ -22,7 +22,7 @@ Key = tuple[Any, ...]
 
 
 class Held(NamedTuple):
-    """A window as a node sent it. It never changes, so a patch fits it whatever other calls do."""
+    """A window as a node sent it. It is immutable, so concurrent calls can patch it."""
 
     base: str
     members: Mapping[str, bytes | list[bytes]]

@@ -77,7 +77,7 @@ class Window:
     extents: list[Extent] | None = None
     """Those of a context's window after its last command; None if they are not known."""
     closed_count: int = 0
-    """So many first items are known to be closed; at least the folded ones."""
+    """The number of first items that are known to be closed. It includes the folded ones."""
     stored_count: int = 0
     """So many first items can be read from the database."""
     evictable_with: tuple[int | None, ...] = ()
