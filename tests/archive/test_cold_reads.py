@@ -146,7 +146,7 @@ def test_h6_a_trimmed_history_reads_like_an_untrimmed_one(
                 await change(rng, services)
                 if turn % 15 == 14:
                     await trimmed.archived()
-                    _forget(rng, trimmed.life)
+                    await _forget(rng, trimmed.life)
                     for context_id in TALKS:
                         state = rng.getstate()
                         expected = await read_everything(services[0], rng, context_id)
@@ -164,8 +164,8 @@ def test_h6_a_trimmed_history_reads_like_an_untrimmed_one(
     run(check())
 
 
-def _forget(rng: Random, one: NodeLife) -> None:
-    one.flush_all()
+async def _forget(rng: Random, one: NodeLife) -> None:
+    await one.flush_all()
     if rng.random() < 0.5:
         one.forget_all()
 
@@ -176,7 +176,7 @@ async def filled(node: ArchivedNode, count: int = 30) -> None:
     for number in range(1, count + 1):
         await append(node.service, "talk", f"message {number}")
     await node.archived()
-    node.life.flush_all()
+    await node.life.flush_all()
 
 
 async def execute(dsn: str, statement: str) -> None:

@@ -36,7 +36,7 @@ async def filled(node: ArchivedNode, count: int = 30) -> None:
         await append(node.service, "talk", f"message {number}")
     await node.archived()
     # Until they are stored, messages are read from memory.
-    node.life.flush_all()
+    await node.life.flush_all()
 
 
 @pytest.mark.parametrize(

@@ -67,7 +67,7 @@ def test_h6_writers_and_readers_of_trimmed_messages_share_a_few_sessions(
 
             async def read(name: str) -> None:
                 while (last := (await node.service.get_context(name)).last_seq) < count:
-                    node.life.flush_all()  # until then, trimmed messages are still in memory
+                    await node.life.flush_all()  # until then, trimmed messages are still in memory
                     assert len((await node.service.page(name, 1, 100, False)).messages) >= last
                     await asyncio.sleep(0)  # reading from memory does not yield to writers
 
@@ -75,7 +75,7 @@ def test_h6_writers_and_readers_of_trimmed_messages_share_a_few_sessions(
                 await append(node.service, name, "the first")
             await asyncio.gather(*map(write, names), *map(read, names[:8]))
             await node.archived()
-            node.life.flush_all()
+            await node.life.flush_all()
             for name in names:
                 assert len((await node.service.page(name, 1, 100, False)).messages) == count + 1
                 assert node.trimmed_seq(name) == count - 1

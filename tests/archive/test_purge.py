@@ -70,7 +70,7 @@ def test_a_purge_leaves_no_byte_of_the_context(
         async with archived_node(tmp_path, own.dsn, tail_keep=5) as node:
             await fill(node)
             name = f"talk-{SECRET}"
-            node.life.flush_all()
+            await node.life.flush_all()
             assert files_with(tmp_path, SECRET.encode())
             assert set(await rows_with(own.dsn, SECRET)) == {"contexts", "messages"}
             if is_unreachable:

@@ -139,7 +139,7 @@ def test_s2_writes_are_refused_while_the_disk_is_too_slow(tmp_path: Path) -> Non
         )
         node = await life(tmp_path, shards=1, maintenance=limits).start()
         await append(node.service, "c")
-        node.flush_all()
+        await node.flush_all()
         reader = open_second_connection(node.replicas[0].store.path, REAL_DISK)
         reader.execute("BEGIN; SELECT count(*) FROM contexts")
         while not node.replicas[0].is_behind:
@@ -221,7 +221,7 @@ def test_windows_are_folded_before_contexts_are_dropped(tmp_path: Path) -> None:
         cache.shrink()
         assert cache.folded == 0 and cache.bytes > 240_000, "unstored messages stay"
 
-        node.flush_all()
+        await node.flush_all()
         await append(node.service, ids[1], "unstored")
         cache.shrink()
 
@@ -283,7 +283,7 @@ def test_contexts_with_changes_or_followers_stay_in_memory(tmp_path: Path) -> No
         limits = MaintenanceLimits(flush_age_s=1e6, hot_bytes_max=1, interval_s=1e6)
         node = await life(tmp_path, maintenance=limits).start()
         await append(node.service, "followed", "words")
-        node.flush_all()
+        await node.flush_all()
         follower = await node.service.subscribe("followed", -1)
         await append(node.service, "dirty", "words")
         for _ in range(5):
@@ -293,7 +293,7 @@ def test_contexts_with_changes_or_followers_stay_in_memory(tmp_path: Path) -> No
             "dirty",
         }
         follower.close()
-        node.flush_all()
+        await node.flush_all()
         for _ in range(5):
             await node.maintenance.round()
         assert not any(replica.machine.contexts for replica in node.replicas)

@@ -234,7 +234,7 @@ def test_no_fragment_stays_of_500_among_1000_interleaved_conversations(tmp_path:
             await asyncio.gather(
                 *(append(node.service, f"c{n}", text) for n, text in texts.items())
             )
-            node.flush_all()
+            await node.flush_all()
         before = {row for replica in node.replicas for row in packed_rows(replica.store)}
         purged = set(rng.sample(range(1_000), 500))
         await asyncio.gather(*(node.service.purge_context(f"c{number}") for number in purged))

@@ -77,10 +77,10 @@ class Shaken:
         if what in ("restart", "kill"):
             await node.restart(hard=what == "kill")
         elif what == "forget":
-            node.flush_all()
+            await node.flush_all()
             node.forget_all()
         elif what == "flush":
-            node.flush_all()
+            await node.flush_all()
         elif what == "checkpoint":
             for replica in node.replicas:
                 assert await node.maintenance.checkpoint(replica)
@@ -89,7 +89,8 @@ class Shaken:
         else:
             await self._move()
         for shard, replica in self.node.engine.replicas.items():
-            replica.flush()
+            async with replica.storing:
+                replica.flush()
             assert replica.store.digest() == self.tape.digest(shard, replica.applied_index), (
                 f"shard {shard} after {what}"
             )

@@ -130,7 +130,7 @@ def test_w5_all_reads_are_the_same_after_an_eviction_from_memory(tmp_path: Path)
         for number in range(40):
             for one in (node, twin):
                 await one.service.append("small", Append([message(f"later {number}")]))
-            node.flush_all()
+            await node.flush_all()
             node.forget_all()
         windows = [(await one.service.window("small", ReadWindow())).body for one in (node, twin)]
         assert windows[0] == windows[1]
@@ -263,7 +263,7 @@ def test_a_purged_context_is_gone_at_once_and_its_id_can_be_used_again(tmp_path:
             )
             old = await node.service.get_context("c")
             if stored:
-                node.flush_all()
+                await node.flush_all()
                 node.forget_all()
             await node.service.purge_context("c")
             for ask in (

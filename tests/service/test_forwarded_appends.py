@@ -58,7 +58,7 @@ def test_an_append_has_the_same_effect_through_every_node(tmp_path: Path) -> Non
                     await append(node.service, name, "too early", create=False)
                 await leader.service.put_context(name, PutContext(tokenizer="cl100k_base"))
                 node.forget_all()
-                other.flush_all()
+                await other.flush_all()
                 other.forget_all()
                 calling = NewMessage(
                     "assistant",

@@ -92,7 +92,7 @@ def test_h2_pages_join_messages_of_the_database_and_of_memory(
             if count:
                 await append(node.service, "c", *[f"m{number}" for number in range(count)])
             if count is stored:
-                node.flush_all()
+                await node.flush_all()
         for query in queries:
             page = await ask(node, query)
             assert (seqs(page), page.next_seq) == expected(stored + fresh, query), query
@@ -113,7 +113,7 @@ def test_s2_a_long_page_reads_a_bounded_number_of_rows_at_once(
     async def check() -> None:
         node = await life(tmp_path, shards=1).start()
         await append(node.service, "c", *["some words"] * 500)
-        node.flush_all()
+        await node.flush_all()
         store = node.replicas[0].store
         page = store.page
         monkeypatch.setattr(
@@ -142,7 +142,7 @@ def test_a_page_of_large_messages_ends_early_and_names_the_next_seq(
                 "c", Append([message("x" * size, token_count=1)], create=True)
             )
             if number == 5:
-                node.flush_all()
+                await node.flush_all()
         for descending in (False, True):
             found: list[int] = []
             start: int | None = None
@@ -178,7 +178,7 @@ def test_h1_an_export_contains_the_history_at_its_start(
         async for chunk in node.service.export("c"):
             chunks.append(chunk)
             await append(node.service, "c", "later")
-            node.flush_all()
+            await node.flush_all()
             node.forget_all()
         assert len(chunks) > 10 and max(map(len, chunks)) < 6_000
         lines = b"".join(chunks).splitlines()

@@ -48,7 +48,7 @@ def test_a_subscription_returns_replay_then_state_then_live_messages(
         node = await life(tmp_path, maintenance=BY_HAND).start()
         await append(node.service, "c", *[f"m{number}" for number in range(1, 251)])
         if stored:
-            node.flush_all()
+            await node.flush_all()
             node.forget_all()
         subscription = await node.service.subscribe("c", cursor)
         first = [*range(cursor + 1 if cursor >= 0 else 251, 251), "context"]
@@ -149,7 +149,7 @@ def test_a_replay_begins_with_the_message_at_the_cursor_if_it_has_grown(
         await _grown(node.service, 2)
         await append(node.service, "c", "three")
         if stored:
-            node.flush_all()
+            await node.flush_all()
             node.forget_all()
         for cursor, first in ((1, 2), (2, 2), (3, "context")):
             subscription = await node.service.subscribe("c", cursor)

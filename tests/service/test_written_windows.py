@@ -249,7 +249,7 @@ class Life:
 
     async def fold(self) -> None:
         node = self._random.choice(self._nodes)
-        node.flush_all()
+        await node.flush_all()
         node.forget_all()
 
     async def restart(self) -> None:

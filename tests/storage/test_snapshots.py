@@ -68,7 +68,7 @@ def test_p6_a_shard_moves_to_a_fresh_node_by_snapshots(tmp_path: Path) -> None:
     async def check() -> None:
         source = await life(tmp_path / "a", maintenance=BY_HAND).start()
         await fill(source)
-        source.flush_all()
+        await source.flush_all()
         before = await everything(source.service)
         target = await life(tmp_path / "b", maintenance=EAGER).start()
         await append(target.service, "plain-0", "of the fresh node")
@@ -151,7 +151,7 @@ def test_data_replaced_by_a_snapshot_is_vacuumed(tmp_path: Path) -> None:
         marker = "find-me-" + "c01d44"
         source = await life(tmp_path / "a", maintenance=BY_HAND).start()
         await fill(source)
-        source.flush_all()
+        await source.flush_all()
         target = await life(tmp_path / "b", maintenance=BY_HAND).start()
         await append(target.service, "secret", marker)
         shard = next(

@@ -261,7 +261,8 @@ class Fleet:
             if client.sent:
                 await self._validate_client(node.service, client)
         for shard, replica in node.engine.replicas.items():
-            replica.flush()
+            async with replica.storing:
+                replica.flush()
             self.figures.states_compared += 1
             if replica.store.digest() != self.tape.digest(shard, replica.applied_index):
                 raise Broken(f"the state of shard {shard} does not follow from its entries (W5)")

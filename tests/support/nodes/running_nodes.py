@@ -155,9 +155,12 @@ class NodeLife:
             for context_id in [context_id for context_id in contexts if context_id not in dirty]:
                 del contexts[context_id]
 
-    def flush_all(self) -> None:
+    async def flush_all(self) -> None:
+        """Store the changes of every replica. Like the node, it waits for a checkpoint that is
+        under way, which has the database's write lock."""
         for replica in self.replicas:
-            self.maintenance.flush(replica)
+            async with replica.storing:
+                self.maintenance.flush(replica)
 
 
 async def kill(node: Node) -> None:
