@@ -80,6 +80,18 @@ def test_a_new_key_is_the_only_output_and_stored_as_a_hash(tmp_path: Path) -> No
     )
 
 
+def test_a_key_is_created_with_a_prefix_and_limits(tmp_path: Path) -> None:
+    env = {"CONTEXTSTORE_API_KEYS_FILE": str(tmp_path / "keys.jsonl")}
+    create = ("keys", "create", "--name", "acme", "--requests-per-second", "50")
+    assert run(*create, "--prefix", "acme:", "--storage-bytes", "2GiB", env=env).exit_code == 0
+    assert run(*create, "--prefix", "acme", env=env).exit_code == 2
+    assert run(*create, "--storage-bytes", "much", env=env).exit_code == 2
+
+    assert run("keys", "list", env=env).stdout.split()[-6:-2] == ["acme:", "50", "2.0", "GiB"]
+    row = json.loads(run("keys", "list", "--json", env=env).stdout)
+    assert (row["prefix"], row["requests_per_second"], row["storage_bytes"]) == ("acme:", 50, 2**31)
+
+
 def test_keys_are_listed_and_revoked(tmp_path: Path) -> None:
     env = {"CONTEXTSTORE_API_KEYS_FILE": str(tmp_path / "keys.jsonl")}
     assert "has no keys" in run("keys", "list", env=env).stderr

@@ -1,12 +1,14 @@
 """API keys: storage, verification, and key files that change, are invalid or have several
 writers."""
 
+import json
 import os
 import re
 import stat
 import threading
 from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
+from typing import Any
 
 import pytest
 from hypothesis import given
@@ -274,3 +276,33 @@ def test_the_cache_of_valid_headers_is_bounded(path: Path) -> None:
     for spaces in range(5000):
         assert ring.verify("Bearer " + " " * spaces + plain) is not None
     assert len(ring._cache) <= 4096
+
+
+def test_the_prefix_and_the_limits_of_a_key_are_part_of_its_identity(path: Path) -> None:
+    created = create_key(path, "app", prefix="acme:", requests_per_second=2.5, storage_bytes=1000)
+    found = KeyRing(path).verify_key(created.plain)
+    assert found is not None
+    assert (found.prefix, found.requests_per_second, found.storage_bytes) == ("acme:", 2.5, 1000)
+
+
+@pytest.mark.parametrize(
+    ("fields", "reason"),
+    [
+        ({"prefix": "acme"}, "would include `acme2`"),
+        ({"prefix": "acme/"}, "the prefix must"),
+        ({"prefix": "a%:"}, "the prefix must"),
+        ({"prefix": "acme:\n"}, "the prefix must"),
+        ({"prefix": "acme:", "scopes": ["read", "admin"]}, "cannot have the scope admin"),
+        ({"requests_per_second": 0}, "requests_per_second"),
+        ({"storage_bytes": 0}, "storage_bytes"),
+    ],
+)
+def test_an_invalid_prefix_or_limit_is_rejected_at_creation_and_in_the_file(
+    path: Path, fields: dict[str, Any], reason: str
+) -> None:
+    with pytest.raises(ValueError, match=reason):
+        create_key(path, "app", **fields)
+    create_key(path, "app")
+    path.write_text(json.dumps(json.loads(path.read_text()) | fields))
+    with pytest.raises(KeyFileError, match=f"line 1: .*{reason}"):
+        KeyRing(path)

@@ -12,6 +12,8 @@ from typing import Any
 import click
 import msgspec
 
+from context_node.config.sources import parsed_int
+from context_node.health.cluster_view import bytes_text
 from context_node.security.api_keys import (
     DEFAULT_SCOPES,
     KeyFileError,
@@ -67,8 +69,31 @@ def keys() -> None:
         " and using the admin API need admin."
     ),
 )
+@click.option(
+    "--prefix",
+    default="",
+    help=(
+        "The key can use only the contexts whose ids begin with this text. It ends with a"
+        " separator, as in acme:"
+    ),
+)
+@click.option(
+    "--requests-per-second", type=float, help="Rate limit of the key, for the whole cluster."
+)
+@click.option(
+    "--storage-bytes",
+    metavar="SIZE",
+    help="The key can add no data once the contexts with its prefix have this size, such as 10GiB.",
+)
 @file_option
-def create(name: str, scopes: tuple[str, ...], file: Path) -> None:
+def create(
+    name: str,
+    scopes: tuple[str, ...],
+    prefix: str,
+    requests_per_second: float | None,
+    storage_bytes: str | None,
+    file: Path,
+) -> None:
     """Create a key and print it. It is not shown again.
 
     Examples:
@@ -76,11 +101,24 @@ def create(name: str, scopes: tuple[str, ...], file: Path) -> None:
     \b
         contextstore keys create --name my-app --api-keys-file keys.jsonl
         contextstore keys create --name ops --scope read --scope admin --api-keys-file keys.jsonl
+        contextstore keys create --name acme --prefix acme: --api-keys-file keys.jsonl
         KEY=$(contextstore keys create --name ci --scope read --api-keys-file keys.jsonl)
     """
     chosen = [Scope(scope) for scope in scopes] or sorted(DEFAULT_SCOPES)
     try:
-        created = create_key(file, name, chosen, random=os.urandom)
+        size = None if storage_bytes is None else parsed_int(storage_bytes, suffixes=True)
+    except ValueError as error:
+        raise CannotStart(f"--storage-bytes {error}.") from error
+    try:
+        created = create_key(
+            file,
+            name,
+            chosen,
+            prefix=prefix,
+            requests_per_second=requests_per_second,
+            storage_bytes=size,
+            random=os.urandom,
+        )
     except ValueError as error:
         raise CannotStart(f"{error}.") from error
     except KeyFileError as error:
@@ -98,8 +136,8 @@ def create(name: str, scopes: tuple[str, ...], file: Path) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 @file_option
 def list_command(as_json: bool, file: Path) -> None:
-    """List the keys with their names and scopes, including revoked keys. Secrets are not stored and
-    not shown."""
+    """List the keys with their names, scopes, prefixes and limits, including revoked keys. Secrets
+    are not stored and not shown."""
     try:
         found = list_keys(file)
     except KeyFileError as error:
@@ -110,6 +148,9 @@ def list_command(as_json: bool, file: Path) -> None:
                 "id": key.id,
                 "name": key.name,
                 "scopes": key.scopes,
+                "prefix": key.prefix,
+                "requests_per_second": key.requests_per_second,
+                "storage_bytes": key.storage_bytes,
                 "created": key.created,
                 "revoked": key.revoked,
             }
@@ -118,20 +159,23 @@ def list_command(as_json: bool, file: Path) -> None:
     if not found:
         click.echo(f"{file} has no keys. Create one with `contextstore keys create`.", err=True)
         return
-    rows = [("ID", "CREATED", "SCOPES", "STATE", "NAME")]
+    rows = [("ID", "CREATED", "SCOPES", "PREFIX", "REQUESTS/S", "STORAGE", "STATE", "NAME")]
     rows += [
         (
             key.id,
             key.created,
             "+".join(key.scopes),
+            key.prefix or "-",
+            "-" if key.requests_per_second is None else f"{key.requests_per_second:g}",
+            "-" if key.storage_bytes is None else bytes_text(key.storage_bytes),
             "active" if key.active else f"revoked {key.revoked}",
             key.name,
         )
         for key in found
     ]
-    widths = [max(len(row[column]) for row in rows) for column in range(4)]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
-        click.echo("  ".join([*(row[column].ljust(widths[column]) for column in range(4)), row[4]]))
+        click.echo("  ".join(map(str.ljust, row, widths)).rstrip())
 
 
 @keys.command("revoke")

@@ -43,6 +43,9 @@ KEY = re.compile(r"cs_([A-Za-z0-9-]{1,64})_([A-Za-z0-9_-]{1,128})")
 # Generated secrets have 43 characters. Secrets from the environment must be long enough that they
 # cannot be guessed.
 SECRET_CHARACTERS_MIN = 22
+# The characters of context ids. The last one is a separator, or `acme` would contain `acme2`.
+PREFIX = re.compile(r"[A-Za-z0-9._:~@-]{0,127}[._:~@-]")
+REQUESTS_PER_SECOND_MIN, REQUESTS_PER_SECOND_MAX = 0.01, 1_000_000
 
 
 class Scope(StrEnum):
@@ -67,11 +70,14 @@ class KeyNotFound(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The sender of a request: the id (safe to log), name and scopes of its key."""
+    """The sender of a request: the id of its key (safe to log), and what `StoredKey` allows."""
 
     key_id: str
     name: str
     scopes: frozenset[Scope]
+    prefix: str = ""
+    requests_per_second: float | None = None
+    storage_bytes: int | None = None
 
 
 class StoredKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -79,6 +85,8 @@ class StoredKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_de
 
     `hash` is `sha256:` and the hex digest of the secret's text. `created` and `revoked` are RFC
     3339 in UTC. A revoked key stays in the file, so that lists still show its name.
+
+    Raises `ValueError` for an invalid prefix or limit, and for a prefix with the scope `admin`.
     """
 
     id: str
@@ -87,6 +95,27 @@ class StoredKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_de
     hash: str
     created: str
     revoked: str | None = None
+    prefix: str = ""
+    """The key can use only the contexts whose ids begin with it. Empty: all."""
+    requests_per_second: float | None = None
+    """The key's rate limit. None: unlimited."""
+    storage_bytes: int | None = None
+    """The size of all contexts with `prefix` from which the key can add no data. None:
+    unlimited."""
+
+    def __post_init__(self) -> None:
+        if self.prefix and not PREFIX.fullmatch(self.prefix):
+            raise ValueError(
+                "the prefix must have at most 128 characters of A-Z a-z 0-9 . _ : ~ @ - and end"
+                " with one of . _ : ~ @ - (use `acme:`, because `acme` would include `acme2`)"
+            )
+        if self.prefix and Scope.ADMIN in self.scopes:
+            raise ValueError("a key with a prefix cannot have the scope admin")
+        low, high = REQUESTS_PER_SECOND_MIN, REQUESTS_PER_SECOND_MAX
+        if self.requests_per_second is not None and not low <= self.requests_per_second <= high:
+            raise ValueError(f"requests_per_second must be from {low} to {high}")
+        if self.storage_bytes is not None and not 0 < self.storage_bytes < 2**63:
+            raise ValueError("storage_bytes must be positive and below 2^63")
 
     @property
     def active(self) -> bool:
@@ -94,7 +123,8 @@ class StoredKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_de
 
     @property
     def identity(self) -> Identity:
-        return Identity(self.id, self.name, frozenset(self.scopes))
+        limits = self.requests_per_second, self.storage_bytes
+        return Identity(self.id, self.name, frozenset(self.scopes), self.prefix, *limits)
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,13 +144,16 @@ def create_key(
     name: str,
     scopes: Iterable[Scope] = DEFAULT_SCOPES,
     *,
+    prefix: str = "",
+    requests_per_second: float | None = None,
+    storage_bytes: int | None = None,
     now: Callable[[], datetime] = utc_now,
     random: Callable[[int], bytes] = os.urandom,
 ) -> CreatedKey:
     """Create a key and add it to the file, which is created if missing.
 
     `random` must be cryptographically secure. Raises `KeyFileError`, or `ValueError` for an invalid
-    name or no scopes.
+    name, no scopes, or fields that `StoredKey` rejects.
     """
     kept = tuple(scope for scope in Scope if scope in set(scopes))
     if not kept:
@@ -132,7 +165,16 @@ def create_key(
         taken = {key.id for key in keys}
         key_id = next(fresh for _ in range(100) if (fresh := random(ID_BYTES).hex()) not in taken)
         secret = base64.urlsafe_b64encode(random(SECRET_BYTES)).rstrip(b"=").decode()
-        stored = StoredKey(key_id, name, kept, hashed(secret), timestamp(now()))
+        stored = StoredKey(
+            key_id,
+            name,
+            kept,
+            hashed(secret),
+            timestamp(now()),
+            prefix=prefix,
+            requests_per_second=requests_per_second,
+            storage_bytes=storage_bytes,
+        )
         write_keys(path, [*keys, stored])
     return CreatedKey(plain_key(key_id, secret), stored)
 
