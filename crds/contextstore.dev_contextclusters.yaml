@@ -571,8 +571,8 @@ spec:
                     caConfigMap: {type: string, description: "ConfigMap with the authority that clients should trust, if TLS is on."}
                 conditions:
                   description: >-
-                    Ready, Available, Progressing, Degraded, Rebalancing, ScaleAllowed, ArchiveHealthy,
-                    StorageResized and Paused. All are present from the first reconcile on.
+                    Ready, Available, Progressing, Degraded, Stalled, Rebalancing, ScaleAllowed,
+                    ArchiveHealthy, StorageResized and Paused. All are present from the first reconcile on.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]

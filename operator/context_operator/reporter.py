@@ -86,10 +86,12 @@ class Reporter:
     ) -> None:
         """An event when an operation begins, when something fails, and when the cluster is
         ready."""
-        kind, reason, sentence = _headline(conditions)
-        if (kind, reason) != _headline(before)[:2]:
-            self._step = sentence
-            await self.event(cluster, kind, reason, sentence)
+        known = [one[:2] for one in _headlines(before)]
+        for kind, reason, sentence in _headlines(conditions):
+            if (kind, reason) not in known:
+                known.append((kind, reason))
+                self._step = sentence
+                await self.event(cluster, kind, reason, sentence)
 
     async def _report_step(self, cluster: Cluster, decision: Decision) -> None:
         """An event when a pod, volume or member is removed."""
@@ -126,16 +128,18 @@ class Reporter:
             )
 
 
-def _headline(conditions: list[Object]) -> tuple[str, str, str]:
-    """The state of a cluster as an event: type, reason and sentence."""
+def _headlines(conditions: list[Object]) -> list[tuple[str, str, str]]:
+    """The state of a cluster as events: type, reason and sentence."""
     found = {one["type"]: one for one in conditions}
-    empty = {"status": "", "reason": "", "message": ""}
-    degraded, ready = found.get("Degraded", empty), found.get("Ready", empty)
-    if degraded["status"] == "True":
-        kind = "Normal" if degraded["reason"] == RECOVERING else "Warning"
-        return kind, degraded["reason"], degraded["message"]
-    reason = "Ready" if ready["status"] == "True" else ready["reason"]
-    return "Normal", reason, ready["message"]
+    if problems := [
+        ("Normal" if one["reason"] == RECOVERING else "Warning", one["reason"], one["message"])
+        for kind in ("Stalled", "Degraded")
+        if (one := found.get(kind)) is not None and one["status"] == "True"
+    ]:
+        return problems
+    if (ready := found.get("Ready")) is None:
+        return []
+    return [("Normal", "Ready" if ready["status"] == "True" else ready["reason"], ready["message"])]
 
 
 def _event(cluster: Cluster, kind: str, reason: str, sentence: str, now: str) -> Object:

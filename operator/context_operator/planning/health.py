@@ -38,6 +38,14 @@ def was_available(cluster: Cluster) -> bool:
     return find_condition(cluster, "Available").get("status") == "True"
 
 
+def stall(outcome: ReconcileOutcome) -> Diagnosis | None:
+    """What only a person can solve: the first reason, with the sentences of all."""
+    found = [one for one in (outcome.decision.stall, *outcome.stalls) if one is not None]
+    if not found:
+        return None
+    return Diagnosis(found[0].reason, " ".join(dict.fromkeys(one.sentence for one in found)))
+
+
 def fault(cluster: Cluster, observed: Observed, outcome: ReconcileOutcome) -> Diagnosis | None:
     """What is wrong; None if everything is as planned."""
     lack = find_shortfall(observed)

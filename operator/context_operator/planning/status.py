@@ -27,6 +27,7 @@ def build_status(
     pods = [pod for pod in observed.pods if not pod.is_deleting]
     ready = sum(pod.is_ready for pod in pods)
     fault = health.fault(cluster, observed, outcome)
+    stall = health.stall(outcome)
     pending = health.pending(cluster, desired, observed, outcome)
     operation = _operation(cluster, outcome, pending, now)
     status: Object = {
@@ -45,10 +46,11 @@ def build_status(
         "conditions": merged(
             cluster.status.get("conditions") or [],
             [
-                ("Ready", *_ready(desired, fault, pending, operation)),
+                ("Ready", *_ready(desired, stall or fault, pending, operation)),
                 ("Available", *_available(cluster, observed, outcome)),
                 ("Progressing", *_progressing(outcome, operation)),
                 ("Degraded", fault is not None, *(fault or ("AsExpected", ""))),
+                ("Stalled", stall is not None, *(stall or ("AsExpected", ""))),
                 ("Rebalancing", *_rebalancing(outcome)),
                 ("ScaleAllowed", *_scale_allowed(desired, observed, outcome)),
                 (archive_health.KIND, *archive_health.condition(cluster, observed)),

@@ -3,7 +3,7 @@
 Steps describe the goal. `reconciler.py` carries them out; `planning/plan.py` chooses them.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 
@@ -119,6 +119,8 @@ class Decision:
     """Why a requested change is not made."""
     refused_operation: str = ""
     """The operation of `rejection`, if it differs from `operation`."""
+    stall: Diagnosis | None = None
+    """What only a person can solve, as in `ReconcileOutcome.with_stall`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,3 +146,14 @@ class ReconcileOutcome:
     """Moves that are not possible now, with reasons."""
     drain_overdue: bool = False
     """Whether a drain takes longer than `scaleDown.drainTimeout`."""
+    stalls: tuple[Diagnosis, ...] = ()
+
+    def with_stall(self, reason: str, sentence: str) -> "ReconcileOutcome":
+        """The outcome with a problem that only a person can solve. `sentence` names the cause and
+        says what to do.
+
+        `Stalled` becomes True and `Ready` False, with a warning event, until a reconcile lacks the
+        stall. Deployment tools take that for a failure, so it is not for problems that pass by
+        themselves. Steps are still taken.
+        """
+        return replace(self, stalls=(*self.stalls, Diagnosis(reason, sentence)))
