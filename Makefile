@@ -57,7 +57,7 @@ demo: setup ## Compare windows with those of LangChain and LlamaIndex (DATA=FILE
 # Many tests wait for elections and disks, so each core can take two processes.
 TESTERS ?= $(shell echo $$(( 2 * $$(getconf _NPROCESSORS_ONLN) )))
 TESTS = -m pytest -m "not slow" -n $(TESTERS) --dist loadfile $(ARGS)
-TEST_PYTHON := $(WITH) postgres,helm,node $(BIN)/python
+TEST_PYTHON := $(WITH) postgres,helm,node,minio $(BIN)/python
 
 test: setup ## Run the tests, in about five minutes (ARGS="tests/contexts -k pins")
 	$(TEST_PYTHON) $(TESTS)

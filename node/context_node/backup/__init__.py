@@ -1,0 +1,13 @@
+"""Backups: their format, and how they are made, read, verified and pruned.
+
+    destination = open_destination("s3://bucket/prefix", os.environ)
+    manifest = await Creation(destination, source).run()
+
+    manifest = await find_backup(destination, name=None)
+    await check_backup(destination, manifest)
+    for shard in manifest.shards:
+        async for part in read_parts(destination, shard): ...
+
+A backup is a manifest and the objects that it names. Objects never change, and later backups name
+them again. docs/design/backups.md has the reasons.
+"""

@@ -1,0 +1,177 @@
+"""Finds the backups of a destination, also if its listings omit some.
+
+    manifests/ID.json    a complete backup; written last
+    running/ID           a backup that has begun; `prune` cancels it by removing this file
+    progress/ID.json     the objects that it has written or builds on so far
+    damaged/ID           what `verify` found
+    objects/ID/RANDOM    the objects that it wrote; later backups use them too
+    latest               the id of the backup that wrote a file last
+
+An id is known from any of these names, from `latest`, or from another backup's `seen`. Its files
+are then asked for by name.
+"""
+
+import asyncio
+import re
+import secrets
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Final
+
+from context_node.backup.destination import Destination
+from context_node.backup.errors import BackupDamaged, BackupFailed, BackupRefused
+from context_node.backup.manifest import Manifest, check_versions, decode_manifest
+
+LATEST: Final = "latest"
+REQUESTS_MAX: Final = 16
+"""Maximum number of small requests to a destination at once."""
+
+_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,199}")
+_ID: Final = re.compile(rf"(\d{{8}}T\d{{6}}Z)-[0-9a-f]{{8}}(?:_({_NAME.pattern}))?")
+_TIME: Final = "%Y%m%dT%H%M%SZ"
+_ROUNDS_MAX: Final = 100
+
+
+def manifest_path(backup_id: str) -> str:
+    return f"manifests/{backup_id}.json"
+
+
+def running_path(backup_id: str) -> str:
+    return f"running/{backup_id}"
+
+
+def progress_path(backup_id: str) -> str:
+    return f"progress/{backup_id}.json"
+
+
+def damaged_path(backup_id: str) -> str:
+    return f"damaged/{backup_id}"
+
+
+def new_id(now_ms: int, name: str | None) -> str:
+    """The id of a backup that starts now. Raises `BackupRefused` for an invalid name."""
+    if name is not None and not _NAME.fullmatch(name):
+        raise BackupRefused(
+            "A name has up to 200 letters, digits and ._- and begins with a letter or a digit."
+        )
+    time = datetime.fromtimestamp(now_ms // 1000, UTC).strftime(_TIME)
+    return f"{time}-{secrets.token_hex(4)}" + (f"_{name}" if name else "")
+
+
+def name_in(backup_id: str) -> str:
+    """The name of a backup: the one that was given, or else its id."""
+    return backup_id.partition("_")[2] or backup_id
+
+
+def is_id(text: str) -> bool:
+    return _ID.fullmatch(text) is not None
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A backup as its destination has it."""
+
+    id: str
+    is_finished: bool
+    """Whether it has a manifest, readable or not."""
+    manifest: Manifest | None
+    """Its progress if it is unfinished. None if that is missing, or if the file is unreadable."""
+    problem: BackupRefused | None
+    """Why it cannot be used, as far as that is known without reading its objects."""
+    written_at_ms: int = 0
+    """Of an unfinished one: the time of its last sign of life, by the clock of the store."""
+
+    @property
+    def name(self) -> str:
+        return name_in(self.id)
+
+    @property
+    def started_at_ms(self) -> int:
+        if self.manifest is not None:
+            return self.manifest.started_at_ms
+        time = datetime.strptime(self.id.partition("-")[0], _TIME).replace(tzinfo=UTC)
+        return int(time.timestamp()) * 1000
+
+
+async def list_entries(destination: Destination, hints: Iterable[str] = ()) -> list[Entry]:
+    """All backups, the oldest first. `hints` are further ids to ask for. Raises `BackupError`.
+
+    It looks again until it finds no new id, because a backup may begin while it reads.
+    """
+    asked: set[str] = set()
+    entries: list[Entry] = []
+    known = set(hints)
+    for _ in range(_ROUNDS_MAX):
+        known |= await _listed_ids(destination)
+        new = sorted(filter(is_id, known - asked))
+        if not new:
+            return sorted(entries, key=lambda entry: (entry.started_at_ms, entry.id))
+        asked.update(new)
+        for start in range(0, len(new), REQUESTS_MAX):
+            batch = new[start : start + REQUESTS_MAX]
+            for entry in await asyncio.gather(*(_entry(destination, one) for one in batch)):
+                if entry is not None:
+                    entries.append(entry)
+                    known.update(entry.manifest.seen if entry.manifest else ())
+    raise BackupFailed(f"The backups in {destination.url} keep changing; try again.")
+
+
+async def find_entry(destination: Destination, name: str | None) -> Entry:
+    """The newest finished backup with this name or id, or of all. Raises `BackupRefused` if there
+    is none, and `BackupFailed`."""
+    entries = await list_entries(destination)
+    named = [entry for entry in entries if name in (None, entry.name, entry.id)]
+    finished = [entry for entry in named if entry.is_finished]
+    if finished:
+        return finished[-1]
+    if named:
+        raise BackupRefused(f"Backup {named[-1].name} in {destination.url} is unfinished.")
+    what = "no backup" if name is None else f"no backup {name}; see `contextstore backup list`"
+    raise BackupRefused(f"{destination.url} has {what}.")
+
+
+async def find_backup(destination: Destination, name: str | None) -> Manifest:
+    """The manifest of `find_entry`. Also raises `BackupRefused` if that is damaged or of another
+    version; an older backup is never chosen instead. `check_backup` reads the objects."""
+    entry = await find_entry(destination, name)
+    if entry.manifest is None:
+        assert entry.problem is not None
+        raise type(entry.problem)(f"Backup {entry.name} cannot be read: {entry.problem}")
+    check_versions(entry.manifest.versions, f"Backup {entry.name}")
+    return entry.manifest
+
+
+async def _listed_ids(destination: Destination) -> set[str]:
+    ids = {((await destination.get(LATEST)) or b"").decode(errors="replace")}
+    for folder, suffix in (("running", ""), ("progress", ".json"), ("manifests", ".json")):
+        async for path in destination.paths(folder):
+            ids.add(path.partition("/")[2].removesuffix(suffix))
+    return ids
+
+
+async def _entry(destination: Destination, backup_id: str) -> Entry | None:
+    # In the order of their writing: a backup that finishes meanwhile is not missed.
+    running = await destination.info(running_path(backup_id))
+    progress_info = await destination.info(progress_path(backup_id))
+    progress = progress_info and await _read(destination, progress_path(backup_id))
+    manifest = await _read(destination, manifest_path(backup_id))
+    if isinstance(manifest, BackupRefused):
+        return Entry(backup_id, True, None, manifest)
+    if manifest is not None:
+        damage = await destination.get(damaged_path(backup_id))
+        problem = BackupDamaged(damage.decode(errors="replace")) if damage else None
+        return Entry(backup_id, True, manifest, problem)
+    if (last := progress_info or running) is None:
+        return None
+    if isinstance(progress, BackupRefused):
+        return Entry(backup_id, False, None, progress, last.modified_at_ms)
+    return Entry(backup_id, False, progress, None, last.modified_at_ms)
+
+
+async def _read(destination: Destination, path: str) -> Manifest | BackupRefused | None:
+    data = await destination.get(path)
+    try:
+        return None if data is None else decode_manifest(data, path)
+    except BackupRefused as error:
+        return error

@@ -1,0 +1,327 @@
+"""Reads a state database for a backup, a page at a time.
+
+    response: bytes = answer(connection, RowsQuery([Want(ordinal=7)]))
+
+Each page is one short read transaction. A context that needs several is still that of one moment:
+its head is read with the first page, and later ones have only rows that were final by then.
+"""
+
+from collections.abc import Iterator
+from contextlib import closing
+from hashlib import blake2b
+from typing import Annotated, Any, Final
+
+import apsw
+import msgspec
+
+from context_node.backup.parts import Head, Mark, Part
+from context_node.contexts.shard.changes import SEQ_MASK, rowid
+from context_node.contexts.shard.context import RESTORING, ContextMeta, read_meta
+from context_node.storage.state.mapping import machine_record
+from context_node.storage.state.packing import CHECKSUM_BYTES
+from context_node.storage.state.rows import ContextRow, PolicyRow
+from context_node.storage.state.tables import SHARED, read_applied
+
+PAGE_BYTES: Final = 256 << 10
+"""A page ends with the row that brings it to this size."""
+
+WANTS_MAX: Final = 256
+"""Maximum number of contexts in a page of rows."""
+
+LISTED_MAX: Final = 1_000
+"""Maximum number of contexts in a page of the listing."""
+
+_ROW_BYTES: Final = 64
+"""What a row counts besides its large value."""
+
+Number = Annotated[int, msgspec.Meta(ge=0, le=SEQ_MASK >> 1)]
+
+
+class Cursor(msgspec.Struct, array_like=True):
+    """The rows of a context that are still to be read: those after these positions, up to `end`."""
+
+    end: Mark
+    seq: int
+    version: int
+    ids_after_seq: int
+    keys_after_number: int
+    id: bytes | None = b""
+    """The hash of the last message id; None after all."""
+    key: bytes | None = b""
+
+
+class Want(msgspec.Struct, frozen=True, array_like=True):
+    """A context to read."""
+
+    ordinal: Number
+    known: Mark | None = None
+    """What the backup has of it already."""
+    cursor: Cursor | None = None
+    """From the page before."""
+
+
+class StateQuery(msgspec.Struct, frozen=True, tag="state"):
+    """Asks for the `ShardState`."""
+
+
+class ListQuery(msgspec.Struct, frozen=True, tag="list"):
+    """Asks for a `Listing` of the first contexts with an ordinal in (after, below)."""
+
+    after: Number
+    below: Number
+
+
+class RowsQuery(msgspec.Struct, frozen=True, tag="rows"):
+    """Asks for a `Reply` to each of the first wants, at least one."""
+
+    wants: Annotated[list[Want], msgspec.Meta(min_length=1, max_length=WANTS_MAX)]
+
+
+class ArchivedQuery(msgspec.Struct, frozen=True, tag="archived"):
+    """Asks for the first of the trimmed messages [first, last] of a context, as a list of
+    `PackedMessage`. It is empty if the source has no archive, and None if the context is gone."""
+
+    ordinal: Number
+    first: Number
+    last: Number
+
+
+Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery
+
+Listing = list[tuple[int, bytes]]
+"""(ordinal, `Mark.digest`), ascending. Empty after the last context."""
+
+
+class ShardState(msgspec.Struct, frozen=True):
+    """What a state database has besides its contexts."""
+
+    applied_index: int
+    next_ordinal: int
+    clock_ms: int
+    archive_id: str
+    policies: list[PolicyRow]
+
+
+class Reply(msgspec.Struct, frozen=True, array_like=True):
+    """The next rows of a context."""
+
+    part: Part | None
+    """None if the context is gone, or if the rows that the cursor needs are."""
+    is_continuation: bool = False
+    """Of a first part: whether it adds to the known mark. If not, the known rows are void."""
+    cursor: Cursor | None = None
+    """If more rows follow. Only the last reply of a page has one."""
+
+
+def answer(connection: apsw.Connection, query: Query) -> bytes:
+    """The response to a query, as MessagePack. Blocks. Raises `apsw.Error`."""
+    with connection:
+        match query:
+            case StateQuery():
+                return _encode(_state(connection))
+            case ListQuery():
+                return _encode(_listing(connection, query))
+            case RowsQuery():
+                return _encode(_Page(connection).read(query.wants))
+            case ArchivedQuery():
+                return _encode([])
+
+
+_encode = msgspec.msgpack.Encoder().encode
+
+_CONTEXTS: Final = f"SELECT {', '.join(ContextRow._fields)} FROM contexts"
+_PURGED_SOURCES: Final = (
+    "SELECT source, max(seq), max(version) FROM shares WHERE source>? AND source<? AND source NOT"
+    " IN (SELECT ordinal FROM contexts) GROUP BY source ORDER BY source LIMIT ?"
+)
+_MESSAGES: Final = (
+    "SELECT row_id & 4294967295, packed FROM messages WHERE row_id>? AND row_id<=? ORDER BY row_id"
+)
+_REWRITES: Final = (
+    "SELECT version, record FROM rewrites WHERE ordinal=? AND version>? AND version<=?"
+    " ORDER BY version"
+)
+_IDS: Final = (
+    "SELECT id, seq, version, estimate, digest FROM message_ids WHERE ordinal=? AND id>? AND seq>?"
+    " AND seq<=? ORDER BY id"
+)
+_KEYS: Final = (
+    "SELECT key, number, at, digest, result FROM keys WHERE ordinal=? AND key>? AND number>? AND"
+    " number<=? ORDER BY key"
+)
+_ANCHOR: Final = (
+    f"SELECT (SELECT substr(packed, -{CHECKSUM_BYTES}) FROM messages WHERE row_id=?),"
+    " (SELECT record FROM rewrites WHERE ordinal=? AND version<=? ORDER BY version DESC LIMIT 1)"
+)
+
+
+def _state(connection: apsw.Connection) -> ShardState:
+    applied = read_applied(connection)
+    rows = connection.execute(f"SELECT {', '.join(PolicyRow._fields)} FROM policies ORDER BY name")
+    return ShardState(
+        applied.index,
+        applied.next_ordinal,
+        applied.clock_ms,
+        machine_record(applied.machine).archive_id,
+        [PolicyRow(*row) for row in rows],
+    )
+
+
+def _listing(connection: apsw.Connection, query: ListQuery) -> Listing:
+    statement = _CONTEXTS + " WHERE ordinal>? AND ordinal<? ORDER BY ordinal LIMIT ?"
+    rows = connection.execute(statement, (query.after, query.below, LISTED_MAX))
+    listed = [(row[0], _digest(row)) for row in rows]
+    below = listed[-1][0] if len(listed) == LISTED_MAX else query.below
+    rows = connection.execute(_PURGED_SOURCES, (query.after, below, LISTED_MAX))
+    return sorted(listed + [(row[0], _digest(row)) for row in rows])[:LISTED_MAX]
+
+
+def _digest(values: tuple[Any, ...]) -> bytes:
+    return blake2b(_encode(values), digest_size=8).digest()
+
+
+class _Page:
+    """Reads rows until it is full."""
+
+    def __init__(self, connection: apsw.Connection) -> None:
+        self._execute = connection.execute
+        self._room = PAGE_BYTES
+
+    def read(self, wants: list[Want]) -> list[Reply]:
+        replies = []
+        for want in wants:
+            replies.append(self._reply(want))
+            if self._room <= 0:
+                break
+        return replies
+
+    def _reply(self, want: Want) -> Reply:
+        ordinal = want.ordinal
+        rows = self._execute(_CONTEXTS + " WHERE ordinal=?", (ordinal,)).fetchall()
+        if not rows:
+            return self._purged_source(want)
+        row = ContextRow(*rows[0])
+        meta = read_meta(row.record)
+        part, cursor, known = Part(ordinal), want.cursor, want.known
+        if cursor is None:
+            if known is not None and not self._continues(row, meta, known):
+                known = None
+            part.mark, part.head = self._mark(row, meta), self._head(row, meta, known)
+            if known is None:
+                shared = meta.sources[-1].last_seq if meta.sources else 0
+                cursor = Cursor(part.mark, shared, -1, 0, 0)
+            else:
+                seq = known.sealed_seq
+                cursor = Cursor(part.mark, seq, known.version, seq, known.key_number)
+        is_done = self._fill(part, cursor, meta.trimmed_seq)
+        return Reply(part, known is not None, None if is_done else cursor)
+
+    def _purged_source(self, want: Want) -> Reply:
+        ordinal, cursor = want.ordinal, want.cursor
+        ((seq, version),) = self._execute(SHARED, (ordinal,))
+        digest = _digest((ordinal, seq, version))
+        if version < 0 or (cursor is not None and cursor.end.digest != digest):
+            return Reply(None)
+        part = Part(ordinal)
+        if cursor is None:
+            part.mark, part.head = (
+                Mark(ordinal, digest, b"", b"", seq, version, 0, 0, None),
+                Head(None),
+            )
+            cursor = Cursor(part.mark, 0, -1, 0, 0)
+        return Reply(part, False, None if self._fill(part, cursor, None) else cursor)
+
+    def _continues(self, row: ContextRow, meta: ContextMeta, known: Mark) -> bool:
+        """Whether the context has grown from the known state. It may not have, if its directory
+        came from a volume snapshot."""
+        anchor, checksum = self._anchor(row, meta, known.sealed_seq, known.version)
+        return (
+            anchor == known.anchor
+            and (checksum == known.checksum or not (checksum and known.checksum))
+            and meta.sealed_seq >= known.sealed_seq
+            and meta.version >= known.version
+            and meta.key_number >= known.key_number
+            and meta.preamble_revision >= known.preamble_revision
+        )
+
+    def _anchor(
+        self, row: ContextRow, meta: ContextMeta, seq: int, version: int
+    ) -> tuple[bytes, bytes]:
+        values = (rowid(row.ordinal, seq), row.ordinal, version)
+        ((checksum, rewrite),) = self._execute(_ANCHOR, values)
+        return _digest((row.id, row.created_at, meta.incarnation, rewrite)), checksum or b""
+
+    def _mark(self, row: ContextRow, meta: ContextMeta) -> Mark:
+        anchor, checksum = self._anchor(row, meta, meta.sealed_seq, meta.version)
+        return Mark(
+            row.ordinal,
+            _digest(tuple(row)),
+            b"" if meta.status == RESTORING else anchor,
+            checksum,
+            meta.sealed_seq,
+            meta.version,
+            meta.key_number,
+            meta.preamble_revision,
+            meta.last_seq,
+        )
+
+    def _head(self, row: ContextRow, meta: ContextMeta, known: Mark | None) -> Head:
+        head, ordinal = Head(row), row.ordinal
+        if meta.preamble_revision != (0 if known is None else known.preamble_revision):
+            statement = "SELECT record FROM preambles WHERE ordinal=?"
+            head.preamble = self._execute(statement, (ordinal,)).get
+        if seq := meta.open_seq:
+            key = rowid(ordinal, seq)
+            head.open_message = self._execute(_MESSAGES, (key - 1, key)).get
+            head.open_id = self._execute(_IDS, (ordinal, b"", seq - 1, seq)).get
+        self._room -= len(_encode(head))
+        return head
+
+    def _fill(self, part: Part, cursor: Cursor, trimmed_seq: int | None) -> bool:
+        """Add rows to the part, and advance the cursor. Returns whether it is at the end.
+        `trimmed_seq` is None for a purged context, whose first own message is not known."""
+        ordinal, end = part.ordinal, cursor.end
+        if cursor.seq < end.sealed_seq:
+            span = rowid(ordinal, cursor.seq), rowid(ordinal, end.sealed_seq)
+            part.messages = self._take(_MESSAGES, span)
+            last = part.messages[-1][0] if self._is_cut(part.messages) else end.sealed_seq
+            if trimmed_seq is not None and len(part.messages) < last - cursor.seq:
+                part.missing = list(_gaps(part, cursor.seq, last, trimmed_seq))
+            cursor.seq = last
+        if self._room > 0 and cursor.version < end.version:
+            part.rewrites = self._take(_REWRITES, (ordinal, cursor.version, end.version))
+            cursor.version = part.rewrites[-1][0] if self._is_cut(part.rewrites) else end.version
+        if self._room > 0 and cursor.id is not None and cursor.ids_after_seq < end.sealed_seq:
+            values = (ordinal, cursor.id, cursor.ids_after_seq, end.sealed_seq)
+            part.message_ids = self._take(_IDS, values)
+            cursor.id = part.message_ids[-1][0] if self._is_cut(part.message_ids) else None
+        if self._room > 0 and cursor.key is not None and cursor.keys_after_number < end.key_number:
+            values = (ordinal, cursor.key, cursor.keys_after_number, end.key_number)
+            part.keys = self._take(_KEYS, values)
+            cursor.key = part.keys[-1][0] if self._is_cut(part.keys) else None
+        return self._room > 0
+
+    def _take(self, statement: str, values: tuple[Any, ...]) -> list[Any]:
+        """The rows of a statement until the page is full, and at least one if it has any."""
+        rows, room = [], self._room
+        with closing(self._execute(statement, values)) as found:
+            for row in found:
+                rows.append(row)
+                room -= len(row[-1]) + _ROW_BYTES
+                if room <= 0:
+                    break
+        self._room = room
+        return rows
+
+    def _is_cut(self, rows: list[Any]) -> bool:
+        return bool(rows) and self._room <= 0
+
+
+def _gaps(part: Part, after: int, last: int, trimmed_seq: int) -> Iterator[tuple[int, int]]:
+    """The seqs in (after, last] that the part lacks. They must be trimmed."""
+    for seq in [*(seq for seq, _ in part.messages), last + 1]:
+        if seq > after + 1:
+            if seq - 1 > trimmed_seq:
+                raise apsw.CorruptError(f"message {seq - 1} of context {part.ordinal} is missing")
+            yield after + 1, seq - 1
+        after = seq

@@ -1,0 +1,92 @@
+"""The rows of a context in a backup: those of its state database, as they are packed there.
+
+A context is a sequence of parts. The first has its `Head`: all that can change. The other rows are
+only ever added, so a later backup has a new head and the rows behind the `Mark` of the earlier one.
+"""
+
+from typing import Final, NamedTuple
+
+import msgspec
+
+from context_node.contexts.window.ranges import Range
+from context_node.storage.state.rows import ContextRow, PolicyRow, RewriteRow
+
+COPIED_COLUMNS: Final = {
+    "contexts": ContextRow._fields,
+    "messages": ("row_id", "packed"),
+    "message_ids": ("ordinal", "id", "seq", "version", "estimate", "digest"),
+    "keys": ("ordinal", "key", "number", "at", "digest", "result"),
+    "rewrites": ("ordinal", "version", "record"),
+    "preambles": ("ordinal", "record"),
+    "policies": PolicyRow._fields,
+}
+"""What a backup has of a state database, by table. A test compares this with the schema."""
+
+DERIVED_TABLES: Final = ("meta", "graves", "shares")
+"""These belong to the cluster, or follow from the `sources` in the records of forks."""
+
+PackedMessage = tuple[int, bytes]
+"""(seq, the message as `packing.pack` returns it)."""
+
+PackedId = tuple[bytes, int, int, int, bytes]
+"""(hash of a message id, seq, version, estimate, digest)."""
+
+PackedKey = tuple[bytes, int, int, bytes, bytes]
+"""(hash of an idempotency key, number, at, digest, result)."""
+
+
+class Mark(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """How much of a context a backup has."""
+
+    ordinal: int
+    digest: bytes
+    """Changes whenever any row of the context does."""
+    anchor: bytes
+    """Identifies the context and its last rewrite. Empty if a later backup cannot continue here."""
+    checksum: bytes
+    """Of message `sealed_seq`; empty if the database did not have it."""
+    sealed_seq: int
+    version: int
+    key_number: int
+    preamble_revision: int
+    messages: int | None
+    """The length of its history; None for a purged context whose rows forks share."""
+
+
+class Head(msgspec.Struct, array_like=True, gc=False):
+    """The rows of a context that change. A newer head replaces an older one."""
+
+    context: ContextRow | None
+    """None for a purged context whose rows forks share."""
+    preamble: bytes | None = None
+    """The record in `preambles`; None if there is none, or if an older head has it."""
+    open_message: PackedMessage | None = None
+    open_id: PackedId | None = None
+
+
+class Part(msgspec.Struct, array_like=True, gc=False):
+    """Rows of one context. A fork has only its own; its sources have lower ordinals."""
+
+    ordinal: int
+    """Of the context in the shard that was backed up."""
+    head: Head | None = None
+    """Only in the first part."""
+    messages: list[PackedMessage] = []
+    """Ascending, also from part to part."""
+    message_ids: list[PackedId] = []
+    keys: list[PackedKey] = []
+    """A later row replaces an earlier one with the same hash."""
+    rewrites: list[RewriteRow] = []
+    missing: list[Range] = []
+    """Seqs (inclusive) of messages that only the archive has. Empty in an online backup."""
+    mark: Mark | None = None
+    """Comes with `head`."""
+
+
+class Policies(NamedTuple):
+    """The named policies of a cluster, including deleted ones."""
+
+    system: list[PolicyRow]
+    """The originals."""
+    shards: list[list[PolicyRow]]
+    """The copies of each shard, which know the sizes of preambles by tokenizer."""
