@@ -172,7 +172,8 @@ GOLDEN: list[tuple[Command, str]] = [
             (StoredMessage(1, b"b", b"i"),),
             KEY,
         ),
-        "9ca6666f726b2f31a163019401020304a1730203c4027b7d049193000103919401c40162c401699092a16bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b",
+        "9da6666f726b2f31a163019401020304a1730203c4027b7d049193000103919401c40162c401699092a1"
+        "6bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b00",
     ),
     (
         KeepMessages("c", 1, RULES, 2, (StoredMessage(1, b"b", b"i"),)),
@@ -222,7 +223,7 @@ def test_every_type_of_command_has_golden_bytes() -> None:
 def test_the_bytes_of_an_info_never_change() -> None:
     info = Info("assistant", 9, (Mark(CALL, "tool_call", 5, "a", "search"),), 3)
     expected = (
-        "95a9617373697374616e7409919b02a9746f6f6c5f63616c6c05a161a6736561726368c2c200c2009003c2"
+        "96a9617373697374616e7409919b02a9746f6f6c5f63616c6c05a161a6736561726368c2c200c2009003c200"
     )
     assert info_encoder.encode(info).hex() == expected
     assert info_decoder.decode(bytes.fromhex(expected)) == info

@@ -17,6 +17,7 @@ import msgspec
 
 from context_node.contexts.api.errors import Overloaded, Unavailable
 from context_node.contexts.api.results import CommandResult
+from context_node.contexts.api.views import Totals
 from context_node.contexts.apply.machine import Machine
 from context_node.contexts.shard.commands import (
     NEWEST,
@@ -447,6 +448,20 @@ class Replica:
                 context.preamble = self.store.preamble(row.ordinal)
             self.machine.contexts[context_id] = context
         return context
+
+    def totals(self, prefixes: Sequence[str]) -> list[Totals]:
+        """The totals of the contexts whose ids begin with each prefix, as of `applied_index`. Only
+        the first call with a prefix reads all its contexts. Raises `StorageError`."""
+        stored, changes = self.store.totals.stored(prefixes), self.machine.changes
+        sizes = (
+            (each.ordinal, each.id, each.meta.last_seq, each.size_bytes)
+            for each in changes.contexts.values()
+        )
+        growth = self.store.totals.growth(sizes, changes.purged)
+        return [
+            totals + growth[prefix] if prefix in growth else totals
+            for prefix, totals in zip(prefixes, stored, strict=True)
+        ]
 
     def rows(self, ordinal: int) -> Rows:
         """Reads the stored messages of a context. That raises `RowsGone` once the replica has

@@ -93,16 +93,29 @@ class Forks(Operations):
             seq,
             None if request.metadata is None else encode_json(request.metadata),
             key=key_use(request.key, content),
+            history_bytes=meta.history_bytes,
         )
         if seq < meta.last_seq:
+            size = await self._bytes_before(replica, source, seq + 1)
             version = unchanged_version(replica, source, seq)
-            command = replace(command, version=version)
+            command = replace(command, version=version, history_bytes=size)
             if version is None:
                 past = await read_window_at_message(self._histories, replica, source, seq)
                 command = replace(command, version=past[0], extents=past[1], messages=past[2])
         _check_depth(source, seq, meta.version if command.version is None else command.version)
         accepted(await replica.propose(command))
         return find_view(replica, fork_id)
+
+    async def _bytes_before(self, replica: Replica, source: Context, seq: int) -> int:
+        """The size that the history had before message `seq`."""
+        if seq > source.cold_seq:
+            rows = list(hot_rows(replica, source, seq, seq))
+        else:
+            await replica.stored()
+            rows = await self._histories.stored_messages(replica, source, seq, seq)
+        if not rows:
+            raise not_found(source.id)  # it was purged during the read
+        return info_decoder.decode(rows[0].info).bytes_before
 
     async def _keep(self, replica: Replica, source: Context, upto: int) -> None:
         """Bring the messages up to `upto` back from the archive, for good. Forks read them from the

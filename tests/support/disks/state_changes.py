@@ -30,7 +30,7 @@ def context(
     ordinal: int, context_id: str, *, status: int = 0, at: int = 0, metadata: object = None
 ) -> tuple:  # type: ignore[type-arg]
     """A row of a context."""
-    return (ordinal, context_id, status, 1, at, json.dumps(metadata or {}), b"record")
+    return (ordinal, context_id, status, 1, at, json.dumps(metadata or {}), b"record", 0, 1024)
 
 
 def random_body(rng: random.Random, size: int) -> bytes:
@@ -131,6 +131,8 @@ class StateModel:
             clock_ms,
             metadata,
             rng.randbytes(50),
+            0,
+            1024,
         )
         changes.contexts.append(row)
         self._append(changes, rng, ordinal, clock_ms)
@@ -142,7 +144,17 @@ class StateModel:
         status = rng.choice((0, 0, 1))
         record = rng.randbytes(rng.choice((10, 500)))
         changes.contexts.append(
-            (ordinal, row.id, status, row.created_at, clock_ms, row.metadata, record)
+            (
+                ordinal,
+                row.id,
+                status,
+                row.created_at,
+                clock_ms,
+                row.metadata,
+                record,
+                row.messages + 1,
+                row.size_bytes + len(record),
+            )
         )
         self._append(changes, rng, ordinal, clock_ms)
         if rng.random() < 0.3:

@@ -196,3 +196,17 @@ class Frame:
     event: str
     seq: int | None
     data: bytes
+
+
+class Totals(msgspec.Struct, frozen=True, gc=False):
+    """How much some contexts hold. Deleted contexts count until they are purged."""
+
+    contexts: int = 0
+    messages: int = 0
+    bytes: int = 0
+    """The sum of `context_size_bytes`."""
+
+    def __add__(self, other: "Totals") -> "Totals":
+        return Totals(
+            self.contexts + other.contexts, self.messages + other.messages, self.bytes + other.bytes
+        )

@@ -286,8 +286,13 @@ def _record_message(
         digest = with_former(digest, former.row)
         pinned = pinned or former.is_pinned
         state.changes.drop_form(context)
+        meta.history_bytes -= meta.newest_bytes
     body = b'{"seq":%d,%b,"inserted_at":"%b"}' % (seq, fields, state.timestamp())
-    info = Info(message.role, message.tokens, message.marks, meta.version, is_prompt)
+    info = Info(
+        message.role, message.tokens, message.marks, meta.version, is_prompt, meta.history_bytes
+    )
+    meta.newest_bytes = len(body)
+    meta.history_bytes += len(body)
     item = live_item(seq, body, info, pinned)
     row = (rowid(context.ordinal, seq), body, info_encoder.encode(info))
     state.changes.add_message(context, row)

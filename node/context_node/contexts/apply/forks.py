@@ -46,6 +46,7 @@ def fork(
     meta.metadata = old.metadata if command.metadata is None else command.metadata
     meta.last_seq = seq = command.seq
     meta.version = version + 1
+    meta.history_bytes = old.history_bytes if command.version is None else command.history_bytes
     meta.prompt_seq = min(old.prompt_seq, seq)
     meta.grown_seq = min(old.grown_seq, seq)
     live = state.live_meta(source)

@@ -109,7 +109,7 @@ def _is_sound(seq: int, message: RestoredMessage, body: _Body, info: Info) -> bo
     ]
     if not all(0 <= number <= MESSAGE_TOKENS_MAX for number in tokens):
         return False
-    numbers = [info.version]
+    numbers = [info.version, info.bytes_before]
     if message.id is not None:
         name, version, estimate, digest = message.id
         if name != body.id or len(digest) > DIGESTS_BYTES_MAX:
@@ -167,6 +167,7 @@ def _meta_problem(meta: ContextMeta) -> str:
         0 <= meta.version <= NUMBER_MAX
         and 1 <= meta.revision <= NUMBER_MAX
         and 0 <= meta.policy_generation <= NUMBER_MAX
+        and 0 <= meta.newest_bytes <= meta.history_bytes <= NUMBER_MAX
     ):
         return "a counter is out of range"
     if any(abs(extra) > NUMBER_MAX for extra in meta.extras):

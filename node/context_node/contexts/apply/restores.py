@@ -209,6 +209,7 @@ def _add(
     changes, meta, window = state.changes, context.meta, context.window
     for message in messages:
         meta.last_seq = seq = meta.last_seq + 1
+        meta.history_bytes += len(message.body)
         row = (rowid(context.ordinal, seq), message.body, message.info)
         changes.messages.append(row)
         changes.pending_bytes += len(message.body) + len(message.info)

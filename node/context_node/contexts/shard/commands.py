@@ -321,6 +321,8 @@ class ForkContext(msgspec.Struct, frozen=True, array_like=True, tag="fork/1"):
     extents: list[Extent] | None = None
     messages: tuple[StoredMessage, ...] = ()
     key: KeyUse | None = None
+    history_bytes: int = 0
+    """Size of the history that the fork shares."""
 
 
 class KeepMessages(msgspec.Struct, frozen=True, array_like=True, tag="keep/1"):

@@ -115,6 +115,11 @@ class ContextMeta(msgspec.Struct, array_like=True):
     """The revision that last changed its own preamble; 0 if it never had one."""
     has_cut_bounds: bool = False
     """Whether the open message has upper bounds for the costs of its cuts, as deltas leave it."""
+    history_bytes: int = 0
+    """Size of all messages as JSON and of the records of all rewrites, which have the summaries.
+    It includes what is only in the archive, and what a fork shares."""
+    newest_bytes: int = 0
+    """The part of `history_bytes` that is the newest message, for the time when it is replaced."""
 
     @property
     def sealed_seq(self) -> int:
@@ -237,6 +242,9 @@ BodyInfoRow = tuple[int, bytes, bytes]
 Rows = Callable[[list[Range], Sequence[Source]], Iterable[BodyInfoRow]]
 """Reads messages by ranges of seq (inclusive, ascending), for a fork also those of its sources."""
 
+CONTEXT_BYTES = 1024
+"""What a context counts for its id and its record; see `context_size_bytes`."""
+
 REWRITTEN_MAX = 256
 """Maximum number of rewrites by hand that are remembered with their ranges. An `if_version` from
 before the oldest is a conflict."""
@@ -299,6 +307,10 @@ class Context:
     @property
     def status(self) -> Status:
         return STATUSES[self.meta.status]
+
+    @property
+    def size_bytes(self) -> int:
+        return context_size_bytes(self.meta, self.preamble)
 
     @property
     def epoch(self) -> Epoch:
@@ -399,6 +411,13 @@ class Context:
             window.prefix_hash(),
         )
         return _encode(Record(self.meta, msgspec.Raw(_encode(stored)), opened))
+
+
+def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:
+    """The size of a context with its `own` preamble, for storage limits and metrics. It is that of
+    one uncompressed copy, so all replicas agree on it, and a restore keeps it."""
+    settings = meta.metadata, meta.config.policy.config, own.instructions, own.tools
+    return CONTEXT_BYTES + meta.history_bytes + sum(map(len, settings))
 
 
 def archived_upto(meta: ContextMeta, archive_epoch: int) -> int:

@@ -262,9 +262,9 @@ class ShardState:
     def record_window(self, context: Context, why: Why = UNCHANGED) -> None:
         """Store the present window for `at_version`."""
         context.meta.has_recorded_open = context.meta.open_revision is not None
-        self.changes.rewrites.append(
-            (context.ordinal, context.meta.version, rewrite_record(context, why))
-        )
+        record = rewrite_record(context, why)
+        context.meta.history_bytes += len(record)
+        self.changes.rewrites.append((context.ordinal, context.meta.version, record))
 
     def touch(self, context: Context) -> None:
         """Count a change of the context, and note that its record must be stored."""

@@ -159,6 +159,8 @@ class Info(msgspec.Struct, frozen=True, gc=False, array_like=True):
     version: int
     is_prompt: bool = False
     """Whether it is a system message before the first message of another role (W3)."""
+    bytes_before: int = 0
+    """`ContextMeta.history_bytes` before this message: the size of a fork that ends there."""
 
 
 def are_alone(infos: Iterable[Info]) -> bool:

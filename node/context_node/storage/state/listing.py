@@ -9,12 +9,10 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Final, Literal
 
+from context_node.storage.state.tables import CONTEXTS
+
 Order = Literal["id", "-updated_at"]
 Value = int | float | str | None
-
-_COLUMNS: Final = (
-    "SELECT ordinal, id, status, created_at, updated_at, metadata, record FROM contexts"
-)
 
 # Compares one top-level key by the text of its value, numbers also by value (1 and 1.0). Objects
 # and arrays never match.
@@ -57,7 +55,7 @@ def listing(
         where.append(_METADATA)
         number = _number(text)
         values += [key, text, number, number, text, text, text]
-    sql = f"{_COLUMNS} WHERE {' AND '.join(where)}" if where else _COLUMNS
+    sql = f"{CONTEXTS} WHERE {' AND '.join(where)}" if where else CONTEXTS
     values.append(limit)
     return f"{sql} ORDER BY {'id' if order == 'id' else 'updated_at DESC, id'} LIMIT ?", values
 

@@ -82,6 +82,8 @@ def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) ->
                 meta.updated_at_ms,
                 metadata,
                 context.record(),
+                meta.last_seq,
+                context.size_bytes,
             )
         )
         if ordinal in changes.preambles:

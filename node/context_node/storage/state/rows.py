@@ -42,6 +42,10 @@ class ContextRow(NamedTuple):
     updated_at: int
     metadata: str
     record: bytes
+    messages: int
+    """Length of its history."""
+    size_bytes: int
+    """See `context_size_bytes`."""
 
 
 class RewriteRow(NamedTuple):
@@ -86,7 +90,9 @@ class StateChanges:
     """
 
     applied: Applied
-    contexts: list[tuple[int, str, int, int, int, str, bytes]] = field(default_factory=list)
+    contexts: list[tuple[int, str, int, int, int, str, bytes, int, int]] = field(
+        default_factory=list
+    )
     """As `ContextRow`."""
     deleted_contexts: list[int] = field(default_factory=list)
     """Ordinals of contexts that are deleted with all their rows."""

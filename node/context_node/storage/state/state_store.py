@@ -76,15 +76,13 @@ from context_node.storage.state.rows import (
     StateDigest,
     UpdatePosition,
 )
+from context_node.storage.state.totals import PrefixTotals
 
 SWEEP_ROWS_PER_FLUSH: Final = 2_000
 """Maximum number of rows of deleted contexts that one flush removes. It bounds how long a purge
 holds the event loop."""
 
 _VACUUM_ROWS: Final = 20_000
-_CONTEXTS: Final = (
-    "SELECT ordinal, id, status, created_at, updated_at, metadata, record FROM contexts"
-)
 _MESSAGES: Final = (
     "SELECT row_id & 4294967295, packed FROM messages WHERE row_id BETWEEN ? AND ? ORDER BY row_id"
 )
@@ -131,6 +129,7 @@ class StateStore:
             ),
         )
         self._execute = self._database.execute
+        self.totals = PrefixTotals(self._all)
         try:
             self._applied = self._initialize()
             self.file_bytes = options.disk.size(path)
@@ -155,12 +154,12 @@ class StateStore:
 
     def context_by_id(self, context_id: str) -> ContextRow | None:
         """The context with this id; None if there is none."""
-        row = self._one(_CONTEXTS + " WHERE id=?", (context_id,))
+        row = self._one(sql.CONTEXTS + " WHERE id=?", (context_id,))
         return ContextRow(*row) if row is not None else None
 
     def context_by_ordinal(self, ordinal: int) -> ContextRow | None:
         """The context with this ordinal; None if there is none."""
-        row = self._one(_CONTEXTS + " WHERE ordinal=?", (ordinal,))
+        row = self._one(sql.CONTEXTS + " WHERE ordinal=?", (ordinal,))
         return ContextRow(*row) if row is not None else None
 
     def preamble(self, ordinal: int) -> Preamble:
@@ -296,6 +295,8 @@ class StateStore:
             raise ValueError(
                 f"applied index {changes.applied.index} is below {self._applied.index}"
             )
+        sizes = ((row[0], row[1], row[7], row[8]) for row in changes.contexts)
+        growth = self.totals.growth(sizes, changes.deleted_contexts)
         try:
             with self._transaction(self._database):
                 self._write(changes)
@@ -309,6 +310,7 @@ class StateStore:
         ) as error:
             raise self._fail("flush", error) from error
         self._applied = changes.applied
+        self.totals.add(growth)
         self._pages = pages_written(self._database)
 
     @property

@@ -15,7 +15,7 @@ import apsw
 import apsw.ext
 
 from context_node.storage.state.packing import CHECKSUM_BYTES
-from context_node.storage.state.rows import Applied
+from context_node.storage.state.rows import Applied, ContextRow
 
 FORMAT_VERSION: Final = 1
 
@@ -23,8 +23,8 @@ SCHEMA: Final = """
 CREATE TABLE meta(key TEXT PRIMARY KEY, value) WITHOUT ROWID;
 CREATE TABLE contexts(
     ordinal INTEGER PRIMARY KEY, id TEXT NOT NULL UNIQUE, status INTEGER NOT NULL,
-    created_at INTEGER NOT NULL,
-    updated_at INTEGER NOT NULL, metadata TEXT NOT NULL, record BLOB NOT NULL);
+    created_at INTEGER NOT NULL, updated_at INTEGER NOT NULL, messages INTEGER NOT NULL,
+    size_bytes INTEGER NOT NULL, metadata TEXT NOT NULL, record BLOB NOT NULL);
 CREATE INDEX contexts_by_update ON contexts(updated_at DESC, id, status);
 CREATE TABLE messages(row_id INTEGER PRIMARY KEY, packed BLOB NOT NULL);
 CREATE TABLE message_ids(
@@ -48,6 +48,9 @@ CREATE TABLE shares(
 CREATE INDEX shares_by_fork ON shares(fork);
 """
 
+CONTEXT_COLUMNS: Final = ", ".join(ContextRow._fields)
+CONTEXTS: Final = f"SELECT {CONTEXT_COLUMNS} FROM contexts"
+
 PUT_META: Final = "INSERT OR REPLACE INTO meta VALUES(?,?)"
 DELETE_CONTEXT: Final = "DELETE FROM contexts WHERE ordinal=?"
 DELETE_PREAMBLE: Final = "DELETE FROM preambles WHERE ordinal=?"
@@ -58,9 +61,9 @@ WAKE_GRAVES: Final = (
 )
 DELETE_SHARES: Final = "DELETE FROM shares WHERE fork=?"
 PUT_CONTEXT: Final = (
-    "INSERT INTO contexts VALUES(?,?,?,?,?,?,?) ON CONFLICT(ordinal) DO UPDATE SET"
-    " status=excluded.status, updated_at=excluded.updated_at, metadata=excluded.metadata,"
-    " record=excluded.record"
+    f"INSERT INTO contexts({CONTEXT_COLUMNS}) VALUES(?,?,?,?,?,?,?,?,?) ON CONFLICT(ordinal) DO"
+    " UPDATE SET status=excluded.status, updated_at=excluded.updated_at, record=excluded.record,"
+    " metadata=excluded.metadata, messages=excluded.messages, size_bytes=excluded.size_bytes"
 )
 PUT_MESSAGE: Final = "INSERT OR REPLACE INTO messages VALUES(?,?)"
 TRIM: Final = "DELETE FROM messages WHERE row_id BETWEEN ? AND ?"
