@@ -61,7 +61,7 @@ spec:
                   message: set image or version, not both; version is a tag of the operator's own image
               properties:
                 replicas:
-                  description: Number of nodes. `kubectl scale` changes it.
+                  description: Number of nodes. `kubectl scale` changes it. The cluster keeps the nodes that its replication factor needs.
                   type: integer
                   format: int32
                   default: 3
@@ -83,7 +83,7 @@ spec:
                         - rule: self == oldSelf
                           message: shards.count cannot be changed, because it determines the shard of every context; create a new cluster, then export and import
                     replicationFactor:
-                      description: Number of replicas of each shard, odd. The default is the largest odd number up to min(3, replicas).
+                      description: Number of replicas of each shard, odd. The default is 1 until the cluster has three nodes, and 3 from then on. Scaling never lowers it.
                       type: integer
                       format: int32
                       minimum: 1

@@ -29,6 +29,7 @@ from context_operator.planning.observed import (
     pod_addresses,
     with_restart,
 )
+from context_operator.planning.scaling import keep_factor
 from context_operator.planning.shortfall import SILENCE, find_shortfall
 from context_operator.planning.steps import Decision, ReconcileOutcome
 from context_operator.policies import PolicyKeeper
@@ -139,11 +140,14 @@ class ClusterReconciler:
         known, kept, errors = await self._prepare(cluster, stateful_set, pods)
         desired = build_desired(cluster, image, self._replace(cluster))
         observed, admin = await self._observe(known, stateful_set, pods)
+        desired, kept_nodes = keep_factor(cluster, desired, observed)
         if kept is not None or desired.paused:
             decision = plan.plan(desired, observed)
         else:
             decision = Decision(steps.Wait(), sentence=errors[0])
         outcome = ReconcileOutcome(decision, image)
+        if kept_nodes is not None:
+            outcome = outcome.with_stall(*kept_nodes)
         if stateful_set is not None:
             errors += await self._applier.budget(cluster, observed)
         if kept is not None:

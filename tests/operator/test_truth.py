@@ -121,7 +121,7 @@ def test_each_state_has_one_event_and_a_wish_no_warning(run: Run) -> None:
         assert len(operator.events()) - before <= 7
         assert warnings(operator) == []
         assert "one replica" not in operator.condition("Ready")["message"]
-        operator.wish(replicas=2, limits={"partsMax": 7})
+        operator.wish(replicas=2, shards={"replicationFactor": 1})
         await operator.rest(2)
         assert "one replica" in operator.condition("Ready")["message"]
 

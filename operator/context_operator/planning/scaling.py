@@ -1,6 +1,41 @@
 """Decides to how many pods a cluster can shrink."""
 
+from dataclasses import replace
+
+from context_node.health.cluster_view import ClusterView
+from context_operator.planning.health import find_condition
 from context_operator.planning.observed import Desired, Observed, members_by_ordinal
+from context_operator.planning.steps import Diagnosis
+from context_operator.resources.spec import FACTOR_DEFAULT_MAX, Cluster
+
+KEEPS_FACTOR = "ReplicationFactor"
+"""Reason of `ScaleAllowed` and `Stalled` while a cluster has more nodes than `replicas`."""
+
+
+def keep_factor(
+    cluster: Cluster, desired: Desired, observed: Observed
+) -> tuple[Desired, Diagnosis | None]:
+    """The wanted state with the nodes that the present replication factor needs, and the reason if
+    these are more than `replicas`.
+
+    Only `shards.replicationFactor` lowers the factor. The shards show which one they have, so a
+    scale-up whose pods never ran can be undone.
+    """
+    factor = FACTOR_DEFAULT_MAX
+    if cluster.spec.shards.replication_factor is not None or desired.replicas >= factor:
+        return desired, None
+    if observed.view is None:
+        is_kept = find_condition(cluster, "ScaleAllowed").get("reason") == KEEPS_FACTOR
+    else:
+        is_kept = _is_replicated(observed.view)
+    if not is_kept:
+        return desired, None
+    sentence = (
+        f"spec.replicas is {desired.replicas}, but the cluster keeps {factor} nodes, because each"
+        f" shard has {factor} replicas. Set replicas, or an autoscaler's minReplicas, to {factor}"
+        " or more. To keep only one copy of the data, set shards.replicationFactor to 1."
+    )
+    return replace(desired, replicas=factor, factor=factor), Diagnosis(KEEPS_FACTOR, sentence)
 
 
 def smallest_size(desired: Desired, observed: Observed) -> int:
@@ -28,4 +63,13 @@ def smallest_size(desired: Desired, observed: Observed) -> int:
             if sum(ordinal < wanted for ordinal in up) >= desired.factor
         ),
         size,
+    )
+
+
+def _is_replicated(view: ClusterView) -> bool:
+    # A shard whose only replica moves has two voters for a moment.
+    return view.replication_factor > 1 and any(
+        sum(one.is_voter for one in shard.replicas) > 1 + shard.is_joint
+        for shard in view.shards
+        if not shard.is_system
     )

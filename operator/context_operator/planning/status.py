@@ -12,7 +12,7 @@ from context_node.health.cluster_view import NodeView
 from context_node.health.conditions import ABSENT
 from context_operator.planning import archive_health, health, wording
 from context_operator.planning.observed import Desired, Observed
-from context_operator.planning.scaling import smallest_size
+from context_operator.planning.scaling import KEEPS_FACTOR, smallest_size
 from context_operator.planning.shortfall import SILENCE, find_shortfall
 from context_operator.planning.steps import Diagnosis, ReconcileOutcome
 from context_operator.resources import names
@@ -215,6 +215,8 @@ def _rebalancing(outcome: ReconcileOutcome) -> tuple[bool, str, str]:
 def _scale_allowed(
     desired: Desired, observed: Observed, outcome: ReconcileOutcome
 ) -> tuple[bool, str, str]:
+    if kept := next((one for one in outcome.stalls if one.reason == KEEPS_FACTOR), None):
+        return False, *kept
     if (
         outcome.decision.rejection is not None
         and (outcome.decision.refused_operation or outcome.decision.operation) == "ScaleDown"

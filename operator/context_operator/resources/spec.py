@@ -181,7 +181,7 @@ class ClusterSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
     @property
     def factor(self) -> int:
-        """Number of voters of each shard."""
+        """Number of voters of each shard, unless `scaling.keep_factor` keeps more."""
         if self.shards.replication_factor is not None:
             return self.shards.replication_factor
         most = min(FACTOR_DEFAULT_MAX, self.replicas)

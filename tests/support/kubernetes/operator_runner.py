@@ -84,12 +84,28 @@ class Operator:
         try:
             await self.reconciler.reconcile()
         except Crash:
-            await self.reconciler.close()
-            self.reconciler = ClusterReconciler(self.environment, "apps", "demo")
+            await self.restart()
         except KubeError:
             pass
         self.seconds += 1.5
         await self.cluster.settle()
+
+    async def restart(self) -> None:
+        """Go on with an operator that has no memory."""
+        await self.reconciler.close()
+        self.reconciler = ClusterReconciler(self.environment, "apps", "demo")
+
+    async def reconcile_for(self, seconds: float, step_s: float = 5.0) -> None:
+        """Reconcile every `step_s` seconds for some time."""
+        end = self.seconds + seconds
+        while self.seconds < end:
+            await self.reconcile()
+            self.seconds += step_s - 1.5
+
+    def stall(self) -> str:
+        """Reason and message of `Stalled`; empty while it is False."""
+        found = self.condition("Stalled")
+        return f"{found['reason']}: {found['message']}" if found.get("status") == "True" else ""
 
     async def until(self, check: Callable[[], Any], what: str) -> None:
         for _ in range(TURNS_MAX):
