@@ -44,7 +44,7 @@ BAD: list[tuple[dict[str, Any], str]] = [
     ({"tls": {"mode": "CertManager"}}, "needs tls.issuerRef"),
     ({"tls": {"mode": "Sometimes"}}, "Unsupported value"),
     ({"tls": {"mode": "SelfSigned", "hosts": ["not a name"]}}, "spec.tls.hosts"),
-    ({"config": {"tls_ca_file": "/x"}}, "sets itself"),
+    ({"config": {"peer_tls_ca_file": "/x"}}, "sets itself"),
     ({"archive": {"tailKeep": 100}}, "needs archive.postgres"),
     (
         {"archive": {"postgres": {"secretRef": {"name": "pg"}}, "tailKeep": -1}},
@@ -92,7 +92,6 @@ UNCHANGEABLE: list[tuple[dict[str, Any], str]] = [
     ({"shards": {"count": 9}}, "cannot be changed"),
     ({"storage": {"size": "500Mi"}}, "cannot shrink"),
     ({"storage": {"storageClassName": "zonal"}}, "cannot be changed"),
-    ({"tls": {"mode": "SelfSigned"}}, "cannot be switched on or off"),
 ]
 
 

@@ -18,7 +18,7 @@ APPS = "contextstore.dev/e2e=app"
 ASK = """
 import json, os, sys, urllib.error, urllib.request, ssl
 method, path, body = json.loads(sys.argv[1])
-tls = os.environ.get("CONTEXTSTORE_TLS_CA_FILE")
+tls = os.environ.get("CONTEXTSTORE_TLS_CERT_FILE")
 context = ssl._create_unverified_context() if tls else None
 url = ("https" if tls else "http") + "://127.0.0.1:4000/v1" + path
 headers = {"Authorization": "Bearer " + sys.argv[2], "Content-Type": "application/json"}

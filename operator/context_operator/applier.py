@@ -9,6 +9,7 @@ they have the needed name.
 import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import Protocol
 
 from context_operator.kube_client import KubeClient, KubeError, same_quantity
 from context_operator.planning.observed import Observed
@@ -22,6 +23,12 @@ APPLY_AGAIN_S = 60.0
 
 MONITORS = ("PodMonitor", "PrometheusRule")
 """Kinds of the Prometheus operator. Clusters work without them if they are not installed."""
+
+
+class Applies(Protocol):
+    """`Applier.apply`."""
+
+    async def __call__(self, body: Object) -> None: ...
 
 
 class Foreign(Exception):
@@ -77,12 +84,13 @@ class Applier:
         Returns problems as sentences. Raises `KubeError` if the API server does not respond.
         """
         spec = cluster.spec
+        has_tls = any(pod.is_tls for pod in observed.pods)
         wished: list[tuple[bool, Object]] = [
             (True, services.service_account(cluster)),
             (True, services.peers(cluster)),
             (True, services.client(cluster)),
             (spec.network_policy.enabled, access.network_policy(cluster, self._operator_namespace)),
-            (spec.monitoring.pod_monitor, monitors.pod_monitor(cluster)),
+            (spec.monitoring.pod_monitor, monitors.pod_monitor(cluster, has_tls_pods=has_tls)),
             (spec.monitoring.prometheus_rule, monitors.rules(cluster)),
             (spec.monitoring.grafana_dashboard, dashboard.config_map(cluster)),
         ]
@@ -209,13 +217,7 @@ class Applier:
 
     def _is_ours(self, found: Object | None) -> bool:
         """Whether the name is free, or the object was created for this cluster."""
-        if found is None:
-            return True
-        labels = found["metadata"].get("labels") or {}
-        return (
-            labels.get("app.kubernetes.io/managed-by") == names.MANAGER
-            and labels.get("app.kubernetes.io/instance") == self._name
-        )
+        return found is None or names.is_ours(found, self._name)
 
 
 @contextmanager

@@ -12,7 +12,6 @@ from typing import Any, Protocol
 from context_node.admin import balancer
 from context_node.admin.client import AdminClient, AdminError, NotANode, TlsOptions
 from context_node.health.cluster_view import ClusterView, NodePolicies, SelfView
-from context_operator.resources import names
 
 logger = logging.getLogger("contextstore.operator")
 
@@ -44,8 +43,8 @@ class OperatorAdmin(balancer.ShardAdmin, Protocol):
 class NodeClient:
     """Connections to the nodes of one cluster, with the operator's key and epoch.
 
-    With `trust` (PEM), the connections use HTTPS, and nodes must show a certificate of these
-    authorities for `host`. Call `close` at the end.
+    Addresses are URLs. With HTTPS, nodes must show a certificate for `host` of the authorities in
+    `trust` (PEM). Call `close` at the end.
     """
 
     def __init__(self, key: str, epoch: int, trust: str = "", host: str = "") -> None:
@@ -136,10 +135,8 @@ class NodeClient:
 
     def _admin(self, address: str) -> AdminClient:
         if address not in self._open:
-            url = f"{'http' if self._tls is None else 'https'}://{address}:{names.CLIENT_PORT}"
-            self._open[address] = AdminClient(
-                url, self._key, self._epoch, STEP_TIMEOUT_S, self._tls
-            )
+            tls = self._tls if address.startswith("https:") else None
+            self._open[address] = AdminClient(address, self._key, self._epoch, STEP_TIMEOUT_S, tls)
         return self._open[address]
 
     def _note(self, address: str, error: Exception) -> None:

@@ -27,7 +27,9 @@ from context_operator.planning.observed import (
     choose_image,
     is_complete,
     pod_addresses,
+    serves_plain,
     with_restart,
+    without_tls,
 )
 from context_operator.planning.scaling import keep_factor
 from context_operator.planning.shortfall import SILENCE, find_shortfall
@@ -138,6 +140,8 @@ class ClusterReconciler:
         image = choose_image(cluster, stateful_set, self._environment.default_image)
         pods = await self._kube.list("Pod", self._namespace, names.selector(self._name))
         known, kept, errors = await self._prepare(cluster, stateful_set, pods)
+        if kept is not None and kept.lacks_certificate:
+            cluster = without_tls(cluster)
         desired = build_desired(cluster, image, self._replace(cluster))
         observed, admin = await self._observe(known, stateful_set, pods)
         desired, kept_nodes = keep_factor(cluster, desired, observed)
@@ -202,7 +206,9 @@ class ClusterReconciler:
                 return found or known, None, []
             known = await self._identity(cluster, stateful_set, pods)
             has_begun = (known.get("data") or {}).get(names.BOOTSTRAPPED) == "true"
-            kept = await self._credentials.keep(cluster, has_begun=has_begun)
+            kept = await self._credentials.keep(
+                cluster, has_begun=has_begun, is_plain=serves_plain(stateful_set, pods)
+            )
             await self._connect(kept.known)
             for sentence in kept.news:
                 await self._reporter.event(cluster, "Warning", "ApiKeyCreated", sentence)

@@ -58,6 +58,10 @@ class Reporter:
         }
         if changes.get("operation", "") is None and "operation" not in cluster.status:
             del changes["operation"]
+        if "endpoints" in changes:
+            # A merge patch removes only the fields that it sets to null.
+            gone = dict.fromkeys(cluster.status.get("endpoints") or {})
+            changes["endpoints"] = {**gone, **status["endpoints"]}
         if changes:
             await self._kube.patch(
                 "ContextCluster", meta.namespace, meta.name, {"status": changes}, "status"

@@ -14,8 +14,9 @@ from context_operator.credentials.certificates import (
     is_good,
     issue,
     make_authority,
+    renew_authority,
 )
-from context_operator.credentials.keeper import SETTLE, Shown, rotate
+from context_operator.credentials.tls_keeper import SETTLE, Shown, rotate
 from context_operator.resources.tls import Pair
 
 NOW = datetime.now(UTC).replace(microsecond=0)
@@ -33,6 +34,18 @@ def test_a_certificate_is_renewed_when_a_third_of_its_life_is_left() -> None:
     life = timedelta(days=certificates.CERTIFICATE_DAYS)
     assert is_good(GOOD, AUTHORITY.certificate, HOSTS, NOW + life * 0.6)
     assert not is_good(GOOD, AUTHORITY.certificate, HOSTS, NOW + life * 0.7)
+
+
+def test_certificates_outlive_the_renewal_of_their_authority() -> None:
+    life = timedelta(days=certificates.AUTHORITY_DAYS)
+    old = make_authority("old", NOW - life * 0.7)
+    assert renew_authority(old, NOW - life * 0.1) == old
+    new = renew_authority(old, NOW)
+    assert (
+        x509.load_pem_x509_certificate(new.certificate.encode()).not_valid_after_utc == NOW + life
+    )
+    check(issue(old, HOSTS, NOW), new.certificate, HOSTS, NOW)
+    check(issue(new, HOSTS, NOW), old.certificate, HOSTS, NOW)
 
 
 @pytest.mark.parametrize(

@@ -99,13 +99,13 @@ def test_a_pod_that_is_not_a_node_is_logged_once(caplog: pytest.LogCaptureFixtur
         async with serving(lambda _request: web.Response(body=body), names.CLIENT_PORT):
             nodes = NodeClient("key", epoch=1)
             for _ in range(2):
-                assert await nodes.self_views({0: HOST}) == {}
+                assert await nodes.self_views({0: f"http://{HOST}:{names.CLIENT_PORT}"}) == {}
             await nodes.close()
 
     with caplog.at_level(logging.WARNING, "contextstore.operator"):
         asyncio.run(look())
-    messages = [record.getMessage().partition(":")[0] for record in caplog.records]
-    assert messages == [f"the pod at {HOST} is not used"]
+    messages = [record.getMessage().partition(": ")[0] for record in caplog.records]
+    assert messages == [f"the pod at http://{HOST}:4000 is not used"]
 
 
 @pytest.mark.parametrize(("count", "is_used"), [(NODES_MAX, True), (NODES_MAX + 1, False)])
@@ -116,7 +116,7 @@ def test_a_view_larger_than_any_cluster_is_not_used(count: int, is_used: bool) -
     async def look() -> bool:
         async with serving(lambda _request: web.Response(body=view), names.CLIENT_PORT):
             nodes = NodeClient("key", epoch=1)
-            found = await nodes.get_cluster({0: HOST})
+            found = await nodes.get_cluster({0: f"http://{HOST}:{names.CLIENT_PORT}"})
             await nodes.close()
             return found is not None
 

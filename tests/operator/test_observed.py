@@ -82,7 +82,7 @@ def test_pods_of_other_clusters_are_ignored_and_ready_ones_come_first() -> None:
         pod("demo-2-0", ip="10.0.0.3"),
         pod("demo-x"),
     ]
-    assert pod_addresses("demo", pods) == {1: "[fd00::1]", 0: "10.0.0.1"}
+    assert pod_addresses("demo", pods) == {1: "http://[fd00::1]:4000", 0: "http://10.0.0.1:4000"}
     observed = build_observed(
         "demo",
         {"data": {"clusterId": "c", "bootstrapped": "true"}},

@@ -239,7 +239,6 @@ def test_tls_switches_all_probes_and_monitors_to_https() -> None:
     assert {name for name in settings.settings(secure) if name not in settings.settings(plain)} == {
         "tls_cert_file",
         "tls_key_file",
-        "tls_ca_file",
     }
     container = statefulset.pod_template(secure, "i")["spec"]["containers"][0]
     assert {
@@ -254,6 +253,7 @@ def test_tls_switches_all_probes_and_monitors_to_https() -> None:
     )
     assert monitors.pod_monitor(secure)["spec"]["podMetricsEndpoints"][0]["scheme"] == "https"
     assert "https" not in json.dumps(statefulset.pod_template(plain, "i")).lower()
+    assert settings.settings(plain)["peer_tls_ca_file"].startswith(mounts["peer-tls"])
     # The default for TLS does not change the hash of older clusters.
     assert statefulset.restart_hash(plain, "i") == statefulset.restart_hash(
         cluster({"tls": {"mode": "Disabled"}}), "i"

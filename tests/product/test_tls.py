@@ -32,9 +32,10 @@ def write(folder: Path, pair: Pair) -> None:
 
 
 def flags(folder: Path) -> list[str]:
+    files = {"cert": "tls.crt", "key": "tls.key", "ca": "ca.crt"}
     return [
-        f"--tls-{name}-file={folder / file}"
-        for name, file in (("cert", "tls.crt"), ("key", "tls.key"), ("ca", "ca.crt"))
+        *(f"--tls-{name}-file={folder / files[name]}" for name in ("cert", "key")),
+        *(f"--peer-tls-{name}-file={folder / file}" for name, file in files.items()),
     ]
 
 
@@ -96,6 +97,10 @@ def test_three_nodes_use_tls_and_reload_new_certificates(tmp_path: Path) -> None
             SSL_CERT_FILE=str(tmp_path / "tls-n1" / "ca.crt"),
         )
         assert trusted.returncode == 0, trusted
+        given = run_command(
+            "list", "--url", nodes[2].url, CONTEXTSTORE_CA_CERT=AUTHORITY.certificate
+        )
+        assert b"talk" in given.stdout, given
         untrusted = run_command("cluster", "status", "--url", nodes[2].url)
         assert untrusted.returncode == 1
         assert b"certificate verify failed" in untrusted.stderr
@@ -121,7 +126,7 @@ def test_three_nodes_use_tls_and_reload_new_certificates(tmp_path: Path) -> None
     [
         (["--tls-cert-file=tls.crt"], "tls_key_file"),
         (["--tls-key-file=tls.key"], "tls_cert_file"),
-        (["--tls-ca-file=ca.crt"], "needs a certificate; add"),
+        (["--peer-tls-ca-file=ca.crt"], "peer_tls_cert_file: is missing"),
         (
             ["--tls-cert-file=tls.crt", "--tls-key-file=no.key"],
             "no.key cannot be read: No such file",
@@ -131,7 +136,11 @@ def test_three_nodes_use_tls_and_reload_new_certificates(tmp_path: Path) -> None
             "are not a certificate and its private key",
         ),
         (
-            ["--tls-cert-file=tls.crt", "--tls-key-file=tls.key", "--tls-ca-file=tls.key"],
+            [
+                "--peer-tls-cert-file=tls.crt",
+                "--peer-tls-key-file=tls.key",
+                "--peer-tls-ca-file=tls.key",
+            ],
             "contains no valid CA certificates",
         ),
     ],

@@ -185,12 +185,11 @@ def test_a_missing_file_is_named_in_the_error(tmp_path: Path) -> None:
         Credentials(machine.files)
 
 
-def test_without_an_authority_nodes_use_no_tls_between_them(tmp_path: Path) -> None:
+def test_a_port_without_an_authority_asks_for_no_certificate(tmp_path: Path) -> None:
     files = Machine(tmp_path / "one").files
     credentials = Credentials(TlsFiles(files.certificate, files.key))
-    assert credentials.for_peers is None
     assert credentials.to_peers is None
-    assert credentials.for_clients.verify_mode is ssl.CERT_NONE
+    assert credentials.listening.verify_mode is ssl.CERT_NONE
 
 
 def test_an_abandoned_dial_leaves_no_socket(run: Run, three: list[Machine]) -> None:

@@ -53,10 +53,6 @@ spec:
               x-kubernetes-validations:
                 - rule: "!has(self.shards) || !has(self.shards.replicationFactor) || self.shards.replicationFactor <= self.replicas"
                   message: replicas must not be below shards.replicationFactor, because every replica of a shard needs its own node
-                - rule: "(has(self.tls) && self.tls.mode != 'Disabled') == (has(oldSelf.tls) && oldSelf.tls.mode != 'Disabled')"
-                  message: >-
-                    tls cannot be switched on or off for an existing cluster, because nodes with and
-                    without TLS cannot communicate; create a new cluster, then export and import
                 - rule: "!(has(self.image) && has(self.version))"
                   message: set image or version, not both; version is a tag of the operator's own image
               properties:
@@ -209,20 +205,20 @@ spec:
                         name: {type: string, minLength: 1, maxLength: 253}
                 tls:
                   description: >-
-                    TLS for clients, and mutual TLS between nodes. New certificates need no restart.
-                    Clients need the authority in the ConfigMap NAME-ca, under `ca.crt`. TLS cannot be
-                    switched on or off later.
+                    TLS for clients, who then need the authority in the ConfigMap NAME-ca, under
+                    `ca.crt`. Switching it on or off restarts the pods one by one; new certificates
+                    need no restart. Nodes always use mutual TLS between each other.
                   type: object
                   default: {mode: Disabled}
                   x-kubernetes-validations:
                     - rule: "self.mode != 'Secret' || has(self.secretRef)"
                       message: tls.mode Secret needs tls.secretRef, a Secret with tls.crt, tls.key and ca.crt
                     - rule: "self.mode != 'CertManager' || has(self.issuerRef)"
-                      message: tls.mode CertManager needs tls.issuerRef, the issuer of the nodes' certificate
+                      message: tls.mode CertManager needs tls.issuerRef, the issuer of the certificate
                   properties:
                     mode:
                       description: >-
-                        Disabled: plain HTTP, and nodes authenticate each other only with a secret.
+                        Disabled: plain HTTP.
                         SelfSigned: the operator creates an authority and the certificates.
                         CertManager: cert-manager issues the certificate. Secret: you provide it.
                       type: string
@@ -231,9 +227,8 @@ spec:
                     secretRef:
                       description: >-
                         Secret with `tls.crt`, `tls.key` and `ca.crt`. The certificate must be valid for
-                        servers and clients, and for `CLUSTER.NAMESPACE.svc` and
-                        `*.CLUSTER-peers.NAMESPACE.svc`. Renew it in place. All nodes trust a new
-                        authority before any node uses its certificate.
+                        `CLUSTER.NAMESPACE.svc` and `*.CLUSTER-peers.NAMESPACE.svc`. Renew it in
+                        place. A new authority is published three minutes before it is used.
                       type: object
                       required: [name]
                       properties:
@@ -320,7 +315,8 @@ spec:
                     - rule: >-
                         self.all(name, !(name in ['host', 'port', 'data_dir', 'node_name', 'shards', 'cluster_secret', 'cluster_secret_file',
                         'cluster_id', 'peer_host', 'peer_port', 'peer_address', 'join', 'zone', 'rebalance', 'renew_removed', 'api_keys',
-                        'api_keys_file', 'tls_cert_file', 'tls_key_file', 'tls_ca_file', 'archive_postgres',
+                        'api_keys_file', 'tls_cert_file', 'tls_key_file', 'peer_tls_cert_file', 'peer_tls_key_file',
+                        'peer_tls_ca_file', 'archive_postgres',
                         'archive_postgres_file', 'open', 'log_format', 'drain_s']))
                       message: config must not contain a setting that the operator sets itself, such as port, shards, join or api_keys
                 rebalance:
@@ -448,7 +444,7 @@ spec:
                   x-kubernetes-validations:
                     - rule: "!has(self.env) || self.env.all(one, !one.name.startsWith('CONTEXTSTORE_'))"
                       message: podTemplate.env must not contain settings of the nodes (CONTEXTSTORE_…); use config, limits or defaults
-                    - rule: "!has(self.volumes) || self.volumes.all(one, !(one.name in ['data', 'keys', 'cluster', 'compactor-keys', 'tmp', 'tls', 'archive']))"
+                    - rule: "!has(self.volumes) || self.volumes.all(one, !(one.name in ['data', 'keys', 'cluster', 'compactor-keys', 'tmp', 'tls', 'peer-tls', 'archive']))"
                       message: podTemplate.volumes must not have a name that the operator uses, such as data, keys, tls or tmp
                     - rule: "(!has(self.containers) || self.containers.all(one, one.name != 'node')) && (!has(self.initContainers) || self.initContainers.all(one, one.name != 'node'))"
                       message: podTemplate cannot have a container with the name node, which the operator uses

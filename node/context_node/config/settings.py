@@ -18,7 +18,12 @@ __all__ = ["KNOWN_ENV", "Loaded", "Settings", "SettingsError", "load_settings", 
 
 KIB, MIB, GIB = 2**10, 2**20, 2**30
 
-KNOWN_ENV = ("CONTEXTSTORE_CONFIG", "CONTEXTSTORE_URL", "CONTEXTSTORE_API_KEY")
+KNOWN_ENV = (
+    "CONTEXTSTORE_CONFIG",
+    "CONTEXTSTORE_URL",
+    "CONTEXTSTORE_API_KEY",
+    "CONTEXTSTORE_CA_CERT",
+)
 """Environment variables with the prefix CONTEXTSTORE_ that are not settings. The command line reads
 them."""
 
@@ -154,18 +159,27 @@ class Settings:
     tls_cert_file: Path | None = setting(
         None, group=ACCESS, advanced=False,
         reason="PEM file with the node's certificate and its intermediate certificates; it turns "
-        "on HTTPS. Reloaded when it changes",
+        "on HTTPS for clients. Reloaded when it changes",
     )
     tls_key_file: Path | None = setting(
         None, group=ACCESS, advanced=False,
         reason="PEM file with the private key of the certificate, without a password; reloaded "
         "when it changes",
     )
-    tls_ca_file: Path | None = setting(
+    peer_tls_cert_file: Path | None = setting(
         None, group=ACCESS,
-        reason="PEM file with the CAs of the nodes' certificates; it turns on mutual TLS between "
-        "nodes. Each certificate must contain the host name that other nodes connect to. Reloaded "
+        reason="PEM file with the node's certificate for other nodes; it turns on mutual TLS "
+        "between nodes. It must be valid for servers and clients, and for the host name that other "
+        "nodes connect to. Reloaded when it changes",
+    )
+    peer_tls_key_file: Path | None = setting(
+        None, group=ACCESS,
+        reason="PEM file with the private key of peer_tls_cert_file, without a password; reloaded "
         "when it changes",
+    )
+    peer_tls_ca_file: Path | None = setting(
+        None, group=ACCESS,
+        reason="PEM file with the CAs of all nodes' peer_tls_cert_file; reloaded when it changes",
     )
     open: bool = setting(
         False, group=ACCESS, advanced=False,
@@ -476,10 +490,14 @@ class Settings:
         if (self.tls_cert_file is None) != (self.tls_key_file is None):
             missing = "tls_key_file" if self.tls_key_file is None else "tls_cert_file"
             found.append((missing, "is missing; a certificate needs its private key"))
-        elif self.tls_ca_file is not None and self.tls_cert_file is None:
-            found.append(
-                ("tls_ca_file", "needs a certificate; add --tls-cert-file and --tls-key-file")
-            )
+        peer_files = {
+            "peer_tls_cert_file": self.peer_tls_cert_file,
+            "peer_tls_key_file": self.peer_tls_key_file,
+            "peer_tls_ca_file": self.peer_tls_ca_file,
+        }
+        if any(peer_files.values()):
+            sentence = "is missing; TLS between nodes needs a certificate, its key and the CAs"
+            found += [(name, sentence) for name, file in peer_files.items() if file is None]
         if not self.has_keys and not self.open and not self.on_loopback:
             sentence = (
                 f"other machines can reach {self.host}, but no API key is configured; add "

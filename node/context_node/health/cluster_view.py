@@ -68,8 +68,8 @@ class NodeView(msgspec.Struct, frozen=True):
     ones. `archive` is null if the node has none or does not report it. `secrets`: the names of the
     cluster secrets that it accepts, the newest first; two while the secret is being changed.
     `conditions`: what is wrong with it, by name (docs/operating/troubleshooting.md). `reason`: why
-    it is not ready or cannot be reached. `certificate_expires_at`: when the first certificate of
-    its `tls_cert_file` expires."""
+    it is not ready or cannot be reached. `certificate_expires_at`: when the first of its
+    certificates expires."""
 
     number: int
     name: str

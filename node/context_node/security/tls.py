@@ -1,7 +1,7 @@
-"""The TLS contexts of a node, from PEM files that are reloaded when they change.
+"""The TLS contexts of one port of a node, from PEM files that are reloaded when they change.
 
-With a CA file, nodes use mutual TLS between each other. Clients need no certificate; they have API
-keys.
+The port for other nodes has a CA file and uses mutual TLS. The port for clients has none: clients
+need no certificate, because they have API keys.
 
 Invariants: invalid files never replace valid ones, so a failed rotation does no harm. New files
 apply to every connection opened after the reload, also if a CA was removed. Open connections are
@@ -24,23 +24,20 @@ class TlsError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """The PEM files of a node."""
+    """The PEM files of a port."""
 
     certificate: Path
     """The node's certificate, followed by the intermediate certificates."""
     key: Path
     """The private key, without a password."""
     authority: Path | None = None
-    """The certificates of the CAs that sign the nodes' certificates. None disables TLS between
-    nodes."""
+    """The certificates of the CAs that sign the nodes' certificates. None for the clients'
+    port."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Contexts:
-    client: ssl.SSLContext
-    """For connections from clients."""
-    accepting: ssl.SSLContext | None
-    """For connections from other nodes."""
+    accepting: ssl.SSLContext
     dialing: ssl.SSLContext | None
     """For connections to other nodes."""
     validity: Validity | None
@@ -55,13 +52,10 @@ class Credentials:
         self.files = files
         self._seen = self._fingerprints()
         self._current = _read(files)
-        # Listening sockets keep these contexts. The SNI callbacks switch each new connection to the
+        # Listening sockets keep this context. The SNI callback switches each new connection to the
         # newest context.
-        self.for_clients = _read(files).client
-        self.for_clients.sni_callback = self._hand_to_client
-        self.for_peers = _read(files).accepting
-        if self.for_peers is not None:
-            self.for_peers.sni_callback = self._hand_to_peer
+        self.listening = _read(files).accepting
+        self.listening.sni_callback = self._hand_over
 
     @property
     def to_peers(self) -> ssl.SSLContext | None:
@@ -89,16 +83,10 @@ class Credentials:
         self._current = _read(self.files)
         self._seen = seen
 
-    def _hand_to_client(
+    def _hand_over(
         self, connection: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext
     ) -> None:
-        connection.context = self._current.client
-
-    def _hand_to_peer(
-        self, connection: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext
-    ) -> None:
-        if self._current.accepting is not None:
-            connection.context = self._current.accepting
+        connection.context = self._current.accepting
 
     def _fingerprints(self) -> tuple[object, ...]:
         files = self.files
@@ -111,12 +99,12 @@ class Credentials:
 
 def _read(files: TlsFiles) -> _Contexts:
     """Load all contexts. Raises `TlsError`."""
-    client = _with_certificate(files, ssl.Purpose.CLIENT_AUTH, ssl.TLSVersion.TLSv1_2)
+    # All nodes support TLS 1.3, so older versions are not needed between them.
+    oldest = ssl.TLSVersion.TLSv1_2 if files.authority is None else ssl.TLSVersion.TLSv1_3
+    accepting = _with_certificate(files, ssl.Purpose.CLIENT_AUTH, oldest)
     validity = shortest_validity(files.certificate.read_text("utf-8", "replace"))
     if files.authority is None:
-        return _Contexts(client, None, None, validity)
-    # All nodes support TLS 1.3, so older versions are not needed between them.
-    accepting = _with_certificate(files, ssl.Purpose.CLIENT_AUTH, ssl.TLSVersion.TLSv1_3)
+        return _Contexts(accepting, None, validity)
     dialing = _with_certificate(files, ssl.Purpose.SERVER_AUTH, ssl.TLSVersion.TLSv1_3)
     for context in (accepting, dialing):
         try:
@@ -126,7 +114,7 @@ def _read(files: TlsFiles) -> _Contexts:
                 f"{files.authority} contains no valid CA certificates: {_reason(error)}"
             ) from error
         context.verify_mode = ssl.CERT_REQUIRED
-    return _Contexts(client, accepting, dialing, validity)
+    return _Contexts(accepting, dialing, validity)
 
 
 def _with_certificate(

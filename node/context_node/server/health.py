@@ -15,6 +15,7 @@ from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
 from context_node.replication.shards import host_node
 from context_node.security.tls import Credentials
+from context_node.security.validity import Validity
 from context_node.storage.disk import DiskAccess
 
 logger = logging.getLogger("contextstore.node")
@@ -86,7 +87,7 @@ class HealthWatch:
         self._compare = compare
         self._refused: Callable[[], int] = lambda: 0
         self._paused: Callable[[], int] = lambda: 0
-        self._credentials: Credentials | None = None
+        self._credentials: Iterable[Credentials] = ()
         self._recent_rejections, self._recent_pauses = Recent(), Recent()
         self._failed_since: dict[Replica, float] = {}
         self._logged: frozenset[tuple[str, str]] = frozenset()
@@ -95,7 +96,7 @@ class HealthWatch:
         self,
         refused: Callable[[], int],
         paused: Callable[[], int],
-        credentials: Credentials | None,
+        credentials: Iterable[Credentials],
     ) -> None:
         """`refused` returns the number of requests that a limit has refused since the start,
         `paused` that of the policies' endpoints that are not called because they keep failing."""
@@ -152,15 +153,16 @@ class HealthWatch:
 
     def certificate_expires_at(self) -> float | None:
         """The Unix time at which the first certificate ends; None without TLS."""
-        validity = None if self._credentials is None else self._credentials.validity
-        return None if validity is None else validity.ends
+        return min((one.ends for one in self._validities()), default=None)
 
     def _is_certificate_expiring(self) -> bool:
-        validity = None if self._credentials is None else self._credentials.validity
-        if validity is None:
-            return False
-        soon_s = min(ENDING_S, ENDING_SHARE * (validity.ends - validity.begins))
-        return validity.ends - self._now_ms() / 1000 < soon_s
+        return any(
+            one.ends - self._now_ms() / 1000 < min(ENDING_S, ENDING_SHARE * (one.ends - one.begins))
+            for one in self._validities()
+        )
+
+    def _validities(self) -> list[Validity]:
+        return [one.validity for one in self._credentials if one.validity is not None]
 
     # --- measuring ----------------------------------------------------------------------------
 

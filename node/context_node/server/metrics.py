@@ -204,7 +204,7 @@ class HealthMetrics(Collector):
         )
         yield optional_gauge(
             "certificate_expiry_timestamp_seconds",
-            "Unix time at which the first certificate of tls_cert_file ends.",
+            "Unix time at which the first of the node's certificates ends.",
             node.health.certificate_expires_at(),
         )
         yield gauge(

@@ -6,6 +6,7 @@ Every setting that a running node uses is read here, so this file shows what a s
 import resource
 from collections.abc import Callable
 from dataclasses import replace
+from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
@@ -48,7 +49,7 @@ CONNECTIONS_MIN = 16
 
 
 def cluster_options(
-    settings: Settings, secrets: ClusterSecrets | None, credentials: Credentials | None = None
+    settings: Settings, secrets: ClusterSecrets | None, peer_tls: Credentials | None = None
 ) -> ClusterOptions | None:
     """The options for a cluster; None for a node without one. Raises CannotStart if an address is
     not valid."""
@@ -75,7 +76,7 @@ def cluster_options(
         leader_wait_s=leader_wait_s(settings),
         cluster_id=settings.cluster_id or "",
         renews=settings.renew_removed,
-        tls=credentials if settings.tls_ca_file is not None else None,
+        tls=peer_tls,
     )
 
 
@@ -109,14 +110,15 @@ def cluster_secrets(settings: Settings) -> ClusterSecrets | None:
         raise CannotStart(f"{error}.") from error
 
 
-def credentials(settings: Settings) -> Credentials | None:
-    """The node's certificate; None without TLS. Raises CannotStart if the files are not valid."""
-    if settings.tls_cert_file is None or settings.tls_key_file is None:
+def credentials(
+    certificate: Path | None, key: Path | None, authority: Path | None = None
+) -> Credentials | None:
+    """The certificate of a port; None without TLS. Raises CannotStart if the files are not
+    valid."""
+    if certificate is None or key is None:
         return None
     try:
-        return Credentials(
-            TlsFiles(settings.tls_cert_file, settings.tls_key_file, settings.tls_ca_file)
-        )
+        return Credentials(TlsFiles(certificate, key, authority))
     except TlsError as error:
         raise CannotStart(f"{error}.") from error
 
@@ -129,13 +131,13 @@ def cache_sizes(settings: Settings) -> CacheShares:
 def node_options(
     settings: Settings,
     secrets: ClusterSecrets | None = None,
-    credentials: Credentials | None = None,
+    peer_tls: Credentials | None = None,
 ) -> NodeOptions:
     """The options of the node. Raises CannotStart as `cluster_options` does."""
     caches = cache_sizes(settings)
     return NodeOptions(
         has_archive=settings.has_archive,
-        cluster=cluster_options(settings, secrets, credentials),
+        cluster=cluster_options(settings, secrets, peer_tls),
         version=__version__,
         data_dir=str(settings.data_dir),
         name=settings.node_name,

@@ -31,6 +31,8 @@ from context_node.config.settings import Settings
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.api.requests import ListContexts
 from context_node.http.server import HttpServer, serve
+from context_node.security.api_keys import KeyRing
+from context_node.security.cluster_secrets import ClusterSecrets
 from context_node.security.tls import Credentials
 from context_node.server import options
 from context_node.server.assembly import build_archiver, build_compactors, build_http_api, now_ms
@@ -107,15 +109,23 @@ def log_internal_error(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]
 async def run(settings: Settings, *, is_dev: bool) -> int:
     """As `run_process`, in the running event loop."""
     shutdown = Shutdown()
-    credentials = options.credentials(settings)
+    client_tls = options.credentials(settings.tls_cert_file, settings.tls_key_file)
+    peer_tls = options.credentials(
+        settings.peer_tls_cert_file, settings.peer_tls_key_file, settings.peer_tls_ca_file
+    )
     secrets = options.cluster_secrets(settings)
     keyring = options.key_ring(settings, secrets)
     # `is not None`, as an empty key ring is false but its file must be watched too.
-    named = {"keys": keyring, "certificate": credentials, "cluster_secret": secrets}
-    files = [Reloaded(name, one) for name, one in named.items() if one is not None]
+    named: list[tuple[str, KeyRing | Credentials | ClusterSecrets | None]] = [
+        ("keys", keyring),
+        ("certificate", client_tls),
+        ("certificate", peer_tls),
+        ("cluster_secret", secrets),
+    ]
+    files = [Reloaded(name, one) for name, one in named if one is not None]
     listen_to_signals(shutdown, files)
     node = Node(
-        options.node_options(settings, secrets, credentials),
+        options.node_options(settings, secrets, peer_tls),
         now_ms=now_ms,
         random_bytes=os.urandom,
         on_fatal=shutdown.failed,
@@ -125,7 +135,7 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
     http_api = build_http_api(settings, node, keyring, secrets, archive_metrics, compactors)
     # Listen before the node is ready, so that probes find a live process and clients get the reason
     # for the wait.
-    server = await listen(http_api, settings, credentials)
+    server = await listen(http_api, settings, client_tls)
     if node.cluster is not None:
         node.cluster.membership.advertise(options.client_url(settings, server.port))
     files_watch = asyncio.create_task(watch_files(files), name="files")
@@ -133,7 +143,7 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
     node.health.use(
         lambda: server.environment.metrics.refused_overload,
         compactors.paused_count,
-        credentials,
+        [one for one in (client_tls, peer_tls) if one is not None],
     )
     services: list[asyncio.Task[None]] = []
     try:
@@ -182,7 +192,7 @@ async def listen(
             app,
             settings.host,
             settings.port,
-            credentials.for_clients if credentials is not None else None,
+            credentials.listening if credentials is not None else None,
         )
     except OSError as error:
         where = f"{settings.host}:{settings.port}"

@@ -149,7 +149,7 @@ class Transport:
     async def listen(self, host: str, port: int) -> int:
         """Accept connections. Port 0 chooses a free port on the host's first address. Returns the
         port. Raises `OSError`."""
-        tls = self._tls_options(self._tls.for_peers if self._tls is not None else None)
+        tls = self._tls_options(self._tls.listening if self._tls is not None else None)
         self._server = await asyncio.get_running_loop().create_server(
             self._incoming, host, port, **tls
         )

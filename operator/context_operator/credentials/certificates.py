@@ -36,8 +36,20 @@ class BadCertificate(Exception):
 def make_authority(name: str, now: datetime) -> Pair:
     """Create an authority that signs certificates of nodes, but no further authorities (RFC 5280
     §4.2.1.9, path length 0)."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    subject = _name(name)
+    return _authority(_name(name), ec.generate_private_key(ec.SECP256R1()), now)
+
+
+def renew_authority(authority: Pair, now: datetime) -> Pair:
+    """The authority with a new life if less than a third is left, else unchanged. It keeps name and
+    key, so clients that have the old certificate work until that expires. Raises `ValueError` or
+    `TypeError` if it is invalid."""
+    found = _first(authority.certificate)
+    if not _is_due(found, now):
+        return authority
+    return _authority(found.subject, _signing_key(authority), now)
+
+
+def _authority(subject: x509.Name, key: ec.EllipticCurvePrivateKey, now: datetime) -> Pair:
     builder = _builder(subject, subject, key, now, AUTHORITY_DAYS)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     builder = builder.add_extension(_usage(signs_certificates=True), critical=True)
@@ -49,8 +61,7 @@ def issue(authority: Pair, hosts: Iterable[str], now: datetime) -> Pair:
     may be `*`, and IP addresses."""
     hosts = list(hosts)
     signer = x509.load_pem_x509_certificate(authority.certificate.encode())
-    signing_key = serialization.load_pem_private_key(authority.key.encode(), password=None)
-    assert isinstance(signing_key, ec.EllipticCurvePrivateKey)
+    signing_key = _signing_key(authority)
     key = ec.generate_private_key(ec.SECP256R1())
     builder = _builder(_name(hosts[0]), signer.subject, key, now, CERTIFICATE_DAYS)
     identifier = x509.AuthorityKeyIdentifier.from_issuer_public_key(signing_key.public_key())
@@ -77,16 +88,11 @@ def is_good(pair: Pair, authority: str, hosts: Iterable[str], now: datetime) -> 
         _check_form(pair, authority, hosts, now)
     except BadCertificate:
         return False
-    found = _first(pair.certificate)
-    return (
-        now
-        < found.not_valid_after_utc - (found.not_valid_after_utc - found.not_valid_before_utc) / 3
-    )
+    return not _is_due(_first(pair.certificate), now)
 
 
 def check(pair: Pair, authority: str, hosts: Iterable[str], now: datetime) -> None:
-    """Check that nodes can authenticate with a certificate, under these names and to clients that
-    trust these authorities.
+    """Check that clients that trust these authorities accept a certificate under these names.
 
     Takes some milliseconds and writes temporary files. Raises `BadCertificate`.
     """
@@ -110,7 +116,6 @@ def _check_form(pair: Pair, authority: str, hosts: Iterable[str], now: datetime)
         raise BadCertificate(
             f"tls.crt does not name {', '.join(missing)} among its subject alternative names."
         )
-    _check_usage(found)
     _check_chain(pair.certificate, authority)
 
 
@@ -124,16 +129,16 @@ def join(*pems: str) -> str:
     return "".join(f"{block}\n" for block in blocks("\n".join(pems)))
 
 
-def _check_usage(found: x509.Certificate) -> None:
-    try:
-        usages = found.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
-    except x509.ExtensionNotFound:
-        return
-    if lacks := [name for usage, name in USAGES if usage not in usages]:
-        raise BadCertificate(
-            f"tls.crt cannot be used for {' and '.join(lacks)}, but nodes are servers and clients"
-            " of each other."
-        )
+def _is_due(found: x509.Certificate, now: datetime) -> bool:
+    life = found.not_valid_after_utc - found.not_valid_before_utc
+    return now >= found.not_valid_after_utc - life / 3
+
+
+def _signing_key(authority: Pair) -> ec.EllipticCurvePrivateKey:
+    key = serialization.load_pem_private_key(authority.key.encode(), password=None)
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise TypeError("its key is no ECDSA key")
+    return key
 
 
 def _check_chain(certificate: str, authority: str) -> None:
@@ -147,8 +152,8 @@ def _check_chain(certificate: str, authority: str) -> None:
         ) from error
     if not trusted:
         raise BadCertificate(
-            "ca.crt is missing: nodes need the certificates of the authorities to verify each"
-            " other."
+            "ca.crt is missing: the operator and apps need the certificates of the authorities to"
+            " verify the nodes."
         )
     last = chain[0]
     for _ in range(len(chain) + 1):
@@ -162,7 +167,7 @@ def _check_chain(certificate: str, authority: str) -> None:
 
 
 def _check_handshake(pair: Pair, authority: str) -> None:
-    """Connect two nodes with this certificate in memory. This finds all other reasons for which
+    """Connect a client to this certificate in memory. This finds all other reasons for which
     OpenSSL rejects a certificate, before the nodes get it."""
     with tempfile.TemporaryDirectory() as folder:
         paths = {name: Path(folder) / name for name in ("crt", "key", "ca")}
@@ -171,35 +176,27 @@ def _check_handshake(pair: Pair, authority: str) -> None:
         for name, text in (("crt", pair.certificate), ("key", pair.key), ("ca", authority)):
             paths[name].write_text(text)
         try:
-            contexts = [
-                ssl.SSLContext(protocol)
-                for protocol in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT)
-            ]
-            for context in contexts:
-                context.minimum_version = ssl.TLSVersion.TLSv1_3
-                context.load_cert_chain(paths["crt"], paths["key"], password="")
-                context.load_verify_locations(paths["ca"])
-                context.verify_mode = ssl.CERT_REQUIRED
-            contexts[1].check_hostname = False
-            _meet(*contexts)
+            server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            server.load_cert_chain(paths["crt"], paths["key"], password="")
+            client = ssl.create_default_context(cafile=paths["ca"])
+            client.check_hostname = False
+            _meet(server, client)
         except (ssl.SSLError, ValueError) as error:
             reason = (
                 getattr(error, "verify_message", "") or getattr(error, "reason", "") or str(error)
             )
             raise BadCertificate(
-                f"nodes would not accept it from each other: {reason.replace('_', ' ').lower()}."
+                f"clients would not accept it: {reason.replace('_', ' ').lower()}."
             ) from None
 
 
 def _meet(accepting: ssl.SSLContext, dialing: ssl.SSLContext) -> None:
-    """Make a TLS handshake and send a byte in each direction, because a TLS 1.3 client learns only
-    then that it was refused. Raises `ssl.SSLError`."""
+    """Make a TLS handshake. Raises `ssl.SSLError`."""
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    sides = [accepting.wrap_bio(up, down, server_side=True), dialing.wrap_bio(down, up)]
-    for step in ("do_handshake", "do_handshake", "do_handshake", "write", "read"):
-        for side in reversed(sides):
-            with suppress(ssl.SSLWantReadError):
-                getattr(side, step)(*([b"x"] if step == "write" else []))
+    sides = [dialing.wrap_bio(down, up), accepting.wrap_bio(up, down, server_side=True)]
+    for side in sides * 3:
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
 
 
 def _is_signed(found: x509.Certificate, by: x509.Certificate) -> bool:
@@ -273,9 +270,3 @@ def _key_pem(key: ec.EllipticCurvePrivateKey) -> str:
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     ).decode()
-
-
-USAGES = (
-    (ExtendedKeyUsageOID.SERVER_AUTH, "servers"),
-    (ExtendedKeyUsageOID.CLIENT_AUTH, "clients"),
-)

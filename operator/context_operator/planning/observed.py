@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from context_node.health.cluster_view import ClusterView, NodeView, SelfView, ShardView
 from context_operator.resources import names
-from context_operator.resources.spec import Cluster, Object
+from context_operator.resources.spec import Cluster, Object, TlsSpec
 from context_operator.resources.statefulset import restart_hash
 
 UNSCHEDULABLE = "Unschedulable"
@@ -57,6 +57,8 @@ class Pod:
     """Kubernetes' reason why the pod does not run; empty if nothing is wrong."""
     is_restarting: bool = False
     """Whether it starts or stops, within the normal time for that."""
+    is_tls: bool = False
+    """Whether it serves clients with TLS."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,6 +160,7 @@ def parse_pod(
         state="" if own is None else own.state,
         cluster_id="" if own is None else own.cluster_id,
         error=error,
+        is_tls=has_tls(meta),
         is_restarting=_is_restarting(meta, status, conditions, now, error),
     )
 
@@ -212,20 +215,40 @@ def _error(status: Object, conditions: Mapping[str, Object]) -> str:
 
 
 def pod_addresses(cluster: str, pods: Iterable[Object]) -> dict[int, str]:
-    """The addresses of the pods by ordinal, those of ready pods first."""
+    """The URLs of the pods by ordinal, those of ready pods first."""
     found: list[tuple[bool, int, str]] = []
     for pod in pods:
         state = parse_pod(cluster, pod)
         address = (pod.get("status") or {}).get("podIP")
         if state is not None and address:
-            found.append(
-                (
-                    not state.is_ready or state.is_deleting,
-                    state.ordinal,
-                    f"[{address}]" if ":" in address else address,
-                )
-            )
+            host = f"[{address}]" if ":" in address else address
+            url = f"{'https' if state.is_tls else 'http'}://{host}:{names.CLIENT_PORT}"
+            found.append((not state.is_ready or state.is_deleting, state.ordinal, url))
     return {ordinal: address for _, ordinal, address in sorted(found)}
+
+
+def has_tls(meta: Object) -> bool:
+    """Whether a pod with this metadata serves clients with TLS."""
+    return (meta.get("annotations") or {}).get(names.SCHEME) == "https"
+
+
+def serves_plain(stateful_set: Object | None, pods: Iterable[Object]) -> bool:
+    """Whether the cluster has a StatefulSet, and neither that nor a pod has TLS for clients."""
+    return stateful_set is not None and not any(
+        has_tls(one["metadata"]) for one in (stateful_set["spec"]["template"], *pods)
+    )
+
+
+def offers_tls(cluster: Cluster, observed: Observed) -> bool:
+    """Whether apps should use TLS. After a change of `spec.tls`, the answer changes when the first
+    pod is ready with the new setting."""
+    offered = {pod.is_tls for pod in observed.pods if pod.is_ready}
+    return offered.pop() if len(offered) == 1 else cluster.spec.is_tls
+
+
+def without_tls(cluster: Cluster) -> Cluster:
+    """The cluster without TLS for clients."""
+    return replace(cluster, spec=replace(cluster.spec, tls=TlsSpec()))
 
 
 def choose_image(cluster: Cluster, stateful_set: Object | None, default_image: str) -> str:

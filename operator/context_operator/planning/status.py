@@ -11,7 +11,7 @@ from typing import Any
 from context_node.health.cluster_view import NodeView
 from context_node.health.conditions import ABSENT
 from context_operator.planning import archive_health, health, wording
-from context_operator.planning.observed import Desired, Observed
+from context_operator.planning.observed import Desired, Observed, offers_tls
 from context_operator.planning.scaling import KEEPS_FACTOR, smallest_size
 from context_operator.planning.shortfall import SILENCE, find_shortfall
 from context_operator.planning.steps import Diagnosis, ReconcileOutcome
@@ -40,7 +40,7 @@ def build_status(
         ),
         "image": outcome.image,
         "clusterId": observed.cluster_id or cluster.status.get("clusterId", ""),
-        "endpoints": _endpoints(cluster),
+        "endpoints": _endpoints(cluster, offers_tls(cluster, observed)),
         "operation": operation,
         "rebalance": {"movesLeft": outcome.moves_left or 0, "blocked": list(outcome.blocked[:16])},
         "conditions": merged(
@@ -76,13 +76,12 @@ def build_status(
     return status
 
 
-def _endpoints(cluster: Cluster) -> Object:
+def _endpoints(cluster: Cluster, is_tls: bool) -> Object:
     meta, ref = cluster.metadata, cluster.spec.auth.api_keys_secret_ref
-    scheme = "https" if cluster.spec.is_tls else "http"
     return {
-        "client": f"{scheme}://{meta.name}.{meta.namespace}.svc:{names.CLIENT_PORT}",
+        "client": names.client_url(cluster, is_tls=is_tls),
         "apiKeySecret": ref.name if ref is not None else names.api_key(meta.name),
-        **({"caConfigMap": names.authority(meta.name)} if cluster.spec.is_tls else {}),
+        **({"caConfigMap": names.authority(meta.name)} if is_tls else {}),
     }
 
 

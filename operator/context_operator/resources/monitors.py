@@ -4,8 +4,8 @@ from context_operator.resources import alerts, names
 from context_operator.resources.spec import Cluster, Object
 
 
-def pod_monitor(cluster: Cluster) -> Object:
-    """PodMonitor NAME."""
+def pod_monitor(cluster: Cluster, *, has_tls_pods: bool = False) -> Object:
+    """PodMonitor NAME. Each pod is scraped with its own scheme."""
     name = cluster.metadata.name
     trusts = {
         "ca": {"configMap": {"name": names.authority(name), "key": "ca.crt"}},
@@ -29,9 +29,16 @@ def pod_monitor(cluster: Cluster) -> Object:
                         {
                             "sourceLabels": ["__meta_kubernetes_pod_name"],
                             "targetLabel": "instance",
-                        }
+                        },
+                        {
+                            "sourceLabels": [
+                                "__meta_kubernetes_pod_annotation_contextstore_dev_scheme"
+                            ],
+                            "regex": "(https?)",
+                            "targetLabel": "__scheme__",
+                        },
                     ],
-                    **(tls if cluster.spec.is_tls else {}),
+                    **(tls if cluster.spec.is_tls or has_tls_pods else {}),
                 }
             ],
             "podTargetLabels": ["app.kubernetes.io/instance"],

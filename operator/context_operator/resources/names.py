@@ -17,6 +17,7 @@ SECRET_FILE = "secret"
 ARCHIVE_DIR = "/etc/contextstore/archive"
 ARCHIVE_FILE = "uri"
 TLS_DIR = "/etc/contextstore/tls"
+PEER_TLS_DIR = "/etc/contextstore/peer-tls"
 COMPACTOR_KEYS_DIR = "/etc/contextstore/compactor-keys"
 FOR_POLICIES = f"{GROUP}/for-policies"
 """Label of a Secret that policies may use. Without it, anyone who may create a policy could send
@@ -26,6 +27,8 @@ SINCE = f"{GROUP}/since"
 RESTART_HASH = f"{GROUP}/restart-hash"
 """Annotation of a pod: the hash of the settings that it was started with. Pods are restarted only
 if the hash of the current settings differs."""
+SCHEME = f"{GROUP}/scheme"
+"""Annotation of a pod: `http` or `https`. Pods differ while TLS for clients is switched."""
 FILES = f"{GROUP}/files"
 """Annotation of a pod: a hash of its mounted credentials. A change makes kubelet update the files
 at once, not after a minute."""
@@ -69,8 +72,8 @@ def keys(cluster: str) -> str:
 
 
 def tls(cluster: str) -> str:
-    """The Secret with the certificate that pods mount. Not NAME-tls, because users often have a
-    Secret of that name."""
+    """The Secret with the certificate that pods show to clients. Not NAME-tls, because users often
+    have a Secret of that name."""
     return f"{cluster}-node-tls"
 
 
@@ -80,8 +83,18 @@ def authority(cluster: str) -> str:
 
 
 def authority_key(cluster: str) -> str:
-    """The Secret with the key of the cluster's own authority."""
+    """The Secret with the key of the authority of mode SelfSigned."""
     return f"{cluster}-ca-key"
+
+
+def peer_tls(cluster: str) -> str:
+    """The Secret with the certificate that pods show to each other."""
+    return f"{cluster}-peer-tls"
+
+
+def peer_authority_key(cluster: str) -> str:
+    """The Secret with the key of the authority that signs `peer_tls`."""
+    return f"{cluster}-peer-authority"
 
 
 def issued(cluster: str) -> str:
@@ -129,6 +142,12 @@ def host(cluster: str, namespace: str, ordinal: int) -> str:
     return f"{pod(cluster, ordinal)}.{peers(cluster)}.{namespace}.svc"
 
 
+def client_url(cluster: Cluster, *, is_tls: bool) -> str:
+    """The URL of the Service."""
+    meta = cluster.metadata
+    return f"{'https' if is_tls else 'http'}://{meta.name}.{meta.namespace}.svc:{CLIENT_PORT}"
+
+
 def selector(cluster: str) -> dict[str, str]:
     """Labels that select exactly the pods of this cluster."""
     return {
@@ -144,6 +163,15 @@ def labels(cluster: str) -> dict[str, str]:
         "app.kubernetes.io/managed-by": MANAGER,
         "app.kubernetes.io/part-of": "contextstore",
     }
+
+
+def is_ours(found: dict[str, Any], cluster: str) -> bool:
+    """Whether an object was created for this cluster."""
+    held: dict[str, str] = found["metadata"].get("labels") or {}
+    return (
+        held.get("app.kubernetes.io/managed-by") == MANAGER
+        and held.get("app.kubernetes.io/instance") == cluster
+    )
 
 
 def metadata(

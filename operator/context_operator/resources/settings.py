@@ -12,7 +12,7 @@ pod."""
 def environment(cluster: Cluster) -> list[Object]:
     """The variables of the nodes' container.
 
-    They are part of the pods, not of a ConfigMap: a container thstablearts must not get settings
+    They are part of the pods, not of a ConfigMap: a container that restarts must not get settings
     before the rolling update reaches its pod.
     """
     return [
@@ -21,11 +21,17 @@ def environment(cluster: Cluster) -> list[Object]:
     ]
 
 
-def tls_files() -> dict[str, str]:
-    """The settings that enable TLS."""
+def tls_files(cluster: Cluster) -> dict[str, str]:
+    """The settings of TLS: always between nodes, and for clients on request."""
+    for_clients = {
+        "tls_cert_file": f"{names.TLS_DIR}/tls.crt",
+        "tls_key_file": f"{names.TLS_DIR}/tls.key",
+    }
     return {
-        f"tls_{name}_file": f"{names.TLS_DIR}/{file}"
-        for name, file in (("cert", "tls.crt"), ("key", "tls.key"), ("ca", "ca.crt"))
+        "peer_tls_cert_file": f"{names.PEER_TLS_DIR}/tls.crt",
+        "peer_tls_key_file": f"{names.PEER_TLS_DIR}/tls.key",
+        "peer_tls_ca_file": f"{names.PEER_TLS_DIR}/ca.crt",
+        **(for_clients if cluster.spec.is_tls else {}),
     }
 
 
@@ -81,7 +87,7 @@ def settings(cluster: Cluster) -> dict[str, str]:
         "rebalance": "manual",
         "renew_removed": "true",
         "api_keys_file": f"{names.KEYS_DIR}/{names.KEYS_FILE}",
-        **(tls_files() if spec.is_tls else {}),
+        **tls_files(cluster),
         **archive(cluster),
         "log_format": "json",
         "drain_s": "5",

@@ -133,6 +133,10 @@ def pod_template(cluster: Cluster, image: str, *, assigns_user: bool = False) ->
                 },
             },
             {"name": "tmp", "emptyDir": {}},
+            {
+                "name": "peer-tls",
+                "secret": {"secretName": names.peer_tls(meta.name), "defaultMode": 0o440},
+            },
             *(
                 [
                     {
@@ -162,6 +166,7 @@ def pod_template(cluster: Cluster, image: str, *, assigns_user: bool = False) ->
             "labels": {**template.labels, **names.labels(meta.name)},
             "annotations": {
                 **template.annotations,
+                names.SCHEME: "https" if spec.is_tls else "http",
                 names.RESTART_HASH: restart_hash(cluster, image),
             },
         },
@@ -264,6 +269,7 @@ def container(cluster: Cluster, image: str) -> Object:
                 "readOnly": True,
             },
             {"name": "tmp", "mountPath": "/tmp"},
+            {"name": "peer-tls", "mountPath": names.PEER_TLS_DIR, "readOnly": True},
             *(
                 [{"name": "tls", "mountPath": names.TLS_DIR, "readOnly": True}]
                 if spec.is_tls

@@ -15,14 +15,19 @@ class Pair:
 
 
 def hosts_needed(cluster: Cluster) -> list[str]:
-    """The host names that every certificate must have: those of the pods, by which nodes and
-    clients connect to a node, and that of the Service."""
+    """The host names that every certificate for clients must have: those of the Service and the
+    pods."""
     meta = cluster.metadata
-    return [f"{meta.name}.{meta.namespace}.svc", f"*.{names.peers(meta.name)}.{meta.namespace}.svc"]
+    return [f"{meta.name}.{meta.namespace}.svc", pod_hosts(cluster)]
+
+
+def pod_hosts(cluster: Cluster) -> str:
+    """The host names of all pods, as a wildcard."""
+    return f"*.{names.peers(cluster.metadata.name)}.{cluster.metadata.namespace}.svc"
 
 
 def hosts(cluster: Cluster) -> list[str]:
-    """All host names of a certificate that the operator issues."""
+    """All host names of a certificate for clients that the operator issues."""
     meta = cluster.metadata
     also = [f"{name}.cluster.local" for name in hosts_needed(cluster)]
     return [
@@ -36,14 +41,12 @@ def hosts(cluster: Cluster) -> list[str]:
     ]
 
 
-def secret(cluster: Cluster, pair: Pair, trust: str, since: str) -> Object:
-    """Secret NAME-node-tls, which the pods mount. `since` is the time of its last change."""
+def secret(cluster: Cluster, name: str, pair: Pair, trust: str, since: str) -> Object:
+    """A certificate that the pods mount. `since` is the time of its last change."""
     return {
         "apiVersion": "v1",
         "kind": "Secret",
-        "metadata": names.metadata(
-            cluster, names.tls(cluster.metadata.name), annotations={names.SINCE: since}
-        ),
+        "metadata": names.metadata(cluster, name, annotations={names.SINCE: since}),
         "type": "kubernetes.io/tls",
         "stringData": {"tls.crt": pair.certificate, "tls.key": pair.key, "ca.crt": trust},
     }
@@ -59,13 +62,13 @@ def authority(cluster: Cluster, trust: str) -> Object:
     }
 
 
-def authority_key(cluster: Cluster, pair: Pair) -> Object:
-    """Secret NAME-ca-key: the cluster's own authority, which no pod mounts. Create it once, and
-    never replace it."""
+def authority_key(cluster: Cluster, name: str, pair: Pair) -> Object:
+    """An authority of the operator, which no pod mounts. Create it once, and never replace its
+    key."""
     return {
         "apiVersion": "v1",
         "kind": "Secret",
-        "metadata": names.metadata(cluster, names.authority_key(cluster.metadata.name)),
+        "metadata": names.metadata(cluster, name),
         "stringData": {"ca.crt": pair.certificate, "ca.key": pair.key},
     }
 
@@ -81,7 +84,7 @@ def certificate(cluster: Cluster) -> Object:
         "spec": {
             "secretName": names.issued(name),
             "dnsNames": [host for host in hosts(cluster) if host != "127.0.0.1"],
-            "usages": ["digital signature", "server auth", "client auth"],
+            "usages": ["digital signature", "server auth"],
             "privateKey": {"algorithm": "ECDSA", "size": 256, "rotationPolicy": "Always"},
             "issuerRef": {}
             if issuer is None

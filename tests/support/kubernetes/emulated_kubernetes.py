@@ -13,6 +13,8 @@ import itertools
 import json
 import random
 import re
+import ssl
+import tempfile
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from typing import Any
@@ -21,6 +23,7 @@ import msgspec
 from aiohttp import web
 
 from context_node.placement.model import AddLearner, Promote, Remove, TransferLeader
+from context_operator.credentials.entries import entries
 from context_operator.resources import names
 from support.kubernetes.operated_cluster import World
 
@@ -239,6 +242,7 @@ class EmulatedCluster:
             stack,
         )
         self._addresses: dict[int, str] = {}
+        self._servers: dict[int, AsyncExitStack] = {}
         self._key_files: dict[int, tuple[str, str]] = {}
         """By ordinal: the annotation of the pod when it last read its key file, and the file."""
         self._block = f"127.{random.randint(1, 254)}.{random.randint(1, 254)}"
@@ -315,14 +319,7 @@ class EmulatedCluster:
                 "labels": labels,
             }
             kube.put({"kind": "PersistentVolumeClaim", "metadata": body, "spec": claim["spec"]})
-        if ordinal not in self._addresses:
-            self._addresses[ordinal] = f"{self._block}.{ordinal + 1}"
-            await _serve(
-                self._stack,
-                lambda request: self._respond(ordinal, request),
-                self._addresses[ordinal],
-                names.CLIENT_PORT,
-            )
+        await self._listen(ordinal, meta["annotations"][names.SCHEME] == "https")
         about = {
             **copy.deepcopy(meta),
             "name": names.pod(self._name, ordinal),
@@ -338,6 +335,27 @@ class EmulatedCluster:
             self.world.broken.add(ordinal)
             return
         self.world.pods[ordinal] = meta["annotations"][names.RESTART_HASH]
+
+    async def _listen(self, ordinal: int, is_tls: bool) -> None:
+        """Start the server of a new pod. With TLS it shows the present certificate."""
+        if ordinal not in self._addresses:
+            self._addresses[ordinal] = f"{self._block}.{ordinal + 1}"
+            self._servers[ordinal] = await self._stack.enter_async_context(AsyncExitStack())
+        await self._servers[ordinal].aclose()
+        context = None
+        if is_tls:
+            held = entries(self._kubernetes.get("Secret", self._namespace, names.tls(self._name)))
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            with tempfile.NamedTemporaryFile("w") as file:
+                print(held["tls.crt"], held["tls.key"], sep="", file=file, flush=True)
+                context.load_cert_chain(file.name)
+        await _serve(
+            self._servers[ordinal],
+            lambda request: self._respond(ordinal, request),
+            self._addresses[ordinal],
+            names.CLIENT_PORT,
+            context,
+        )
 
     # --- a node's admin API -------------------------------------------------------------------
 
@@ -483,9 +501,10 @@ async def _serve(
     handler: Callable[[web.Request], Awaitable[web.Response]],
     host: str,
     port: int,
+    tls: ssl.SSLContext | None = None,
 ) -> str:
     runner = web.ServerRunner(web.Server(handler))  # type: ignore[arg-type]
     await runner.setup()
     stack.push_async_callback(runner.cleanup)
-    await web.TCPSite(runner, host, port).start()
+    await web.TCPSite(runner, host, port, ssl_context=tls).start()
     return f"http://{host}:{runner.addresses[0][1]}"

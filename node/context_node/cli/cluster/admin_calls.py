@@ -18,7 +18,7 @@ from context_node.admin.client import AdminClient, AdminError, TlsOptions
 from context_node.cli.cluster import secret_file
 from context_node.cli.cluster.secret_file import SecretFileError
 from context_node.cli.cluster.text import comparison_text, shard_name, status_text
-from context_node.cli.remote.own_node import own_key, own_tls
+from context_node.cli.remote.own_node import own_key, trusted
 from context_node.health.cluster_view import ClusterView, cluster_info
 from context_node.health.headline import headline, is_healthy
 from context_node.placement.planner import MOVES_MAX, plan
@@ -36,8 +36,8 @@ STUCK_LOOKS = 6
 @asynccontextmanager
 async def connected(url: str, key: str | None) -> AsyncIterator[AdminClient]:
     """A client of the admin API."""
-    trusted = own_tls(url)
-    tls = None if trusted is None else TlsOptions(trusted)
+    context = trusted(url)
+    tls = None if context is None else TlsOptions(context)
     try:
         async with AdminClient(url, key or own_key(url), tls=tls) as admin:
             yield admin

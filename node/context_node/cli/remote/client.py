@@ -20,7 +20,7 @@ from yarl import URL
 
 from context_node.backoff import Backoff
 from context_node.cli.remote.options import DEFAULT_URL
-from context_node.cli.remote.own_node import own_key, own_tls
+from context_node.cli.remote.own_node import own_key, trusted
 from context_node.server.exits import CannotStart, WorkFailed
 
 ATTEMPTS_MAX = 8
@@ -208,7 +208,7 @@ async def connected(url: str, key: str | None, connections: int) -> AsyncIterato
     headers = {"Authorization": f"Bearer {key}"} if key else {}
     async with aiohttp.ClientSession(
         headers=headers,
-        connector=aiohttp.TCPConnector(limit=connections, ssl=own_tls(url) or True),
+        connector=aiohttp.TCPConnector(limit=connections, ssl=trusted(url) or True),
         timeout=aiohttp.ClientTimeout(total=TIMEOUT_S),
     ) as session:
         client = Client(session, base_url(url))

@@ -37,6 +37,20 @@ def own_key(url: str) -> str | None:
         raise CannotStart(f"{error}. Or give an API key with --key.") from error
 
 
+def trusted(url: str) -> ssl.SSLContext | None:
+    """Trusts the node at `url`, if it is this machine's or `CONTEXTSTORE_CA_CERT` has authorities
+    as PEM text. None means the system's authorities. Raises `CannotStart`."""
+    own, authorities = own_tls(url), os.environ.get("CONTEXTSTORE_CA_CERT", "").strip()
+    if own is not None or not authorities:
+        return own
+    try:
+        return ssl.create_default_context(cadata=authorities)
+    except (ssl.SSLError, TypeError) as error:
+        raise CannotStart(
+            f"CONTEXTSTORE_CA_CERT must be the text of a PEM file, not its path: {error}."
+        ) from error
+
+
 def own_tls(url: str) -> ssl.SSLContext | None:
     """Trusts exactly the certificate of this machine's node, whose name is never 127.0.0.1. None if
     `url` is another machine, or without a certificate."""

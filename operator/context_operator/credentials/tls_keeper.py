@@ -1,0 +1,201 @@
+"""Keeps the two certificates of a cluster's nodes: one for other nodes, and one for clients.
+
+They have separate authorities, so no change of `spec.tls` affects a connection between nodes. A new
+authority is trusted before any node shows a certificate of it, and the old one until no node does.
+"""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from context_operator.applier import Applies
+from context_operator.credentials import certificates
+from context_operator.credentials.certificates import BadCertificate
+from context_operator.credentials.entries import Unusable, entries
+from context_operator.kube_client import KubeClient, KubeError
+from context_operator.resources import names, tls
+from context_operator.resources.spec import Cluster, Object
+from context_operator.resources.tls import Pair
+
+SETTLE = timedelta(minutes=3)
+"""Time after which every node has read a changed file: kubelet updates files in little more than a
+minute, and nodes check them every second."""
+
+
+CHECK_AGAIN = timedelta(minutes=10)
+"""Time after which a valid certificate is checked again, because it can expire."""
+
+
+@dataclass(frozen=True, slots=True)
+class Shown:
+    """What nodes mount: a certificate with its key, and the trusted authorities. `since` is the
+    time of the last change (RFC 3339)."""
+
+    pair: Pair
+    trust: str
+    since: str
+
+
+class TlsKeeper:
+    """Keeps a cluster's certificates. The arguments are those of `CredentialKeeper`."""
+
+    def __init__(
+        self,
+        kube: KubeClient,
+        now: Callable[[], str],
+        apply: Applies,
+        crash: Callable[[str], Awaitable[None]],
+    ) -> None:
+        self._kube, self._now, self._apply, self._crash = kube, now, apply, crash
+        self._passed: tuple[Pair, str, datetime] | None = None
+        """The last valid certificate of the user, its authority, and the time of the check."""
+
+    async def keep_for_peers(self, cluster: Cluster) -> None:
+        """Create or renew the certificate for other nodes. Raises `Unusable`, `Foreign`."""
+        name, now = cluster.metadata.name, datetime.fromisoformat(self._now())
+        shown = parse_tls_secret(await self._get("Secret", cluster, names.peer_tls(name)))
+        pair, authority = await self._self_signed(
+            cluster, names.peer_authority_key(name), [tls.pod_hosts(cluster)], shown, now
+        )
+        await self._show(cluster, names.peer_tls(name), rotate(shown, pair, authority, now))
+
+    async def keep_for_clients(self, cluster: Cluster, *, is_in_use: bool) -> str:
+        """Create or renew the certificate of `spec.tls`. Returns a sentence while the nodes must
+        still show the previous one. That is not necessary unless it `is_in_use`. Raises `Unusable`,
+        `Foreign`."""
+        name, now = names.tls(cluster.metadata.name), datetime.fromisoformat(self._now())
+        shown = parse_tls_secret(await self._get("Secret", cluster, name))
+        pair, authority = await self._given(cluster, shown, now, is_in_use)
+        if not is_in_use and shown is not None and shown.pair != pair:
+            shown = None
+        turned = rotate(shown, pair, authority, now)
+        await self._show(cluster, name, turned)
+        await self._apply(tls.authority(cluster, turned.trust))
+        if turned.pair == pair:
+            return ""
+        return (
+            "The nodes get a certificate of another authority at"
+            f" {datetime.fromisoformat(turned.since) + SETTLE:%H:%M:%S} UTC. Apps must read"
+            f" ConfigMap {names.authority(cluster.metadata.name)}, or the Secret of their"
+            " ContextKey, again before that."
+        )
+
+    async def _show(self, cluster: Cluster, name: str, shown: Shown) -> None:
+        await self._apply(tls.secret(cluster, name, shown.pair, shown.trust, shown.since))
+
+    async def _given(
+        self, cluster: Cluster, shown: Shown | None, now: datetime, is_in_use: bool
+    ) -> tuple[Pair, str]:
+        """The certificate that nodes should use, and its authority."""
+        if cluster.spec.tls.mode == "SelfSigned":
+            signer = names.authority_key(cluster.metadata.name)
+            return await self._self_signed(cluster, signer, tls.hosts(cluster), shown, now)
+        name = await self._secret_with_certificate(cluster)
+        found = await self._get("Secret", cluster, name)
+        if found is None:
+            waits = (
+                "cert-manager has not created it yet"
+                if cluster.spec.tls.mode == "CertManager"
+                else "create it, or choose another spec.tls.mode"
+            )
+            raise Unusable(f"Secret {name} with the nodes' certificate does not exist: {waits}.")
+        held = entries(found)
+        pair, authority = (
+            Pair(held.get("tls.crt", ""), held.get("tls.key", "")),
+            held.get("ca.crt", ""),
+        )
+        try:
+            if (
+                self._passed is None
+                or self._passed[:2] != (pair, authority)
+                or now >= self._passed[2] + CHECK_AGAIN
+            ):
+                certificates.check(pair, authority, tls.hosts_needed(cluster), now)
+                self._passed = pair, authority, now
+        except BadCertificate as problem:
+            self._passed = None
+            stays = " The previous one stays in use." if shown is not None and is_in_use else ""
+            raise Unusable(
+                f"The certificate in Secret {name} cannot be used: {problem}{stays}"
+            ) from problem
+        return pair, certificates.join(authority)
+
+    async def _self_signed(
+        self, cluster: Cluster, name: str, hosts: list[str], shown: Shown | None, now: datetime
+    ) -> tuple[Pair, str]:
+        """A certificate for `hosts` of the authority in Secret `name`, and that authority."""
+        found = await self._get("Secret", cluster, name)
+        if found is None:
+            made = certificates.make_authority(name, now)
+            await self._kube.create(tls.authority_key(cluster, name, made))
+            await self._crash("authority")
+            found = await self._get("Secret", cluster, name)
+        held = entries(found)
+        stored = Pair(held.get("ca.crt", ""), held.get("ca.key", ""))
+        try:
+            authority = certificates.renew_authority(stored, now)
+            if authority != stored:
+                body = {"stringData": {"ca.crt": authority.certificate}}
+                await self._kube.patch("Secret", cluster.metadata.namespace, name, body)
+            trust = certificates.join(authority.certificate)
+            if shown is not None and certificates.is_good(shown.pair, trust, hosts, now):
+                return shown.pair, trust
+            return certificates.issue(authority, hosts, now), trust
+        except (ValueError, TypeError) as problem:
+            raise Unusable(
+                f"Secret {name} contains no valid authority ({problem}); delete it, and the"
+                " operator creates a new one."
+            ) from problem
+
+    async def _secret_with_certificate(self, cluster: Cluster) -> str:
+        wished = cluster.spec.tls
+        if wished.mode == "Secret" and wished.secret_ref is not None:
+            return wished.secret_ref.name
+        try:
+            await self._apply(tls.certificate(cluster))
+        except KubeError as problem:
+            if problem.status != 404:
+                raise
+            raise Unusable(
+                "spec.tls.mode is CertManager, but cert-manager is not installed; install it, or"
+                " choose SelfSigned."
+            ) from None
+        return names.issued(cluster.metadata.name)
+
+    async def _get(self, kind: str, cluster: Cluster, name: str) -> Object | None:
+        return await self._kube.get(kind, cluster.metadata.namespace, name)
+
+
+def rotate(shown: Shown | None, pair: Pair, authority: str, now: datetime) -> Shown:
+    """The next step from the mounted certificate to `pair`, signed by `authority`, that breaks no
+    connection between nodes.
+
+    First all nodes trust both authorities, then they use the new certificate, then they trust only
+    the new authority. A renewal by the same authority is one step.
+    """
+    at = f"{now:%Y-%m-%dT%H:%M:%SZ}"
+    if shown is None:
+        return Shown(pair, authority, at)
+    wanted, trusted = set(certificates.blocks(authority)), set(certificates.blocks(shown.trust))
+    is_settled = now >= datetime.fromisoformat(shown.since) + SETTLE
+    if not wanted <= trusted:
+        return Shown(shown.pair, certificates.join(shown.trust, authority), at)
+    if shown.pair != pair:
+        return Shown(pair, shown.trust, at) if is_settled or trusted == wanted else shown
+    return Shown(pair, authority, at) if trusted != wanted and is_settled else shown
+
+
+def parse_tls_secret(secret: Object | None) -> Shown | None:
+    """The contents of a Secret made by `tls.secret`; None if it is missing or incomplete."""
+    if secret is None:
+        return None
+    held = entries(secret)
+    since = (secret["metadata"].get("annotations") or {}).get(names.SINCE, "")
+    try:
+        datetime.fromisoformat(since)
+    except ValueError:
+        since = "1970-01-01T00:00:00Z"
+    shown = Shown(
+        Pair(held.get("tls.crt", ""), held.get("tls.key", "")), held.get("ca.crt", ""), since
+    )
+    return shown if shown.trust and shown.pair.certificate and shown.pair.key else None
