@@ -77,10 +77,11 @@ class AsyncStore:
             discover: Whether to find the nodes of a cluster, and send requests straight to the
                 leaders that can be reached. With False, all requests go to `url`.
             http: Your own client of httpx or httpx2, for proxies and certificates. `timeout_s`
-                replaces its timeouts, and `close` closes it.
+                replaces its timeouts, and `close` closes it. Without it, the client trusts the
+                authorities in `CONTEXTSTORE_CA_CERT` (PEM text), if that is set.
 
         Raises:
-            ValueError: A URL or the key is malformed.
+            ValueError: A URL, the key or `CONTEXTSTORE_CA_CERT` is malformed.
             TypeError: `http` is another kind of client.
         """
         self._shared = shared(url, api_key, timeout_s, retry_s, window_cache_bytes, discover)

@@ -1,6 +1,7 @@
 /** The client of a Context Store. */
 
 import type { ContextResponse } from "./api.js";
+import { fetchTrusting } from "./authority.js";
 import { WindowCache } from "./cache.js";
 import { Context, buildQuery } from "./context.js";
 import { Exchange, read, type Runtime } from "./exchange.js";
@@ -33,7 +34,8 @@ export interface StoreOptions {
   discover?: boolean;
   /**
    * Your own `fetch`, for proxies and certificates. If it adds credentials, set `discover: false`:
-   * it also gets the probes of hosts that are not verified yet.
+   * it also gets the probes of hosts that are not verified yet. Without it, the client trusts
+   * the authorities in `CONTEXTSTORE_CA_CERT` (PEM text), if that is set.
    */
   fetch?: typeof fetch;
 }
@@ -56,7 +58,7 @@ export class Store {
   /**
    * Sends nothing yet.
    *
-   * @throws `TypeError` if a URL or the key is malformed.
+   * @throws `TypeError` if a URL, the key or `CONTEXTSTORE_CA_CERT` is malformed.
    */
   constructor(options: StoreOptions = {}) {
     const {
@@ -75,7 +77,9 @@ export class Store {
       throw new TypeError("The API key has characters that no key has. Copy it again.");
     }
     const headers: Record<string, string> = key ? { Authorization: `Bearer ${key}` } : {};
-    const runtime: Partial<Runtime> = options.fetch ? { fetch: options.fetch } : {};
+    const ca = variable("CONTEXTSTORE_CA_CERT")?.trim();
+    const own = options.fetch ?? (ca && fetchTrusting(ca));
+    const runtime: Partial<Runtime> = own ? { fetch: own } : {};
     const discover = options.discover ?? !("document" in globalThis);
     const exchange = new Exchange(urls, headers, timeoutMs, retryMs, runtime, discover);
     this.shared = new Shared(exchange, new WindowCache(windowCacheBytes), ticket);

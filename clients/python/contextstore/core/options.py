@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import ssl
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -45,7 +46,7 @@ class AsyncHttp(httpx.AsyncClient):
     loop: `asyncio.run` may be called several times."""
 
     def __init__(self) -> None:
-        super().__init__(limits=_LIMITS)
+        super().__init__(limits=_LIMITS, verify=_trusted())
         self._loop: asyncio.AbstractEventLoop | None = None
 
     async def send(self, request: httpx.Request, **options: Any) -> httpx.Response:
@@ -61,12 +62,25 @@ class Http(httpx.Client):
     ones in a forked process. Two processes with one connection would get each other's responses."""
 
     def __init__(self) -> None:
-        super().__init__(limits=_LIMITS)
+        super().__init__(limits=_LIMITS, verify=_trusted())
         _clients.add(self)
 
     def __del__(self) -> None:
         with suppress(Exception):  # The interpreter may be about to end.
             self.close()
+
+
+def _trusted() -> ssl.SSLContext | bool:
+    """The authorities in `CONTEXTSTORE_CA_CERT`; without it, True for those of httpx."""
+    authorities = os.environ.get("CONTEXTSTORE_CA_CERT", "").strip()
+    if not authorities:
+        return True
+    try:
+        return ssl.create_default_context(cadata=authorities)
+    except (ssl.SSLError, TypeError):
+        raise ValueError(
+            "CONTEXTSTORE_CA_CERT must be the text of a PEM file, not its path."
+        ) from None
 
 
 _clients: WeakSet[Http] = WeakSet()
