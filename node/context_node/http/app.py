@@ -75,7 +75,7 @@ def build_app(
     registry = registry if registry is not None else CollectorRegistry()
     routes = all_routes()
     admission = admission if admission is not None else Admission()
-    metrics = HttpMetrics(registry, admission)
+    metrics = HttpMetrics(registry, admission, routes)
     streams = OpenStreams(limits.streams_max, metrics)
     if keyring is not None:
         keyring.on_change(lambda: streams.stop_revoked(access.still_allows))

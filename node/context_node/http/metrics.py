@@ -2,13 +2,13 @@
 
 from collections import defaultdict
 from collections.abc import Iterable
-from functools import cache
 
 from prometheus_client import CollectorRegistry, Histogram, disable_created_metrics
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from context_node.admission.scheduler import Admission
+from context_node.http.routing import Route
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 NO_ROUTE = "none"
@@ -20,7 +20,9 @@ class HttpMetrics(Collector):
 
     Counters and gauges are plain numbers, because the limits read some of them."""
 
-    def __init__(self, registry: CollectorRegistry, admission: Admission) -> None:
+    def __init__(
+        self, registry: CollectorRegistry, admission: Admission, routes: Iterable[Route]
+    ) -> None:
         self._admission = admission
         self.in_flight = 0
         self.connections = 0
@@ -38,22 +40,26 @@ class HttpMetrics(Collector):
         disable_created_metrics()  # type: ignore[no-untyped-call]
         durations = Histogram(
             f"{PREFIX}_request_duration_seconds",
-            "Time from a request's headers to its response, by route.",
+            "Time from a request's headers to its response, by route. Without streams, exports,"
+            " long polls, probes and administration.",
             ["route"],
             registry=registry,
             buckets=BUCKETS_S,
         )
-        self._durations = cache(durations.labels)  # `labels` checks its arguments at each call.
+        # These series begin at 0. A rate misses all that a series has at its first scrape.
+        self._durations = {one.path: durations.labels(one.path) for one in routes if one.is_timed}
+        self._requests.update({(path, kind): 0 for path in self._durations for kind in (2, 4, 5)})
         registry.register(self)
 
     @property
     def refused_overload(self) -> int:
         return self._admission.refused + self.refused_streams
 
-    def observe(self, route: str, status: int, seconds: float) -> None:
-        """Record a completed request. `route` is the path with its placeholders."""
-        self._requests[route, status // 100] += 1
-        self._durations(route).observe(seconds)
+    def observe(self, route: Route | None, status: int, seconds: float) -> None:
+        """Record a completed request. `route` is None if it matched none."""
+        self._requests[NO_ROUTE if route is None else route.path, status // 100] += 1
+        if route is not None and route.is_timed:
+            self._durations[route.path].observe(seconds)
 
     def collect(self) -> Iterable[Metric]:
         requests = CounterMetricFamily(

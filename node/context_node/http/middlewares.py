@@ -19,7 +19,6 @@ from context_node.http.auth import ANYONE
 from context_node.http.connections import ClientConnection
 from context_node.http.environment import ENVIRONMENT, Environment
 from context_node.http.limits import KIB, HttpLimits
-from context_node.http.metrics import NO_ROUTE
 from context_node.http.requests import IDENTITY, REQUEST_ID, TICKET, read_query
 from context_node.http.responses import (
     ERROR_STATUS,
@@ -67,7 +66,7 @@ class Middlewares:
             metrics.in_flight -= 1
         seconds = environment.clock() - started
         route = environment.routes.get(request.match_info.route)
-        metrics.observe(NO_ROUTE if route is None else route.path, response.status, seconds)
+        metrics.observe(route, response.status, seconds)
         if environment.access_log:
             _log_access(request, response.status, seconds)
         if type(response) is web.Response and isinstance(body := response.body, bytes):

@@ -47,6 +47,13 @@ class Route:
     """Whether the router tries this path first. It tries one path after the other."""
     description: str = ""
 
+    @property
+    def is_timed(self) -> bool:
+        """Whether its duration is a latency that apps see. That of a stream, an export or a long
+        poll is not, nor that of a probe or of administration, which includes backups."""
+        is_long = self.is_stream or self.is_waiting
+        return self.scope in (Scope.READ, Scope.WRITE) and not (is_long or self.is_exempt)
+
 
 def add_routes(
     router: web.UrlDispatcher, routes: Iterable[Route]
