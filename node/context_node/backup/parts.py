@@ -22,8 +22,9 @@ COPIED_COLUMNS: Final = {
 }
 """What a backup has of a state database, by table. A test compares this with the schema."""
 
-DERIVED_TABLES: Final = ("meta", "graves", "shares")
-"""These belong to the cluster, or follow from the `sources` in the records of forks."""
+DERIVED_TABLES: Final = ("meta", "graves", "shares", "totals")
+"""These belong to the cluster, or follow from the contexts: `shares` from the `sources` of
+forks."""
 
 PackedMessage = tuple[int, bytes]
 """(seq, the message as `packing.pack` returns it)."""

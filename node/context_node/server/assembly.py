@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import cache
 
 from aiohttp import web
-from prometheus_client import CollectorRegistry
+from prometheus_client import CollectorRegistry, ProcessCollector
 
 from context_node import __version__
 from context_node.archive.archiver import Archiver
@@ -21,7 +21,14 @@ from context_node.security.api_keys import KeyRing
 from context_node.security.cluster_secrets import ClusterSecrets
 from context_node.security.ticket_key import ticket_key
 from context_node.server.exits import CannotStart
-from context_node.server.metrics import ArchiveMetrics, CompactorMetrics, HealthMetrics, NodeMetrics
+from context_node.server.memory import memory_limit
+from context_node.server.metrics import (
+    ArchiveMetrics,
+    CompactorMetrics,
+    HealthMetrics,
+    NodeMetrics,
+    ShardMetrics,
+)
 from context_node.server.node import Node
 from context_node.server.options import (
     archive_options,
@@ -124,7 +131,9 @@ def build_http_api(
     compactors: Compactors,
 ) -> web.Application:
     registry = CollectorRegistry()
-    registry.register(NodeMetrics(node))
+    ProcessCollector(registry=registry)
+    registry.register(NodeMetrics(node, settings.memory_limit or memory_limit()))
+    registry.register(ShardMetrics(node.shards))
     registry.register(HealthMetrics(node))
     registry.register(CompactorMetrics(compactors, node.runs.due))
     if archive_metrics is not None:

@@ -12,20 +12,27 @@ from context_node.archive.archiver import Archiver
 from context_node.archive.cold import ColdReads
 from context_node.compactors.due import DueContexts
 from context_node.compactors.runner import Compactors
+from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.server.node import Node
 
 
 class NodeMetrics(Collector):
     """Metrics of one node. Without an engine (at the start and while the disk is full) it has only
-    `ready` and `disk_full_recoveries`."""
+    `ready`, `memory_limit_bytes` and `disk_full_recoveries`."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, memory_limit_bytes: int) -> None:
         self._node = node
+        self._memory_limit_bytes = memory_limit_bytes
 
     def collect(self) -> Iterable[Metric]:
         node = self._node
         yield gauge("ready", "1 while the node serves.", int(node.state.is_ready))
+        yield gauge(
+            "memory_limit_bytes",
+            "Memory that the process may use. It sizes its caches by this.",
+            self._memory_limit_bytes,
+        )
         yield counter(
             "disk_full_recoveries",
             "Recoveries from a full disk, without a restart of the process.",
@@ -147,6 +154,39 @@ class NodeMetrics(Collector):
             "Vacuum runs that removed the bytes of purged contexts from the files.",
             maintenance.vacuum.count,
         )
+
+
+class ShardMetrics(Collector):
+    """What the replicas of this node hold, by shard, as of their last flush. A sum over nodes would
+    count every replica; the dashboard takes the one with the highest `shard_stored_index`."""
+
+    def __init__(self, shards: ShardDirectory) -> None:
+        self._shards = shards
+
+    def collect(self) -> Iterable[Metric]:
+        yield gauge("cluster_shards", "Shards of the cluster.", self._shards.count)
+        # A replica that waits for its first snapshot has applied nothing.
+        stores = [
+            one.store
+            for one in self._shards.all()
+            if one.shard != SYSTEM_SHARD and one.store.applied().index
+        ]
+        families = [
+            GaugeMetricFamily(f"contextstore_shard_{name}", text, labels=["shard"])
+            for name, text in (
+                ("stored_index", "The log entry up to which the other values count."),
+                ("contexts", "Contexts, also deleted ones until they are purged."),
+                ("messages", "Messages in their histories."),
+                ("saved_tokens", "Tokens of their histories, less those of their windows."),
+                ("windows_over_budget", "Windows of active contexts that exceed their budget."),
+                ("size_bytes", "Size of the used pages of the state database."),
+            )
+        ]
+        for store in stores:
+            values = (store.applied().index, *store.shard_totals)
+            for family, value in zip(families, values, strict=True):
+                family.add_metric([str(store.shard)], value)
+        yield from families
 
 
 class HealthMetrics(Collector):

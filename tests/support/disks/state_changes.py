@@ -30,7 +30,19 @@ def context(
     ordinal: int, context_id: str, *, status: int = 0, at: int = 0, metadata: object = None
 ) -> tuple:  # type: ignore[type-arg]
     """A row of a context."""
-    return (ordinal, context_id, status, 1, at, json.dumps(metadata or {}), b"record", 0, 1024)
+    return (
+        ordinal,
+        context_id,
+        status,
+        1,
+        at,
+        json.dumps(metadata or {}),
+        b"record",
+        0,
+        1024,
+        0,
+        0,
+    )
 
 
 def random_body(rng: random.Random, size: int) -> bytes:
@@ -133,6 +145,8 @@ class StateModel:
             rng.randbytes(50),
             0,
             1024,
+            0,
+            0,
         )
         changes.contexts.append(row)
         self._append(changes, rng, ordinal, clock_ms)
@@ -154,6 +168,8 @@ class StateModel:
                 record,
                 row.messages + 1,
                 row.size_bytes + len(record),
+                len(record),
+                status,
             )
         )
         self._append(changes, rng, ordinal, clock_ms)

@@ -27,7 +27,7 @@ from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import AppendMessages, FoundCall, PutConfig
 from context_node.contexts.shard.configuration import first_config
-from context_node.contexts.shard.context import Context, IdRow
+from context_node.contexts.shard.context import HISTORY_TOKENS_MAX, Context, IdRow
 from context_node.contexts.shard.idempotency import Found, first_result, known_rows, with_former
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
@@ -287,12 +287,14 @@ def _record_message(
         pinned = pinned or former.is_pinned
         state.changes.drop_form(context)
         meta.history_bytes -= meta.newest_bytes
+        meta.history_tokens -= former.row.estimate
     body = b'{"seq":%d,%b,"inserted_at":"%b"}' % (seq, fields, state.timestamp())
     info = Info(
         message.role, message.tokens, message.marks, meta.version, is_prompt, meta.history_bytes
     )
     meta.newest_bytes = len(body)
     meta.history_bytes += len(body)
+    meta.history_tokens = min(meta.history_tokens + message.tokens, HISTORY_TOKENS_MAX)
     item = live_item(seq, body, info, pinned)
     row = (rowid(context.ordinal, seq), body, info_encoder.encode(info))
     state.changes.add_message(context, row)

@@ -74,6 +74,7 @@ def fork(
         rows = {each.seq: (each.body, recent_info(each.info)) for each in command.messages}
         context.window.replace_items(restore_items(command.extents, rows))
     context.rewritten_floor = meta.version
+    meta.history_tokens = context.window.tokens
     outcome = compact(context.window, state.plan(context, command.rules))
     context.window.extents = None
     state.note_rewrite(context, outcome, "fork")

@@ -168,6 +168,7 @@ def _meta_problem(meta: ContextMeta) -> str:
         and 1 <= meta.revision <= NUMBER_MAX
         and 0 <= meta.policy_generation <= NUMBER_MAX
         and 0 <= meta.newest_bytes <= meta.history_bytes <= NUMBER_MAX
+        and abs(meta.history_tokens) <= NUMBER_MAX
     ):
         return "a counter is out of range"
     if any(abs(extra) > NUMBER_MAX for extra in meta.extras):

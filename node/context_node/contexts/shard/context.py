@@ -120,6 +120,8 @@ class ContextMeta(msgspec.Struct, array_like=True):
     It includes what is only in the archive, and what a fork shares."""
     newest_bytes: int = 0
     """The part of `history_bytes` that is the newest message, for the time when it is replaced."""
+    history_tokens: int = 0
+    """The tokens of all messages. A fork begins with those of its first window."""
 
     @property
     def sealed_seq(self) -> int:
@@ -244,6 +246,9 @@ Rows = Callable[[list[Range], Sequence[Source]], Iterable[BodyInfoRow]]
 
 CONTEXT_BYTES = 1024
 """What a context counts for its id and its record; see `context_size_bytes`."""
+
+HISTORY_TOKENS_MAX = 2**53 - 1
+"""Where `history_tokens` stops. Clients may give any count, and the database has 64 bits."""
 
 REWRITTEN_MAX = 256
 """Maximum number of rewrites by hand that are remembered with their ranges. An `if_version` from
@@ -411,6 +416,16 @@ class Context:
             window.prefix_hash(),
         )
         return _encode(Record(self.meta, msgspec.Raw(_encode(stored)), opened))
+
+
+def saved_tokens(meta: ContextMeta) -> int:
+    """By how many tokens the stored window is shorter than the history."""
+    return max(0, meta.history_tokens - meta.used_tokens)
+
+
+def is_over_budget(meta: ContextMeta) -> bool:
+    """Whether the stored window of an active context exceeds its budget."""
+    return meta.status == ACTIVE and meta.used_tokens > messages_budget(meta)
 
 
 def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:

@@ -9,7 +9,7 @@ import msgspec
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.apply.machine import Machine
 from context_node.contexts.shard.changes import rowid
-from context_node.contexts.shard.context import KeyRow
+from context_node.contexts.shard.context import KeyRow, is_over_budget, saved_tokens
 from context_node.contexts.shard.policies import StoredPolicy, policy_encoder
 from context_node.contexts.window.preambles import encode_preamble
 from context_node.storage.state.rows import Applied, IdempotencyRow, StateChanges
@@ -84,6 +84,8 @@ def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) ->
                 context.record(),
                 meta.last_seq,
                 context.size_bytes,
+                saved_tokens(meta),  # after `record`, which notes the window's tokens
+                int(is_over_budget(meta)),
             )
         )
         if ordinal in changes.preambles:

@@ -46,6 +46,20 @@ class ContextRow(NamedTuple):
     """Length of its history."""
     size_bytes: int
     """See `context_size_bytes`."""
+    saved_tokens: int
+    over_budget: int
+    """0 or 1."""
+
+
+class ShardTotals(NamedTuple):
+    """The number of all `ContextRow`s of a database, the sums of their columns, and the size of
+    its used pages."""
+
+    contexts: int
+    messages: int
+    saved_tokens: int
+    over_budget: int
+    database_bytes: int
 
 
 class RewriteRow(NamedTuple):
@@ -90,7 +104,7 @@ class StateChanges:
     """
 
     applied: Applied
-    contexts: list[tuple[int, str, int, int, int, str, bytes, int, int]] = field(
+    contexts: list[tuple[int, str, int, int, int, str, bytes, int, int, int, int]] = field(
         default_factory=list
     )
     """As `ContextRow`."""

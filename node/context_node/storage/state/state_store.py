@@ -72,6 +72,7 @@ from context_node.storage.state.rows import (
     IdempotencyRow,
     PolicyRow,
     RewriteRow,
+    ShardTotals,
     StateChanges,
     StateDigest,
     UpdatePosition,
@@ -132,6 +133,8 @@ class StateStore:
         self.totals = PrefixTotals(self._all)
         try:
             self._applied = self._initialize()
+            self.shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
+            """As of the last flush."""
             self.file_bytes = options.disk.size(path)
             """Size of the database without its WAL, as of the last checkpoint."""
         except (
@@ -301,6 +304,7 @@ class StateStore:
             with self._transaction(self._database):
                 self._write(changes)
                 sql.sweep(self._database, SWEEP_ROWS_PER_FLUSH)
+                shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
         except (
             apsw.FullError,
             apsw.IOError,
@@ -309,7 +313,7 @@ class StateStore:
             apsw.NotADBError,
         ) as error:
             raise self._fail("flush", error) from error
-        self._applied = changes.applied
+        self._applied, self.shard_totals = changes.applied, shard_totals
         self.totals.add(growth)
         self._pages = pages_written(self._database)
 

@@ -6,7 +6,8 @@ ordinals of deleted contexts that still have rows: deleting a long history takes
 transactions, and ordinals are never reused. `shares` has the ordinals of forks, and up to which seq
 and version they share the rows of another context. Such rows stay when that one is deleted; its
 grave `waits` for the forks. `preambles` has the instructions and tools of contexts, because the
-row in `contexts` is written at each append.
+row in `contexts` is written at each append. `totals` has one row with the sums over `contexts`.
+Triggers keep it, so it is right whatever writes the rows, and needs no scan after a start.
 """
 
 from typing import Any, Final
@@ -24,7 +25,21 @@ CREATE TABLE meta(key TEXT PRIMARY KEY, value) WITHOUT ROWID;
 CREATE TABLE contexts(
     ordinal INTEGER PRIMARY KEY, id TEXT NOT NULL UNIQUE, status INTEGER NOT NULL,
     created_at INTEGER NOT NULL, updated_at INTEGER NOT NULL, messages INTEGER NOT NULL,
-    size_bytes INTEGER NOT NULL, metadata TEXT NOT NULL, record BLOB NOT NULL);
+    size_bytes INTEGER NOT NULL, saved_tokens INTEGER NOT NULL, over_budget INTEGER NOT NULL,
+    metadata TEXT NOT NULL, record BLOB NOT NULL);
+CREATE TABLE totals(contexts, messages, size_bytes, saved_tokens, over_budget);
+INSERT INTO totals VALUES(0, 0, 0, 0, 0);
+CREATE TRIGGER context_added AFTER INSERT ON contexts BEGIN UPDATE totals SET
+    contexts=contexts+1, messages=messages+new.messages, size_bytes=size_bytes+new.size_bytes,
+    saved_tokens=saved_tokens+new.saved_tokens, over_budget=over_budget+new.over_budget; END;
+CREATE TRIGGER context_removed AFTER DELETE ON contexts BEGIN UPDATE totals SET
+    contexts=contexts-1, messages=messages-old.messages, size_bytes=size_bytes-old.size_bytes,
+    saved_tokens=saved_tokens-old.saved_tokens, over_budget=over_budget-old.over_budget; END;
+CREATE TRIGGER context_changed AFTER UPDATE ON contexts BEGIN UPDATE totals SET
+    messages=messages+new.messages-old.messages,
+    size_bytes=size_bytes+new.size_bytes-old.size_bytes,
+    saved_tokens=saved_tokens+new.saved_tokens-old.saved_tokens,
+    over_budget=over_budget+new.over_budget-old.over_budget; END;
 CREATE INDEX contexts_by_update ON contexts(updated_at DESC, id, status);
 CREATE TABLE messages(row_id INTEGER PRIMARY KEY, packed BLOB NOT NULL);
 CREATE TABLE message_ids(
@@ -50,6 +65,11 @@ CREATE INDEX shares_by_fork ON shares(fork);
 
 CONTEXT_COLUMNS: Final = ", ".join(ContextRow._fields)
 CONTEXTS: Final = f"SELECT {CONTEXT_COLUMNS} FROM contexts"
+SHARD_TOTALS: Final = (
+    "SELECT contexts, messages, saved_tokens, over_budget,"
+    " (page_count - freelist_count) * page_size"
+    " FROM totals, pragma_page_count, pragma_freelist_count, pragma_page_size"
+)
 
 PUT_META: Final = "INSERT OR REPLACE INTO meta VALUES(?,?)"
 DELETE_CONTEXT: Final = "DELETE FROM contexts WHERE ordinal=?"
@@ -61,9 +81,10 @@ WAKE_GRAVES: Final = (
 )
 DELETE_SHARES: Final = "DELETE FROM shares WHERE fork=?"
 PUT_CONTEXT: Final = (
-    f"INSERT INTO contexts({CONTEXT_COLUMNS}) VALUES(?,?,?,?,?,?,?,?,?) ON CONFLICT(ordinal) DO"
-    " UPDATE SET status=excluded.status, updated_at=excluded.updated_at, record=excluded.record,"
-    " metadata=excluded.metadata, messages=excluded.messages, size_bytes=excluded.size_bytes"
+    f"INSERT INTO contexts({CONTEXT_COLUMNS}) VALUES(?,?,?,?,?,?,?,?,?,?,?) ON CONFLICT(ordinal)"
+    " DO UPDATE SET status=excluded.status, updated_at=excluded.updated_at, record=excluded.record,"
+    " metadata=excluded.metadata, messages=excluded.messages, size_bytes=excluded.size_bytes,"
+    " saved_tokens=excluded.saved_tokens, over_budget=excluded.over_budget"
 )
 PUT_MESSAGE: Final = "INSERT OR REPLACE INTO messages VALUES(?,?)"
 TRIM: Final = "DELETE FROM messages WHERE row_id BETWEEN ? AND ?"

@@ -20,7 +20,9 @@ PREFIXES_MAX: Final = 100_000
 
 _SUM: Final = (
     "SELECT count(*), coalesce(sum(messages), 0), coalesce(sum(size_bytes), 0) FROM contexts"
+    " WHERE id>=? AND id<?"
 )
+_ALL: Final = "SELECT contexts, messages, size_bytes FROM totals"
 _SIZES: Final = (
     "SELECT id, messages, size_bytes FROM contexts"
     " WHERE ordinal IN (SELECT value FROM json_each(?))"
@@ -42,8 +44,8 @@ class PrefixTotals:
             self._sums.clear()
         for prefix in prefixes:
             if prefix not in self._sums:
-                where = " WHERE id>=? AND id<?" if prefix else ""
-                (row,) = self._query(_SUM + where, (prefix, prefix_end(prefix)) if prefix else ())
+                asked = (_SUM, (prefix, prefix_end(prefix))) if prefix else (_ALL, ())
+                (row,) = self._query(*asked)
                 self._sums[prefix] = Totals(*row)
                 self._lengths.add(len(prefix))
         return [self._sums[prefix] for prefix in prefixes]
