@@ -217,14 +217,20 @@ class Localkube:
 
 def next_dockerfile(image: str) -> str:
     """A Dockerfile for the same program with a newer version number, which the status then
-    shows."""
+    shows, and a higher feature level."""
     # `contextstore --version` and the nodes' reports read this metadata.
     folder = "import importlib.metadata as m; print(m.distribution('contextstore-server')._path)"
     command = (
         f"sed -i 's/^Version: .*/Version: {NEXT_VERSION}/' $(python3 -c \"{folder}\")/METADATA"
     )
+    module = "import context_node.contexts.shard.commands as c"
+    level = (
+        f"sed -i 's/^NEWEST: Final = /&1 + /' $(python3 -c \"{module}; print(c.__file__)\")"
+        f' && python3 -c "{module}; assert c.NEWEST > 1"'
+    )
     return (
         f"FROM {image}\nUSER 0\n"
+        f"RUN {level}\n"
         f"RUN {command} && contextstore --version | grep -F {NEXT_VERSION}\n"
         "USER 10001:10001\n"
     )

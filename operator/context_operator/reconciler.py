@@ -19,7 +19,7 @@ from context_operator.credentials.keeper import CredentialKeeper, Kept, Known
 from context_operator.executor import Executor
 from context_operator.kube_client import KubeClient, KubeError
 from context_operator.node_client import NodeClient, OperatorAdmin
-from context_operator.planning import health, plan, steps, wording
+from context_operator.planning import health, plan, steps, upgrade, wording
 from context_operator.planning.observed import (
     Observed,
     build_desired,
@@ -162,6 +162,9 @@ class ClusterReconciler:
                 await self._rotate_secret(cluster, observed)
                 outcome = await self._executor.take(cluster, observed, self._nodes, admin, outcome)
                 outcome = replace(outcome, credentials=await self._hand_out(cluster, kept, pods))
+                level = upgrade.level_due(cluster, desired, observed, self._environment.now())
+                if level is not None and admin is not None:
+                    await admin.raise_level(level)
                 await self._policies.keep(cluster, admin)
                 outcome = replace(
                     outcome, small_volume=await self._applier.grow_volumes(cluster, stateful_set)

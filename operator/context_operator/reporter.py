@@ -9,7 +9,7 @@ from context_node import __version__
 from context_node.config.settings import Settings
 from context_node.config.sources import specs
 from context_operator.kube_client import KubeClient, KubeError
-from context_operator.planning import archive_health
+from context_operator.planning import archive_health, upgrade
 from context_operator.planning.health import ENDING, RECOVERING
 from context_operator.planning.observed import Desired, Observed
 from context_operator.planning.status import build_status
@@ -73,6 +73,8 @@ class Reporter:
         await self._report_step(cluster, outcome.decision)
         await self._report_rejection(cluster, outcome.decision)
         if (event := self._archive.event(before, status["conditions"])) is not None:
+            await self.event(cluster, *event)
+        if (event := upgrade.event(cluster.status, status)) is not None:
             await self.event(cluster, *event)
 
     async def _report_unknown_settings(self, cluster: Cluster) -> None:

@@ -368,6 +368,7 @@ def test_conditions_exist_from_the_first_reconcile_on_and_keep_their_times() -> 
         "ArchiveHealthy",
         "Stalled",
         "StorageResized",
+        "UpgradeFinalized",
         "Paused",
     }
     again = parse_cluster(

@@ -361,6 +361,14 @@ spec:
                       type: string
                       enum: [RollingUpdate, OnDelete]
                       default: RollingUpdate
+                    finalizeAfter:
+                      description: >-
+                        Time after the last pod's restart with a new version, such as `72h`, at which
+                        the operator runs `cluster finalize`. That turns the version's features on,
+                        and ends the possibility of a rollback. By default it waits for you.
+                      type: string
+                      minLength: 2
+                      pattern: '^([0-9]{1,5}h)?([0-9]{1,5}m)?([0-9]{1,7}s)?$'
                 paused:
                   description: If true, the operator changes nothing and only updates the status.
                   type: boolean
@@ -558,6 +566,7 @@ spec:
                   properties:
                     movesLeft: {type: integer, format: int32, description: Number of replicas that are still to be moved.}
                     blocked: {type: array, maxItems: 16, items: {type: string}, description: "Moves that are not possible now, with reasons."}
+                featureLevel: {type: integer, description: Feature level of the cluster. Versions below it cannot run the cluster.}
                 endpoints:
                   description: Addresses and credentials for clients.
                   type: object
@@ -568,7 +577,7 @@ spec:
                 conditions:
                   description: >-
                     Ready, Available, Progressing, Degraded, Stalled, Rebalancing, ScaleAllowed,
-                    ArchiveHealthy, StorageResized and Paused. All are present from the first reconcile on.
+                    ArchiveHealthy, StorageResized, UpgradeFinalized and Paused. All are present from the first reconcile on.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]

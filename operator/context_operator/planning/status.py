@@ -10,7 +10,7 @@ from typing import Any
 
 from context_node.health.cluster_view import NodeView
 from context_node.health.conditions import ABSENT
-from context_operator.planning import archive_health, health, wording
+from context_operator.planning import archive_health, health, upgrade, wording
 from context_operator.planning.observed import Desired, Observed, offers_tls
 from context_operator.planning.scaling import KEEPS_FACTOR, smallest_size
 from context_operator.planning.shortfall import SILENCE, find_shortfall
@@ -55,6 +55,7 @@ def build_status(
                 ("ScaleAllowed", *_scale_allowed(desired, observed, outcome)),
                 (archive_health.KIND, *archive_health.condition(cluster, observed)),
                 ("StorageResized", *_storage_resized(outcome)),
+                (upgrade.KIND, *upgrade.condition(cluster, desired, observed, now)),
                 ("Paused", *_paused(desired)),
             ],
             meta.generation,
@@ -64,6 +65,7 @@ def build_status(
     if view is not None:
         members = [node for node in view.nodes if node.number in observed.ordinals]
         status["version"] = ", ".join(sorted({node.version for node in members if node.version}))
+        status["featureLevel"] = view.feature_level
         status["members"] = [_member(node) for node in members]
         status["shards"] = {
             "summary": f"{view.shards_healthy}/{view.shards_total}",

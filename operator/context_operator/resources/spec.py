@@ -105,6 +105,7 @@ class ScaleDown(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
 class UpdateStrategy(_SpecPart, frozen=True, rename="camel", kw_only=True):
     type: str = "RollingUpdate"
+    finalize_after: str | None = None
 
 
 class ServiceSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):

@@ -406,7 +406,8 @@ class EmulatedCluster:
             case "GET", ["cluster"]:
                 return self._view(ordinal)
             case "PATCH", ["cluster"]:
-                world.factor = body["replication_factor"]
+                world.factor = body.get("replication_factor", world.factor)
+                world.level = body.get("feature_level", world.level)
                 return None
             case "PATCH", ["cluster", "nodes", number]:
                 self._mark(int(number), body)

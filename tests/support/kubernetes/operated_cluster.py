@@ -50,6 +50,9 @@ class World:
     archives: dict[int, ArchiveView] = field(default_factory=dict)
     """The archive health that each ordinal's node reports."""
 
+    level: int = 1
+    revisions: dict[str, int] = field(default_factory=dict)
+    """By restart hash, the revision of a pod's version, if it is not 1."""
     secrets: tuple[str, ...] = ("00000000",)
     """Names of the secrets that every node accepts."""
 
@@ -80,7 +83,7 @@ class World:
             ID,
             1,
             0,
-            1,
+            self.level,
             self.factor,
             len(ordinary),
             whole,
@@ -104,7 +107,7 @@ class World:
             is_alive,
             is_alive,
             "1",
-            1,
+            self.revisions.get(self.pods.get(ordinal, ""), 1),
             False,
             False,
             is_draining,

@@ -1,0 +1,90 @@
+"""The end of an upgrade: when the feature level can be raised, and when the operator does it.
+
+Until then the previous version can return, and the new version's features are off. The condition
+`UpgradeFinalized` holds the time since which all pods run the new version.
+"""
+
+from datetime import datetime, timedelta
+
+from context_operator.planning.health import find_condition
+from context_operator.planning.observed import Desired, Observed, is_complete
+from context_operator.resources import names
+from context_operator.resources.spec import Cluster, Object, parse_duration_s
+
+KIND = "UpgradeFinalized"
+
+
+def condition(
+    cluster: Cluster, desired: Desired, observed: Observed, now: str
+) -> tuple[bool | None, str, str]:
+    """Status, reason and message of the condition. `now` is RFC 3339."""
+    view, before = observed.view, find_condition(cluster, KIND)
+    if view is not None and any(node.revision > view.feature_level for node in view.nodes):
+        if _is_rolling(desired, observed):
+            return None, "Upgrading", "Not all pods run the wanted version yet."
+        if _next_level(observed) is not None:
+            return False, "RollbackPossible", _advice(cluster, now)
+    if view is None or not all(node.is_alive for node in view.nodes):
+        status = {"True": True, "False": False}.get(str(before.get("status")))
+        return status, str(before.get("reason", "NotStarted")), str(before.get("message", ""))
+    return True, "NothingPending", f"The cluster has feature level {view.feature_level}."
+
+
+def level_due(cluster: Cluster, desired: Desired, observed: Observed, now: str) -> int | None:
+    """The feature level that the operator should set now, if any. A requested rollback and a node
+    that is down both prevent it."""
+    deadline = _deadline(cluster, now)
+    if deadline is None or datetime.fromisoformat(now) < deadline or desired.paused:
+        return None
+    if _is_rolling(desired, observed) or not is_complete(observed):
+        return None
+    return _next_level(observed)
+
+
+def event(before: Object, status: Object) -> tuple[str, str, str] | None:
+    """Type, reason and sentence of the event between two statuses of a cluster, if there is one."""
+    level = status.get("featureLevel", 0)
+    if level > before.get("featureLevel", level):
+        sentence = f"The cluster has feature level {level}. Older versions cannot run it any more."
+        return "Normal", KIND, sentence
+    was, present = (
+        next((one for one in each.get("conditions") or [] if one["type"] == KIND), {})
+        for each in (before, status)
+    )
+    if present.get("status") == "False" != was.get("status"):
+        return "Normal", "UpgradeNotFinalized", present["message"]
+    return None
+
+
+def _is_rolling(desired: Desired, observed: Observed) -> bool:
+    return any(pod.restart_hash != desired.restart_hash for pod in observed.pods)
+
+
+def _next_level(observed: Observed) -> int | None:
+    """The feature level that all nodes support, if it is above the present one."""
+    if observed.view is None:
+        return None
+    level = min((node.revision for node in observed.view.nodes), default=0)
+    return level if level > observed.view.feature_level else None
+
+
+def _deadline(cluster: Cluster, now: str) -> datetime | None:
+    after, before = cluster.spec.update_strategy.finalize_after, find_condition(cluster, KIND)
+    if after is None:
+        return None
+    since = str(before["lastTransitionTime"]) if before.get("status") == "False" else now
+    return datetime.fromisoformat(since) + timedelta(seconds=parse_duration_s(after))
+
+
+def _advice(cluster: Cluster, now: str) -> str:
+    meta, deadline = cluster.metadata, _deadline(cluster, now)
+    otherwise = (
+        "Or set spec.updateStrategy.finalizeAfter."
+        if deadline is None
+        else f"Otherwise the operator does it at {deadline:%Y-%m-%dT%H:%M:%SZ}."
+    )
+    return (
+        "All nodes run the new version, and you can still roll back. To turn its features on, which"
+        f" cannot be undone, run `kubectl exec -n {meta.namespace} {names.pod(meta.name, 0)} -c"
+        f" {names.CONTAINER} -- contextstore cluster finalize`. {otherwise}"
+    )

@@ -1,0 +1,65 @@
+"""An upgrade can be rolled back until a person or `finalizeAfter` ends it."""
+
+from context_operator.resources import names
+from support.kubernetes.operator_runner import Operator, Run
+
+HOUR_S = 3600
+
+
+async def upgrade(operator: Operator) -> None:
+    """Roll to a version with revision 2."""
+    operator.wish(image="image:2")
+    template = operator.kubernetes.get("StatefulSet", "apps", "demo")["spec"]["template"]
+    await operator.reconcile()
+    operator.cluster.world.revisions[template["metadata"]["annotations"][names.RESTART_HASH]] = 2
+    await operator.rest(3)
+
+
+async def wait(operator: Operator, hours: float) -> None:
+    operator.seconds += hours * HOUR_S
+    await operator.reconcile()
+    await operator.reconcile()
+
+
+def test_an_upgrade_waits_for_a_person_and_says_how_to_end_it(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        operator.wish(image="image:1")
+        await operator.rest(3)
+        assert operator.condition("UpgradeFinalized")["status"] == "True"
+        await upgrade(operator)
+        await wait(operator, 10_000)
+        pending = operator.condition("UpgradeFinalized")
+        assert (pending["status"], operator.cluster.world.level) == ("False", 1)
+        assert "-n apps demo-0 -c node -- contextstore cluster finalize`" in pending["message"]
+        assert operator.events().count(("UpgradeNotFinalized", pending["message"])) == 1
+
+        operator.cluster.world.level = 2
+        await operator.reconcile()
+        assert operator.condition("UpgradeFinalized")["status"] == "True"
+        assert operator.events()[-1][0] == "UpgradeFinalized"
+
+    run(check)
+
+
+def test_the_operator_ends_an_upgrade_in_time_unless_it_is_rolled_back(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        world = operator.cluster.world
+        operator.wish(image="image:1", updateStrategy={"finalizeAfter": "72h"})
+        await operator.rest(3)
+        await upgrade(operator)
+        operator.seconds += 73 * HOUR_S
+        operator.wish(image="image:1")
+        await operator.rest(3)
+        assert (operator.condition("UpgradeFinalized")["status"], world.level) == ("True", 1)
+
+        await upgrade(operator)
+        await wait(operator, 71)
+        assert (
+            "the operator does it at 2030-01-07"
+            in operator.condition("UpgradeFinalized")["message"]
+        )
+        assert world.level == 1
+        await wait(operator, 1)
+        assert (world.level, operator.status["featureLevel"]) == (2, 2)
+
+    run(check)
