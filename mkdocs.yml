@@ -49,6 +49,7 @@ nav:
       - Security: operating/security.md
       - Cluster: operating/cluster.md
       - Kubernetes: operating/kubernetes.md
+      - Keys on Kubernetes: operating/kubernetes-keys.md
       - Sizing: operating/sizing.md
       - Archive: operating/archive.md
       - Monitoring: operating/monitoring.md

@@ -2,9 +2,11 @@
 
 import json
 from collections.abc import Callable
+from contextlib import ExitStack
 
+from drivers.client_pod import ClientPod, ContextKey
 from drivers.environments import ROOT
-from drivers.kubernetes_cli import kubectl, run
+from drivers.kubernetes_cli import kubectl, run, until
 from drivers.store_cluster import Cluster
 
 HANDSHAKES = """
@@ -25,6 +27,12 @@ for has_certificate in (True, False):
         found.append([version, tls.session.has_ticket])
 print(json.dumps(found))
 """
+APPENDS = """
+chat = store.context("{}")
+for _ in range(20):
+    chat.append({{"role": "user", "content": "Where is my order?"}})
+print(len(list(chat.history())))
+"""
 
 
 def test_the_port_for_nodes_has_mutual_tls_and_the_port_for_clients_follows_the_spec(
@@ -37,19 +45,39 @@ def test_the_port_for_nodes_has_mutual_tls_and_the_port_for_clients_follows_the_
     handshakes = json.loads(kubectl(*in_pod, "python3", "-c", HANDSHAKES, host))
     assert handshakes == [["TLSv1.3", True], ["TLSv1.3", False]]
 
-    written = []
-    for mode, scheme in (("SelfSigned", "https"), ("Disabled", "http")):
-        written.append(f"before {scheme}")
-        body = {"message": {"role": "user", "content": written[-1]}}
-        assert cluster.ask("POST", "/contexts/kept/messages?create=true", body)[0] == 201
-        with cluster.one_unavailable_at_most():
-            cluster.apply(tls={"mode": mode})
-            cluster.wait_ready(3)
-        endpoints = cluster.get()["status"]["endpoints"]
-        assert endpoints["client"] == f"{scheme}://switched.{cluster.namespace}.svc:4000"
-        assert ("caConfigMap" in endpoints) == (scheme == "https")
-        nodes = cluster.ask("GET", "/shards")[1]["nodes"]
-        assert {node["url"].partition(":")[0] for node in nodes} == {scheme}
-        plugin = str(ROOT / "operator/kubectl-contextstore")
-        shown = run(plugin, "show", "switched", "kept", "-n", cluster.namespace)
-        assert all(text in shown for text in written)
+    with ExitStack() as stack:
+        key = ContextKey(cluster, "switched-app")
+        stack.callback(key.delete)
+        key.wait()
+        for mode, scheme in (("SelfSigned", "https"), ("Disabled", "http")):
+            with cluster.one_unavailable_at_most():
+                cluster.apply(tls={"mode": mode})
+                until(
+                    "the Secret has the new URL",
+                    lambda scheme=scheme: key.variables()["CONTEXTSTORE_URL"].startswith(
+                        f"{scheme}:"
+                    ),
+                )
+                # An app that restarts now loses no call, although the other pods have yet to
+                # restart.
+                app = ClientPod(cluster, f"by-{scheme}", key)
+                stack.callback(app.delete)
+                written = 0
+                while not written or not cluster.is_ready(3):
+                    written += 20
+                    assert app.run(APPENDS.format(scheme)) == str(written)
+            print(f"{written} appends by {scheme} during the switch")
+            assert ("CONTEXTSTORE_CA_CERT" in key.variables()) == (scheme == "https")
+            check_scheme(cluster, scheme)
+
+
+def check_scheme(cluster: Cluster, scheme: str) -> None:
+    """The status, the nodes and the kubectl plugin use it, and the first messages are there."""
+    endpoints = cluster.get()["status"]["endpoints"]
+    assert endpoints["client"] == f"{scheme}://switched.{cluster.namespace}.svc:4000"
+    assert ("caConfigMap" in endpoints) == (scheme == "https")
+    nodes = cluster.ask("GET", "/shards")[1]["nodes"]
+    assert {node["url"].partition(":")[0] for node in nodes} == {scheme}
+    plugin = str(ROOT / "operator/kubectl-contextstore")
+    shown = run(plugin, "show", "switched", "https", "-n", cluster.namespace)
+    assert "Where is my order?" in shown

@@ -43,6 +43,7 @@ KINDS: Mapping[str, str] = {
     "PrometheusRule": "/apis/monitoring.coreos.com/v1|prometheusrules",
     "Certificate": "/apis/cert-manager.io/v1|certificates",
     "ContextCluster": CLUSTERS,
+    "ContextKey": f"/apis/{GROUP}/{VERSION}|contextkeys",
     "ContextPolicy": POLICIES,
 }
 """By kind: the path of its API group and version, and its plural."""

@@ -14,6 +14,7 @@ import msgspec
 from prometheus_client import CollectorRegistry, Counter, Gauge
 
 from context_node.backoff import Backoff
+from context_operator.credentials import context_keys
 from context_operator.kube_client import KubeError
 from context_operator.policies import unseen_status
 from context_operator.reconciler import ClusterReconciler, OperatorEnvironment, Result
@@ -184,6 +185,9 @@ class Manager:
                     meta = value["metadata"]
                     if (meta["namespace"], meta["name"]) not in self._loops:
                         self.wake(meta["namespace"], meta["name"])
+                await context_keys.report_orphans(
+                    self._environment.kube, namespace, self._loops, self._environment.now()
+                )
                 await self._report_orphans(namespace)
             except KubeError as problem:
                 # The namespace may be gone, or the API server down. A restart would not help.

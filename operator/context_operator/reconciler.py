@@ -14,6 +14,7 @@ from context_node.admin.client import AdminError
 from context_node.backoff import Backoff
 from context_operator import pull_secrets
 from context_operator.applier import Applier, Foreign, keep_owner
+from context_operator.credentials.context_keys import Delivery, report_delay
 from context_operator.credentials.entries import Unusable
 from context_operator.credentials.keeper import CredentialKeeper, Kept, Known
 from context_operator.executor import Executor
@@ -26,6 +27,7 @@ from context_operator.planning.observed import (
     build_observed,
     choose_image,
     is_complete,
+    offers_tls,
     pod_addresses,
     serves_plain,
     with_restart,
@@ -154,14 +156,21 @@ class ClusterReconciler:
             outcome = outcome.with_stall(*kept_nodes)
         if stateful_set is not None:
             errors += await self._applier.budget(cluster, observed)
-        if kept is not None:
+        if kept is None:
+            await report_delay(self._kube, cluster, self._environment.now())
+        else:
+            try:
+                # Apart from the rest, so that a revocation and a repair never delay each other.
+                waiting = await self._hand_out(cluster, kept, observed, pods)
+                outcome = replace(outcome, credentials=waiting)
+            except KubeError as problem:
+                errors.append(self._refused(problem))
             try:
                 errors += await self._applier.pull_secrets(cluster, inherited)
                 errors += await self._applier.everything(cluster, observed, stateful_set, image)
                 await self._wake_stateful_set(observed)
                 await self._rotate_secret(cluster, observed)
                 outcome = await self._executor.take(cluster, observed, self._nodes, admin, outcome)
-                outcome = replace(outcome, credentials=await self._hand_out(cluster, kept, pods))
                 level = upgrade.level_due(cluster, desired, observed, self._environment.now())
                 if level is not None and admin is not None:
                     await admin.raise_level(level)
@@ -215,6 +224,8 @@ class ClusterReconciler:
             await self._connect(kept.known)
             for sentence in kept.news:
                 await self._reporter.event(cluster, "Warning", "ApiKeyCreated", sentence)
+            for sentence in kept.revoked:
+                await self._reporter.event(cluster, "Normal", "ApiKeyRevoked", sentence)
             return known, kept, kept.errors
         except (Unusable, Foreign) as problem:
             await self._connect(await self._credentials.read(cluster))
@@ -347,13 +358,28 @@ class ClusterReconciler:
             )
             self._has_looked = False
 
-    async def _hand_out(self, cluster: Cluster, kept: Kept, pods: list[Object]) -> str:
-        """Give the pods the newest credentials. Returns why some do not use them yet."""
+    async def _hand_out(
+        self, cluster: Cluster, kept: Kept, observed: Observed, pods: list[Object]
+    ) -> str:
+        """Give the pods and apps the newest credentials. Returns why some pods do not use them
+        yet."""
         await self._applier.update_files(pods, kept.files)
-        if kept.pending or self._nodes is None or health.is_settled(cluster):
+        keys, addresses = self._credentials.context_keys, pod_addresses(self._name, pods)
+        late: list[int] = []
+        if self._nodes is not None and (keys.is_waiting or not health.is_settled(cluster)):
+            late = await self._nodes.nodes_rejecting(addresses, kept.probe)
+        is_tls = offers_tls(cluster, observed)
+        await keys.publish(
+            Delivery(
+                names.client_url(cluster, is_tls=is_tls),
+                kept.known.trust if is_tls else "",
+                late=sorted({*late, *(range(observed.set_replicas or 0) - addresses.keys())}),
+                ready=[pod.ordinal for pod in observed.pods if pod.is_ready],
+            )
+        )
+        if kept.pending:
             return " ".join(kept.pending)
-        addresses = pod_addresses(self._name, pods)
-        if kept.probe and (late := await self._nodes.nodes_rejecting(addresses, kept.probe)):
+        if late:
             return f"The API keys have not reached {wording.pods(late)} yet."
         return ""
 

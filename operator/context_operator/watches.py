@@ -34,6 +34,10 @@ def build_registry(manager: Manager) -> kopf.OperatorRegistry:
     async def cluster_changed(*, name: str, namespace: str | None, **_: Any) -> None:
         manager.wake(namespace or "", name)
 
+    @kopf.on.event(GROUP, VERSION, "contextkeys", registry=registry)
+    async def key_changed(*, namespace: str | None, spec: Any, **_: Any) -> None:
+        manager.wake_known(namespace or "", (spec.get("clusterRef") or {}).get("name", ""))
+
     @kopf.on.event(GROUP, VERSION, "contextpolicies", registry=registry)
     async def policy_changed(*, namespace: str | None, spec: Any, **_: Any) -> None:
         manager.wake_for_policy(namespace or "", (spec.get("clusterRef") or {}).get("name", ""))

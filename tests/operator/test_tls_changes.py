@@ -16,11 +16,6 @@ def secret(operator: Operator, name: str) -> dict[str, str]:
     return entries(operator.kubernetes.get("Secret", "apps", name))
 
 
-def use_the_real_date(operator: Operator) -> None:
-    """OpenSSL checks certificates against it."""
-    operator.seconds += (datetime.now(UTC) - datetime.fromisoformat(operator.now())).total_seconds()
-
-
 def schemes(operator: Operator) -> set[str]:
     return {pod["metadata"]["annotations"][names.SCHEME] for pod in operator.kubernetes.all("Pod")}
 
@@ -33,7 +28,7 @@ def test_tls_for_clients_is_switched_on_and_off_one_pod_at_a_time(run: Run) -> N
     """The model of the cluster fails if a shard loses its majority."""
 
     async def check(operator: Operator) -> None:
-        use_the_real_date(operator)
+        operator.use_the_real_date()
         operator.wish(replicas=3)
         await operator.rest(3)
         for_peers = secret(operator, "demo-peer-tls")
@@ -54,7 +49,7 @@ def test_tls_for_clients_is_switched_on_and_off_one_pod_at_a_time(run: Run) -> N
 
 def test_a_missing_certificate_delays_the_switch_but_nothing_else(run: Run) -> None:
     async def check(operator: Operator) -> None:
-        use_the_real_date(operator)
+        operator.use_the_real_date()
         operator.wish(replicas=1)
         await operator.rest(1)
         before = uids(operator)

@@ -189,16 +189,21 @@ spec:
                     - rule: "!has(self.tailKeep) || has(self.postgres)"
                       message: archive.tailKeep needs archive.postgres
                 auth:
-                  description: API keys.
+                  description: API keys. Those of all fields and of ContextKeys add up.
                   type: object
                   properties:
+                    generateKey:
+                      description: >-
+                        Whether the Secret NAME-api-key has a valid key, with the scopes read and write
+                        for all contexts. False revokes it.
+                      type: boolean
+                      default: true
                     apiKeysSecretRef:
                       description: >-
                         Secret with the API keys. The entry `keys.jsonl` has the file of `contextstore
                         keys`, which contains only hashes. Any other entry is a plain key, as
                         `contextstore keys create` prints it, with optional scopes
-                        (`cs_ID_SECRET=read+write`). Changes need no restart. By default the operator
-                        creates a key with the scopes read and write in the Secret NAME-api-key.
+                        (`cs_ID_SECRET=read+write`). Changes need no restart.
                       type: object
                       required: [name]
                       properties:

@@ -1,6 +1,7 @@
-"""The clients' API keys: those of the user, or one that the operator creates."""
+"""The clients' API keys from Secrets: the generated one and those of the user, which add up."""
 
 import secrets
+from collections.abc import Sequence
 
 from context_operator.applier import keep_owner
 from context_operator.credentials.entries import Unusable, entries
@@ -10,24 +11,91 @@ from context_operator.resources.spec import Cluster
 
 
 async def read_keys(
-    kube: KubeClient, cluster: Cluster, *, has_begun: bool
-) -> tuple[dict[str, str], str]:
-    """The entries of the Secret with the clients' keys, created if it is missing; and a sentence
-    for the user if that replaced a key. Raises `Unusable`, `KubeError`."""
+    kube: KubeClient, cluster: Cluster, *, has_begun: bool, news: list[str]
+) -> list[str]:
+    """Their lines of the key file. Creates the generated key if it is missing, and adds a sentence
+    to `news` if that replaced one. Raises `Unusable`, `KubeError`."""
+    auth = cluster.spec.auth
+    generated: dict[str, str] = {}
+    ref = auth.api_keys_secret_ref
+    if auth.generate_key and (ref is None or ref.name != names.api_key(cluster.metadata.name)):
+        generated, sentence = await _generated(kube, cluster, has_begun)
+        news += [sentence] if sentence else []
+    try:
+        ours, theirs = (
+            identity.key_lines(generated),
+            identity.key_lines(await _given(kube, cluster)),
+        )
+        # The user's Secret may have a copy of the generated key, also with other rights.
+        copied = {(key.id, key.hash) for key in map(identity.parse_line, theirs)}
+        ours = [
+            line for line in ours if ((key := identity.parse_line(line)).id, key.hash) not in copied
+        ]
+        lines = identity.key_lines({names.KEYS_FILE: "\n".join([*ours, *theirs])})
+        if any(_is_context_key(line) for line in lines):
+            raise identity.BadKeys(
+                f"Ids that begin with {identity.CONTEXT_KEY_ID}- are reserved for ContextKeys."
+            )
+    except identity.BadKeys as problem:
+        raise Unusable(
+            f"The API keys are invalid, and the previous ones stay in use: {problem}"
+        ) from problem
+    return lines
+
+
+def previous_keys(cluster: Cluster, file: Sequence[str], operator_key: str) -> list[str]:
+    """The lines of a key file that came from `read_keys`, without a retired generated key."""
+    retired = [] if cluster.spec.auth.generate_key else identity.client_lines("\n".join(file))
+    return [
+        line
+        for line in _for_clients(file, operator_key)
+        if not _is_context_key(line) and line not in retired
+    ]
+
+
+def revocations(before: Sequence[str], after: Sequence[str], operator_key: str) -> list[str]:
+    """A sentence for each key of clients that is valid in one key file, but not in the next."""
+    valid = {(key.id, key.hash) for key in map(identity.parse_line, after) if key.active}
+    return [
+        f"The API key {key.id} ({'ContextKey' if _is_context_key(line) else 'name'} {key.name}) is"
+        " revoked. Apps that still use it get status 401."
+        for line in _for_clients(before, operator_key)
+        if (key := identity.parse_line(line)).active and (key.id, key.hash) not in valid
+    ]
+
+
+def _for_clients(file: Sequence[str], operator_key: str) -> Sequence[str]:
+    """The lines without those of `identity.with_operator`. The id of its last one varies."""
+    own = {identity.parse_line(line).id for line in identity.with_operator([], operator_key)}
+    return [line for line in file[:-1] if identity.parse_line(line).id not in own]
+
+
+def _is_context_key(line: str) -> bool:
+    return identity.parse_line(line).id.startswith(f"{identity.CONTEXT_KEY_ID}-")
+
+
+async def _given(kube: KubeClient, cluster: Cluster) -> dict[str, str]:
     meta, ref = cluster.metadata, cluster.spec.auth.api_keys_secret_ref
-    if ref is not None:
-        if ref.name == names.keys(meta.name):
-            raise Unusable(
-                f"Secret {ref.name} of spec.auth.apiKeysSecretRef belongs to the operator; give"
-                " yours another name."
-            )
-        given = await kube.get("Secret", meta.namespace, ref.name)
-        if given is None:
-            raise Unusable(
-                f"Secret {ref.name} of spec.auth.apiKeysSecretRef does not exist; create it, or"
-                " remove the field."
-            )
-        return entries(given), ""
+    if ref is None:
+        return {}
+    if ref.name == names.keys(meta.name):
+        raise Unusable(
+            f"Secret {ref.name} of spec.auth.apiKeysSecretRef belongs to the operator; give yours"
+            " another name."
+        )
+    given = await kube.get("Secret", meta.namespace, ref.name)
+    if given is None:
+        raise Unusable(
+            f"Secret {ref.name} of spec.auth.apiKeysSecretRef does not exist; create it, or remove"
+            " the field."
+        )
+    return entries(given)
+
+
+async def _generated(
+    kube: KubeClient, cluster: Cluster, has_begun: bool
+) -> tuple[dict[str, str], str]:
+    meta = cluster.metadata
     name = names.api_key(meta.name)
     given = await kube.get("Secret", meta.namespace, name)
     if given is not None:

@@ -9,9 +9,12 @@ import secrets
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 
+import msgspec
+
 from context_node.health.cluster_view import secret_name
 from context_operator.applier import Applies, keep_owner
-from context_operator.credentials.api_keys import read_keys
+from context_operator.credentials.api_keys import previous_keys, read_keys, revocations
+from context_operator.credentials.context_keys import ContextKeyKeeper
 from context_operator.credentials.entries import Unusable, entries
 from context_operator.credentials.tls_keeper import TlsKeeper
 from context_operator.kube_client import KubeClient
@@ -37,6 +40,8 @@ class Kept:
     """Problems with the user's input, as sentences. The previous values then stay in use."""
     news: list[str]
     """Changes that users must know of, as sentences."""
+    revoked: list[str]
+    """A sentence for each API key that has just left the key file."""
     pending: list[str]
     """Changes that the nodes get step by step, as sentences."""
     files: str
@@ -60,6 +65,7 @@ class CredentialKeeper:
     ) -> None:
         self._kube, self._now, self._apply, self._crash = kube, now, apply, crash
         self._tls = TlsKeeper(kube, now, apply, crash)
+        self.context_keys = ContextKeyKeeper(kube, now)
 
     async def keep(self, cluster: Cluster, *, has_begun: bool, is_plain: bool) -> Kept:
         """Create and update all credentials. `is_plain`: the cluster runs, and no pod has TLS for
@@ -89,10 +95,8 @@ class CredentialKeeper:
                 errors.append(f"{problem} Until then, the nodes serve clients without TLS.")
             else:
                 await tolerate(problem, names.tls)
-        try:
-            await self._keys(cluster, operator_key, has_begun, news)
-        except Unusable as problem:
-            await tolerate(problem, names.keys)
+        before = await self._key_file(cluster)
+        errors += await self._keys(cluster, operator_key, has_begun, before, news)
         name, postgres = cluster.metadata.name, cluster.spec.archive.postgres
         mounted = [
             names.keys(name),
@@ -108,6 +112,7 @@ class CredentialKeeper:
             await self.read(cluster),
             errors,
             news,
+            revocations(before, keys.splitlines(), operator_key),
             pending,
             files=identity.short_hash(*(json.dumps(one.get("data")) for one in found)),
             probe=identity.probe_key(operator_key, keys),
@@ -200,17 +205,35 @@ class CredentialKeeper:
         return sentence
 
     async def _keys(
-        self, cluster: Cluster, operator_key: str, has_begun: bool, news: list[str]
-    ) -> None:
-        given, sentence = await read_keys(self._kube, cluster, has_begun=has_begun)
-        news += [sentence] if sentence else []
+        self,
+        cluster: Cluster,
+        operator_key: str,
+        has_begun: bool,
+        before: list[str],
+        news: list[str],
+    ) -> list[str]:
+        """Write the key file, which has the lines `before`. Returns problems as sentences. An
+        invalid Secret of the user delays no ContextKey, and no revocation of one."""
+        errors = []
         try:
-            lines = identity.key_lines(given)
-        except identity.BadKeys as problem:
-            raise Unusable(
-                f"The API keys are invalid, and the previous ones stay in use: {problem}"
-            ) from problem
+            lines = await read_keys(self._kube, cluster, has_begun=has_begun, news=news)
+        except Unusable as problem:
+            lines, errors = previous_keys(cluster, before, operator_key), [str(problem)]
+        lines += await self.context_keys.lines(cluster, operator_key, before)
         await self._apply(identity.keys(cluster, identity.with_operator(lines, operator_key)))
+        return errors
+
+    async def _key_file(self, cluster: Cluster) -> list[str]:
+        """The lines of the nodes' key file; none if it is missing, foreign or damaged."""
+        name = cluster.metadata.name
+        found = await self._get("Secret", cluster, names.keys(name))
+        if found is None or not names.is_ours(found, name):
+            return []
+        try:
+            lines = entries(found).get(names.KEYS_FILE, "").splitlines()
+            return [line for line in lines if identity.parse_line(line)]
+        except (Unusable, msgspec.DecodeError):
+            return []
 
     async def _get(self, kind: str, cluster: Cluster, name: str) -> Object | None:
         return await self._kube.get(kind, cluster.metadata.namespace, name)

@@ -79,10 +79,12 @@ def build_status(
 
 
 def _endpoints(cluster: Cluster, is_tls: bool) -> Object:
-    meta, ref = cluster.metadata, cluster.spec.auth.api_keys_secret_ref
+    meta, auth = cluster.metadata, cluster.spec.auth
+    given = auth.api_keys_secret_ref.name if auth.api_keys_secret_ref is not None else ""
+    secret = names.api_key(meta.name) if auth.generate_key else given
     return {
         "client": names.client_url(cluster, is_tls=is_tls),
-        "apiKeySecret": ref.name if ref is not None else names.api_key(meta.name),
+        **({"apiKeySecret": secret} if secret else {}),
         **({"caConfigMap": names.authority(meta.name)} if is_tls else {}),
     }
 

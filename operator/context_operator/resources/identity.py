@@ -8,33 +8,24 @@ import hashlib
 import json
 import re
 from collections.abc import Sequence
-from typing import Annotated, Literal
 
 import msgspec
 
+from context_node.security.api_keys import StoredKey
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 
 OPERATOR_KEY_ID = "operator"
 CLIENT_KEY_ID = "client"
+CONTEXT_KEY_ID = "ctxk"
+"""The first part of the ids of ContextKeys."""
 API_KEY_ENTRY = "api-key"
 KEY = re.compile(r"cs_([A-Za-z0-9-]{1,64})_([A-Za-z0-9_-]{22,128})")
 SCOPES = ("read", "write", "admin")
+UNKNOWN_TIME = "1970-01-01T00:00:00Z"
+HASH = re.compile("sha256:[0-9a-f]{64}")
 
-
-class KeyLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A line of the nodes' key file. It is checked as strictly as by the nodes, because a node does
-    not start with an invalid one."""
-
-    id: str
-    name: str
-    scopes: tuple[Literal["read", "write", "admin"], ...]
-    hash: Annotated[str, msgspec.Meta(pattern="^sha256:[0-9a-f]{64}$")]
-    created: str
-    revoked: str | None = None
-
-
-_key_lines = msgspec.json.Decoder(KeyLine)
+_key_lines = msgspec.json.Decoder(StoredKey)
 
 
 def identity(cluster: Cluster, cluster_id: str, is_bootstrapped: bool) -> Object:
@@ -76,8 +67,8 @@ def operator_key(operator_secret: str) -> str:
 def api_key(
     cluster: Cluster, key_id: str, client_secret: str, previous: Sequence[str] = ()
 ) -> Object:
-    """Secret NAME-api-key: a key with the scopes read and write, if the user provides none.
-    `previous`: lines of keys that stay valid."""
+    """Secret NAME-api-key: a key with the scopes read and write. `previous`: lines of keys that
+    stay valid."""
     kept = {names.KEYS_FILE: "".join(line + "\n" for line in previous)} if previous else {}
     return {
         "apiVersion": "v1",
@@ -150,9 +141,18 @@ def key_line(name: str, plain: str) -> str:
         "name": name[:128],
         "scopes": scopes,
         "hash": f"sha256:{digest}",
-        "created": "1970-01-01T00:00:00Z",
+        "created": UNKNOWN_TIME,
     }
     return json.dumps(line)
+
+
+def parse_line(line: str) -> StoredKey:
+    """A line of the key file. It is checked as strictly as by the nodes, because a node does not
+    start with an invalid one. Raises `msgspec.DecodeError`."""
+    key = _key_lines.decode(line)
+    if not HASH.fullmatch(key.hash):
+        raise msgspec.ValidationError("the hash is not `sha256:` and 64 hex digits")
+    return key
 
 
 def client_lines(file: str) -> list[str]:
@@ -181,7 +181,7 @@ def with_operator(lines: Sequence[str], operator_key: str) -> list[str]:
 def probe_key(operator_key: str, file: str) -> str:
     """The operator's key with the second id; empty if the key file has none."""
     ids = [_key_lines.decode(line).id for line in file.splitlines()]
-    found = next((one for one in ids if one.startswith(f"{OPERATOR_KEY_ID}-")), "")
+    found = next((one for one in ids[::-1] if one.startswith(f"{OPERATOR_KEY_ID}-")), "")
     return _renamed(operator_key, found) if found else ""
 
 
@@ -206,7 +206,7 @@ def key_lines(entries: dict[str, str]) -> list[str]:
             if not line.strip():
                 continue
             try:
-                _key_lines.decode(line)
+                parse_line(line)
             except msgspec.DecodeError as problem:
                 # msgspec's message contains the field, never its value.
                 raise BadKeys(

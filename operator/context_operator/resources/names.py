@@ -62,7 +62,7 @@ def secrets(cluster: str) -> str:
 
 
 def api_key(cluster: str) -> str:
-    """The Secret with the clients' key, if the user provides none."""
+    """The Secret with the generated key for clients."""
     return f"{cluster}-api-key"
 
 
@@ -115,6 +115,16 @@ def policies(cluster: str) -> str:
 def compactor_keys(cluster: str) -> str:
     """The Secret with the keys of the policies' endpoints, which pods mount."""
     return f"{cluster}-compactor-keys"
+
+
+def cluster_secrets(cluster: Cluster) -> set[str]:
+    """The Secrets with credentials that a cluster has or may get."""
+    own = (secrets, api_key, keys, compactor_keys)
+    of_tls = (tls, authority_key, issued, peer_tls, peer_authority_key)
+    refs = (cluster.spec.auth.api_keys_secret_ref, cluster.spec.tls.secret_ref)
+    return {name(cluster.metadata.name) for name in (*own, *of_tls)} | {
+        ref.name for ref in refs if ref is not None
+    }
 
 
 def pull_secret(cluster: str, original: str) -> str:

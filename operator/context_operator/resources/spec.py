@@ -42,6 +42,7 @@ class NameRef(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
 class Auth(_SpecPart, frozen=True, rename="camel", kw_only=True):
     api_keys_secret_ref: NameRef | None = None
+    generate_key: bool = True
 
 
 class KeyRef(_SpecPart, frozen=True, rename="camel", kw_only=True):

@@ -42,6 +42,7 @@ PLURALS = {
     "networkpolicies": "NetworkPolicy",
     "leases": "Lease",
     "contextclusters": "ContextCluster",
+    "contextkeys": "ContextKey",
     "contextpolicies": "ContextPolicy",
 }
 """The supported kinds. Others, such as monitors, count as not installed."""

@@ -49,6 +49,10 @@ class Operator:
         now = datetime(2030, 1, 1, tzinfo=UTC) + timedelta(seconds=self.seconds)
         return f"{now:%Y-%m-%dT%H:%M:%SZ}"
 
+    def use_the_real_date(self) -> None:
+        """For tests with TLS: OpenSSL checks certificates against it."""
+        self.seconds += (datetime.now(UTC) - datetime.fromisoformat(self.now())).total_seconds()
+
     async def crash(self, point: str) -> None:
         if self.crashes_at(point):
             raise Crash(point)

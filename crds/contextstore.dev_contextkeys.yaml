@@ -1,0 +1,137 @@
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: contextkeys.contextstore.dev
+spec:
+  group: contextstore.dev
+  scope: Namespaced
+  names:
+    kind: ContextKey
+    listKind: ContextKeyList
+    plural: contextkeys
+    singular: contextkey
+    shortNames: [ctxk]
+    categories: [contextstore]
+  versions:
+    - name: v1alpha1
+      served: true
+      storage: true
+      subresources:
+        status: {}
+      additionalPrinterColumns:
+        - {name: Cluster, type: string, jsonPath: .spec.clusterRef.name}
+        - {name: Prefix, type: string, jsonPath: .spec.prefix}
+        - {name: Scopes, type: string, jsonPath: .spec.scopes}
+        - {name: Secret, type: string, jsonPath: .status.secretName}
+        - {name: Ready, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].status'}
+        - {name: Reason, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].reason'}
+        - {name: Message, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].message', priority: 1}
+        - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
+      schema:
+        openAPIV3Schema:
+          description: >-
+            An API key. The operator writes it and the cluster's URL into a Secret, which an app takes
+            by `envFrom`. Deleting the resource revokes the key.
+          type: object
+          required: [spec]
+          properties:
+            apiVersion: {type: string}
+            kind: {type: string}
+            metadata: {type: object}
+            spec:
+              description: The wanted key. Only a change of `rotation` replaces it.
+              type: object
+              required: [clusterRef]
+              x-kubernetes-validations:
+                - rule: "!has(self.prefix) || !('admin' in self.scopes)"
+                  message: a key with a prefix cannot have the scope admin, which reaches all contexts
+              properties:
+                clusterRef:
+                  description: Cluster in the same namespace. Cannot be changed; create another key instead.
+                  type: object
+                  required: [name]
+                  x-kubernetes-validations:
+                    - rule: self == oldSelf
+                      message: clusterRef cannot be changed; create another key instead
+                  properties:
+                    name: {type: string, minLength: 1, maxLength: 63, description: Name of the ContextCluster.}
+                scopes:
+                  description: "What the key may do: `read`, `write`, `admin`. No scope includes another."
+                  type: array
+                  default: [read, write]
+                  minItems: 1
+                  maxItems: 3
+                  x-kubernetes-list-type: set
+                  items: {type: string, enum: [read, write, admin]}
+                prefix:
+                  description: The key can use only contexts whose ids begin with it, such as `acme:`. By default it can use all.
+                  type: string
+                  maxLength: 128
+                  x-kubernetes-validations:
+                    - rule: "self.matches('^[A-Za-z0-9._:~@-]*[._:~@-]$')"
+                      message: "prefix must have the characters of context ids and end with one of . _ : ~ @ - (use acme: because acme would include acme2)"
+                limits:
+                  description: Requests beyond a limit get status 429. By default there is none.
+                  type: object
+                  properties:
+                    requestsPerSecond:
+                      description: Rate limit of the key.
+                      type: number
+                      minimum: 0.01
+                      maximum: 1000000
+                    storage:
+                      description: Size of all contexts with the prefix from which the key can add no data, such as `10Gi`.
+                      anyOf: [{type: integer}, {type: string}]
+                      x-kubernetes-int-or-string: true
+                      pattern: '^[0-9]{1,19}(\.[0-9]{1,9})?([KMGTP]i|[kMGTP])?$'
+                secretName:
+                  description: >-
+                    Secret that gets `CONTEXTSTORE_URL`, `CONTEXTSTORE_API_KEY`, and with TLS
+                    `CONTEXTSTORE_CA_CERT`. By default the name of the resource. It must not exist yet.
+                  type: string
+                  maxLength: 253
+                  pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$'
+                rotation:
+                  description: Another number gives the Secret a new key. An earlier number never brings an old key back.
+                  type: integer
+                  format: int64
+                  default: 0
+                gracePeriod:
+                  description: Time for which the previous key stays valid after the Secret has a new one. `0s` revokes it at once.
+                  type: string
+                  default: 1h
+                  minLength: 2
+                  pattern: '^([0-9]{1,5}h)?([0-9]{1,5}m)?([0-9]{1,7}s)?$'
+            status:
+              description: The state of the key, written by the operator.
+              type: object
+              default: {observedGeneration: -1} # until the operator has seen it, tools must not take it for ready
+              properties:
+                observedGeneration: {type: integer, format: int64, description: Newest generation that the operator has processed.}
+                secretName: {type: string, description: Secret with the key.}
+                keyId: {type: string, description: "Id of the newest key, as in the nodes' logs."}
+                rotation: {type: integer, format: int64, description: Value of `spec.rotation` for which that key was made.}
+                previousKeys:
+                  description: Replaced keys that are still valid.
+                  type: array
+                  items:
+                    type: object
+                    required: [keyId]
+                    properties:
+                      keyId: {type: string, description: Id of the key.}
+                      replacedAt: {type: string, format: date-time, description: Start of its grace period.}
+                conditions:
+                  description: "Ready: all nodes accept the key with its limits, and the Secret has it. Stalled: only a person can help."
+                  type: array
+                  x-kubernetes-list-type: map
+                  x-kubernetes-list-map-keys: [type]
+                  items:
+                    type: object
+                    required: [type, status, lastTransitionTime, reason, message]
+                    properties:
+                      type: {type: string, maxLength: 316}
+                      status: {type: string, enum: ["True", "False", Unknown]}
+                      observedGeneration: {type: integer, format: int64, minimum: 0}
+                      lastTransitionTime: {type: string, format: date-time}
+                      reason: {type: string, minLength: 1, maxLength: 1024}
+                      message: {type: string, maxLength: 32768}

@@ -1,0 +1,109 @@
+"""Each tenant's app gets its own key by `envFrom`, and loses it with its ContextKey."""
+
+import base64
+from collections.abc import Callable
+from contextlib import ExitStack
+from typing import Any
+
+import pytest
+
+from drivers.client_pod import ClientPod, ContextKey
+from drivers.kubernetes_cli import Failed, apply, get, kubectl, until
+from drivers.store_cluster import Cluster
+
+APPEND = "store.context('{}').append({{'role': 'user', 'content': 'Hello'}})"
+LIST = "print(*[one.id for one in store.list()])"
+
+
+def test_two_tenants_see_nothing_of_each_other_and_a_deleted_key_is_revoked(
+    another: Callable[..., Cluster], operator: str
+) -> None:
+    cluster = another("tenants")
+    in_namespace = ("-n", cluster.namespace)
+
+    def statuses(key: str) -> set[int]:
+        return {cluster.ask("GET", "/contexts", ordinal=one, key=key)[0] for one in range(3)}
+
+    with ExitStack() as stack:
+        # All at once, as from one chart.
+        keys = {name: ContextKey(cluster, name, prefix=f"{name}:") for name in ("acme", "globex")}
+        apps = {name: ClientPod(cluster, name, key) for name, key in keys.items()}
+        for one in (*keys.values(), *apps.values()):
+            stack.callback(one.delete)
+        cluster.wait_ready(3)
+        for name, app in apps.items():
+            app.run(APPEND.format(f"{name}:chat"))
+        for name, other in (("acme", "globex"), ("globex", "acme")):
+            assert apps[name].run(LIST) == f"{name}:chat"
+            for code in (APPEND, "store.context('{}').window('openai')"):
+                with pytest.raises(Failed, match="AccessDenied"):
+                    apps[name].run(code.format(f"{other}:chat"))
+
+        before = keys["acme"].variables()
+        keys["acme"].apply(scopes=["read"], limits={"requestsPerSecond": 50.5, "storage": "1Gi"})
+        keys["acme"].wait()
+        assert keys["acme"].variables() == before
+        with pytest.raises(Failed, match="AccessDenied"):
+            apps["acme"].run(APPEND.format("acme:chat"))
+
+        keys["acme"].apply(rotation=1)
+        keys["acme"].wait()
+        both = [one["CONTEXTSTORE_API_KEY"] for one in (before, keys["acme"].variables())]
+        assert len(set(both)) == 2
+        assert [statuses(key) for key in both] == [{200}, {200}]
+
+        deployment = ("-n", operator, "scale", "deployment/ctx-operator")
+        kubectl(*deployment, "--replicas=0")
+        try:
+            until(
+                "the operator is down",
+                lambda: "ctx-operator" not in kubectl("-n", operator, "get", "pods"),
+            )
+            keys["acme"].delete()
+        finally:
+            kubectl(*deployment, "--replicas=2")
+        until("both keys are revoked", lambda: all(statuses(key) == {401} for key in both))
+        with pytest.raises(Failed, match="AccessDenied"):
+            apps["acme"].run(LIST)
+        assert apps["globex"].run(LIST) == "globex:chat"
+        events = kubectl(*in_namespace, "events", "--for=ctxc/tenants")
+        assert events.count("(ContextKey acme) is revoked") == 2
+        until("its Secret is gone", lambda: "acme" not in kubectl(*in_namespace, "get", "secrets"))
+
+
+def test_the_generated_key_stays_until_it_is_retired_and_foreign_secrets_stay_unchanged(
+    another: Callable[..., Cluster],
+) -> None:
+    cluster, mine = another("growing", replicas=1, shards={"count": 2}), "cs_app_" + "k" * 30
+    cluster.wait_ready(1)
+    generated = get("secret", "growing-api-key", cluster.namespace)["data"]["api-key"]
+    keys = [base64.b64decode(generated).decode(), mine]
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "handmade"}}
+    apply({**secret, "stringData": {"app": mine}}, namespace=cluster.namespace)
+    with ExitStack() as stack:
+        stack.callback(kubectl, "-n", cluster.namespace, "delete", "secret", "handmade")
+        key = ContextKey(cluster, "handmade")
+        stack.callback(key.delete)
+        key.wait("Stalled")
+        assert key.variables() == {"app": mine}
+        for generates, statuses in ((True, [200, 200]), (False, [401, 200])):
+            cluster.apply(auth={"apiKeysSecretRef": {"name": "handmade"}, "generateKey": generates})
+            cluster.wait_ready(1)
+            assert [cluster.ask("GET", "/contexts", key=one)[0] for one in keys] == statuses
+        assert "ApiKeyRevoked" in kubectl("-n", cluster.namespace, "events", "--for=ctxc/growing")
+
+
+@pytest.mark.parametrize(
+    ("spec", "message"),
+    [
+        ({"prefix": "acme"}, "would include acme2"),
+        ({"prefix": "acme:", "scopes": ["admin"]}, "cannot have the scope admin"),
+        ({"scopes": []}, "spec.scopes"),
+        ({"limits": {"storage": "much"}}, "spec.limits.storage"),
+    ],
+)
+def test_an_invalid_key_is_refused_with_a_message(
+    operator: str, spec: dict[str, Any], message: str
+) -> None:
+    with pytest.raises(Failed, match=message):
+        ContextKey(Cluster("default", "demo", ""), "bad", **spec)
