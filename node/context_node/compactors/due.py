@@ -66,6 +66,8 @@ class DueContexts:
         """Look at the context of an event. Cheap, because it is called for every message."""
         context = replica.machine.contexts.get(event.context_id)
         if context is None:
+            # After a purge, the next context with this id must not wait for the old one's run.
+            self.drop((replica.shard, event.context_id))
             return
         if event.compacted and (due := self._due.get((replica.shard, context.id))) is not None:
             due.at_ms = 0  # a run may have ended
