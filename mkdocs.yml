@@ -47,6 +47,7 @@ nav:
   - Operating it:
       - Operations: operating/operations.md
       - Security: operating/security.md
+      - Tenants: operating/tenants.md
       - Cluster: operating/cluster.md
       - Kubernetes: operating/kubernetes.md
       - Keys on Kubernetes: operating/kubernetes-keys.md

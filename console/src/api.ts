@@ -64,6 +64,9 @@ export async function call<T>(
 
 const pathOf = (id: string) => `/contexts/${encodeURIComponent(id)}`;
 
+/** The beginning of all ids that the key can use. */
+export const getPrefix = async () => (await call<{ prefix: string }>("GET", "/key")).prefix;
+
 export const getContext = (id: string) => call<ContextResponse>("GET", pathOf(id));
 
 /** Messages in chronological order, by default the newest. */

@@ -98,9 +98,9 @@ export const SAMPLES: Sample[] = [
 ];
 
 /** Save the samples, message by message, as an app would. */
-export async function loadSamples(): Promise<void> {
+export async function loadSamples(prefix: string): Promise<void> {
   for (const { id, settings, messages, summary } of [...SAMPLES].reverse()) {
-    const path = `/contexts/${id}`;
+    const path = `/contexts/${prefix}${id}`;
     let { version } = await call<{ version: number }>("PUT", path, { body: settings });
     for (const [index, message] of messages.entries()) {
       const answered = message.role === "assistant" ? { window_version: version } : {};

@@ -1,20 +1,24 @@
 /** What people see before they choose a conversation. */
 
-import { useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 
-import { key } from "./api.ts";
+import { getPrefix, key } from "./api.ts";
 import { loadSamples, SAMPLES } from "./samples.ts";
 
 export function Welcome({ isEmpty }: { isEmpty: boolean }) {
   const [error, setError] = useState("");
   const [isLoading, setLoading] = useState(false);
+  const [prefix, setPrefix] = useState("");
+  // The list shows the error of a key that cannot read.
+  useEffect(() => void getPrefix().then(setPrefix, () => {}), []);
   const load = async () => {
     setLoading(true);
     setError("");
     try {
-      await loadSamples();
+      const prefix = await getPrefix();
+      await loadSamples(prefix);
       dispatchEvent(new Event("contextschanged"));
-      location.hash = `#/${SAMPLES[0]!.id}`;
+      location.hash = `#/${prefix}${SAMPLES[0]!.id}`;
     } catch (error) {
       setError((error as Error).message);
     }
@@ -37,20 +41,20 @@ export function Welcome({ isEmpty }: { isEmpty: boolean }) {
           </p>
           {error && <p role="alert">{error}</p>}
           <h2>Or save your own</h2>
-          <Commands />
+          <Commands prefix={prefix} />
         </>
       ) : (
         <details>
           <summary>Save a conversation from the terminal</summary>
-          <Commands />
+          <Commands prefix={prefix} />
         </details>
       )}
     </main>
   );
 }
 
-function Commands() {
-  const url = `${location.origin}/v1/contexts/hello`;
+function Commands({ prefix }: { prefix: string }) {
+  const url = `${location.origin}/v1/contexts/${prefix}hello`;
   const access = key.get() ? " \\\n  -H 'Authorization: Bearer cs_…'" : "";
   const message = `{"message": {"role": "user", "content": "Where is my order?"}}`;
   const commands = [

@@ -82,7 +82,7 @@ async def test_a_task_that_outlives_its_request_calls_other_nodes_for_no_client(
 async def test_requests_that_wait_for_another_node_do_not_block_its_calls() -> None:
     admission, flow = Admission(AdmissionLimits(queue_wait_s=0.01)), ("app", Lane.UPLOADS)
 
-    with await admission.admit(flow, 40 * MIB), await admission.admit_call((flow, True)):
+    with await admission.admit(flow, 40 * MIB), await admission.admit_call((flow, True, None)):
         assert admission.refused == 0
 
 

@@ -122,7 +122,7 @@ def test_a_leader_admits_forwarded_calls_as_requests_of_their_client(tmp_path: P
         cluster = await TestCluster(tmp_path, shards=1, admission=limits).start(3)
         leader = await cluster.leader(0)
         other = next(node for node in cluster.nodes if node is not leader)
-        heavy = await leader.node.admission.admit_call((("heavy", Lane.WRITES), True))
+        heavy = await leader.node.admission.admit_call((("heavy", Lane.WRITES), True, None))
         leader.node.admission.queue.hold(heavy.ticket, limits.in_flight_bytes_max // 2)
 
         with await other.node.admission.admit(("heavy", Lane.WRITES)):

@@ -16,6 +16,7 @@ const ROOTS = [
   "MessagesResponse",
   "PolicyPreviewResponse",
   "Problem",
+  "KeyResponse",
   "ShardMap",
   "TicketResponse",
   "VersionResponse",

@@ -426,6 +426,40 @@ export interface components {
             window?: components["schemas"]["WindowResponse"];
         };
         /**
+         * KeyResponse
+         * @description An API key without its secret. With an empty `prefix` it can use all contexts. A limit is
+         *         null if there is none.
+         */
+        KeyResponse: {
+            id: string;
+            name: string;
+            scopes: string[];
+            prefix: string;
+            requests_per_second: number | null;
+            storage_bytes: number | null;
+            usage: components["schemas"]["KeyUsage"];
+            refused: components["schemas"]["KeyErrors"];
+        };
+        /**
+         * KeyUsage
+         * @description What the contexts with the key's prefix hold, whichever key wrote it. Deleted contexts count
+         *         until they are purged. `storage_bytes` is the size of one uncompressed copy.
+         */
+        KeyUsage: {
+            contexts: number;
+            messages: number;
+            storage_bytes: number;
+        };
+        /**
+         * KeyErrors
+         * @description The key's responses with status 429 on all nodes, since the start of the node that
+         *         responds.
+         */
+        KeyErrors: {
+            rate_limited: number;
+            storage_limit_exceeded: number;
+        };
+        /**
          * ShardMap
          * @description The leaders of all shards, as far as one node knows.
          */
@@ -487,6 +521,9 @@ export type Message = components['schemas']['Message'];
 export type MessagesResponse = components['schemas']['MessagesResponse'];
 export type PolicyPreviewResponse = components['schemas']['PolicyPreviewResponse'];
 export type PolicyTrialResponse = components['schemas']['PolicyTrialResponse'];
+export type KeyResponse = components['schemas']['KeyResponse'];
+export type KeyUsage = components['schemas']['KeyUsage'];
+export type KeyErrors = components['schemas']['KeyErrors'];
 export type ShardMap = components['schemas']['ShardMap'];
 export type MappedNode = components['schemas']['MappedNode'];
 export type TicketResponse = components['schemas']['TicketResponse'];

@@ -11,7 +11,15 @@ from contextvars import Context, ContextVar
 from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
-from context_node.admission.fair_queue import AdmissionLimits, FairQueue, Flow, FlowId, Ticket
+from context_node.admission.fair_queue import (
+    REQUEST_BYTES,
+    AdmissionLimits,
+    FairQueue,
+    Flow,
+    FlowId,
+    Ticket,
+)
+from context_node.admission.rates import KeyRates
 from context_node.contexts.api.errors import Overloaded
 
 POLL_S = 0.05
@@ -21,8 +29,9 @@ THREADS_PER_FLOW_MAX = 2
 P = ParamSpec("P")
 Result = TypeVar("Result")
 
-Caller = tuple[FlowId, bool]
-"""For whom a node calls another: the flow, and whether the call may be refused."""
+Caller = tuple[FlowId, bool, int | None]
+"""For whom a node calls another: the flow, whether the call may be refused, and
+`Admitted.room_bytes`."""
 
 
 class Admission:
@@ -33,9 +42,10 @@ class Admission:
     ) -> None:
         """`clock` returns monotonic seconds. That of the event loop is too coarse."""
         self.queue = FairQueue(limits or AdmissionLimits())
+        self.rates = KeyRates()
         self.refused = 0
         """Number of refused requests since the start."""
-        self._clock = clock
+        self.clock = clock
         self._waiters: dict[Ticket, asyncio.Future[bool]] = {}
         """The result is True for a call, and False for a refusal."""
         self._threads: WeakValueDictionary[FlowId, asyncio.Semaphore] = WeakValueDictionary()
@@ -49,7 +59,7 @@ class Admission:
 
         Raises `Overloaded`. Unless the request `is_new`, it only waits for its turn: it holds no
         memory, and is not refused."""
-        now_s = self._clock()
+        now_s = self.clock()
         ticket = self.queue.arrive(flow, body_bytes, now_s, is_new)
         if self.queue.try_run(ticket, now_s):
             self._schedule_turn()
@@ -66,14 +76,14 @@ class Admission:
 
         Such calls have flows of their own. Otherwise two nodes could fill a client's memory with
         requests that wait for each other."""
-        (client, lane), is_new = caller
+        (client, lane), is_new, room = caller
         admitted = await self.admit((f"forwarded {client}", lane), is_new=is_new)
-        admitted.may_be_refused = False
+        admitted.may_be_refused, admitted.room_bytes = False, room
         return admitted
 
     async def resume(self, ticket: Ticket) -> None:
         """Wait until a request that has started may run."""
-        if self.queue.try_run(ticket, self._clock()):
+        if self.queue.try_run(ticket, self.clock()):
             self._schedule_turn()
         elif ticket in self._waiters:
             await asyncio.sleep(0)  # Another task of the request is in the queue.
@@ -109,7 +119,7 @@ class Admission:
                 self._schedule_turn()
                 self._waiters[ticket] = waiter = loop.create_future()
                 is_called = await waiter
-                if is_called and self.queue.try_run(ticket, self._clock(), is_called=True):
+                if is_called and self.queue.try_run(ticket, self.clock(), is_called=True):
                     return
         except asyncio.CancelledError:
             self.queue.withdraw(ticket)
@@ -119,7 +129,7 @@ class Admission:
         self.refused += 1
         raise Overloaded(
             "The node is overloaded, and nothing was written; retry after the given time.",
-            retry_after_s=self.queue.retry_after_s(ticket, self._clock()),
+            retry_after_s=self.queue.retry_after_s(ticket, self.clock()),
         )
 
     def _released(self) -> None:
@@ -133,7 +143,7 @@ class Admission:
 
     def _turn(self) -> None:
         self._is_turn_due = False
-        called, refused = self.queue.next_turn(self._clock())
+        called, refused = self.queue.next_turn(self.clock())
         for tickets, is_called in ((called, True), (refused, False)):
             for ticket in tickets:
                 if not (waiter := self._waiters[ticket]).done():
@@ -152,7 +162,15 @@ class Admission:
 class Admitted:
     """A request that has started. In its `with` block, the functions below work for it."""
 
-    __slots__ = ("_token", "admission", "flow", "has_ended", "may_be_refused", "ticket")
+    __slots__ = (
+        "_token",
+        "admission",
+        "flow",
+        "has_ended",
+        "may_be_refused",
+        "room_bytes",
+        "ticket",
+    )
 
     def __init__(self, admission: Admission, flow: FlowId, ticket: Ticket) -> None:
         self.admission = admission
@@ -162,6 +180,13 @@ class Admitted:
         """Whether another node may still refuse it."""
         self.has_ended = False
         """Tasks that it has created may live longer, and inherit the context variable."""
+        self.room_bytes: int | None = None
+        """How much data it may add; None without a storage limit."""
+
+    @property
+    def body_bytes(self) -> int:
+        """The size of its body; after `hold_body` the decompressed one."""
+        return self.ticket.held_bytes - REQUEST_BYTES
 
     def __enter__(self) -> "Admitted":
         self._token = _CURRENT.set(self)
@@ -231,7 +256,12 @@ def next_caller() -> Caller | None:
     if (request := _current()) is None:
         return None
     may_be_refused, request.may_be_refused = request.may_be_refused, False
-    return request.flow, may_be_refused
+    return request.flow, may_be_refused, request.room_bytes
+
+
+def room_bytes() -> int | None:
+    """How much data this task's request may add; None if there is no limit."""
+    return None if (request := _current()) is None else request.room_bytes
 
 
 def _current() -> Admitted | None:

@@ -1,17 +1,19 @@
-"""`contextstore keys`: create, list and revoke API keys in a file of hashes.
+"""`contextstore keys`: create, list and revoke API keys in a file of hashes, and show their usage.
 
 A new key is the only text on standard output, so that scripts can capture it. All other text goes
 to standard error.
 """
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 import click
 import msgspec
 
+from context_node.cli.reading.commands import run
+from context_node.cli.remote.options import node_options
 from context_node.config.sources import parsed_int
 from context_node.health.cluster_view import bytes_text
 from context_node.security.api_keys import (
@@ -173,9 +175,35 @@ def list_command(as_json: bool, file: Path) -> None:
         )
         for key in found
     ]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for row in rows:
-        click.echo("  ".join(map(str.ljust, row, widths)).rstrip())
+    _print_table(rows)
+
+
+@keys.command("usage")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
+@node_options
+def usage(as_json: bool, url: str, key: str | None) -> None:
+    """Show what the contexts of each key hold, and how often its limits refused a request.
+
+    Asks a running node. A key without the scope admin sees only itself.
+
+    Example:
+
+    \b
+        contextstore keys usage --url http://node:4000
+    """
+
+    async def work(client: Any) -> None:
+        found = [(await client.call("GET", "/v1/key")).body]
+        if Scope.ADMIN in found[0]["scopes"]:
+            found = (await client.call("GET", "/v1/keys")).body["keys"]
+        if as_json:
+            for one in found:
+                click.echo(msgspec.json.encode(one).decode())
+            return
+        header = "ID PREFIX CONTEXTS MESSAGES STORED LIMIT 429-RATE 429-STORAGE NAME"
+        _print_table([header.split(), *map(_usage_row, found)])
+
+    run(url, key, work)
 
 
 @keys.command("revoke")
@@ -194,3 +222,24 @@ def revoke(key_id: str, file: Path) -> None:
     except (KeyFileError, KeyNotFound) as error:
         raise WorkFailed(f"{error}.") from error
     click.echo(f"Key {revoked.id} ({revoked.name}) was revoked at {revoked.revoked}.", err=True)
+
+
+def _usage_row(key: dict[str, Any]) -> list[str]:
+    used, refused = key["usage"], key["refused"]
+    return [
+        key["id"],
+        key["prefix"] or "-",
+        f"{used['contexts']:,}",
+        f"{used['messages']:,}",
+        bytes_text(used["storage_bytes"]),
+        "-" if key["storage_bytes"] is None else bytes_text(key["storage_bytes"]),
+        f"{refused['rate_limited']:,}",
+        f"{refused['storage_limit_exceeded']:,}",
+        key["name"],
+    ]
+
+
+def _print_table(rows: Sequence[Sequence[str]]) -> None:
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        click.echo("  ".join(map(str.ljust, row, widths)).rstrip())

@@ -136,7 +136,7 @@ class Digest(msgspec.Struct, frozen=True, array_like=True):
     """Empty if the state could not be hashed at that index."""
 
 
-RAFT, REPORT, QUIESCE, AWAKE, BEAT = b"R", b"L", b"Q", b"W", b"B"
+RAFT, REPORT, QUIESCE, AWAKE, BEAT, KEYS = b"R", b"L", b"Q", b"W", b"B", b"K"
 """The first byte of a one-way message: Raft messages by shard; a `Report`; groups that stop
 ticking; shards whose replica at the sender refuses to stop; a liveness message without a body."""
 

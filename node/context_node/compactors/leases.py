@@ -39,6 +39,8 @@ class Leases:
         for key in self._runs.ready_for_workers():
             if is_full(taken, request.limit):
                 break
+            if not key[1].startswith(request.prefix):
+                continue
             if request.policy is None or request.policy == self._policy_name(key):
                 run = await self._runs.begin(key)
                 if run is not None:

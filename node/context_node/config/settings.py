@@ -22,6 +22,7 @@ KNOWN_ENV = (
     "CONTEXTSTORE_CONFIG",
     "CONTEXTSTORE_URL",
     "CONTEXTSTORE_API_KEY",
+    "CONTEXTSTORE_PREFIX",
     "CONTEXTSTORE_CA_CERT",
 )
 """Environment variables with the prefix CONTEXTSTORE_ that are not settings. The command line reads

@@ -10,6 +10,7 @@ from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from context_node.admission.scheduler import Admission
+from context_node.admission.storage_limits import StorageLimits
 from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.status.standalone import StandaloneStatus
 from context_node.http import openapi, pages
@@ -80,11 +81,16 @@ def build_app(
     if keyring is not None:
         keyring.on_change(lambda: streams.stop_revoked(access.still_allows))
     own_key, boot_id = random(32), random(6).hex()
+
+    async def measure(prefix: str) -> int:
+        return (await service.totals([prefix]))[0].bytes
+
     app = web.Application()
     app[ENVIRONMENT] = environment = Environment(
         service=service,
         limits=limits,
         admission=admission,
+        storage_limits=StorageLimits(measure, clock),
         metrics=metrics,
         registry=registry,
         streams=streams,

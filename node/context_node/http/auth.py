@@ -33,6 +33,7 @@ class KeyVerifier(Protocol):
     def verify(self, header: str | None) -> Identity | None: ...
     def verify_key(self, plain: str) -> Identity | None: ...
     def current(self, key_id: str) -> Identity | None: ...
+    def identities(self) -> list[Identity]: ...
     def on_change(self, callback: Callable[[], None]) -> None: ...
 
 
@@ -78,12 +79,17 @@ class Access:
         return identity
 
     def still_allows(self, identity: Identity, scope: Scope | None) -> bool:
-        """Whether an identity that was admitted with `scope` still has access. Cheap: it compares
-        key ids, not secrets."""
+        """Whether an identity that was admitted with `scope` still has access to all that it
+        had. Cheap: it compares key ids, not secrets."""
         if self.keyring is None or scope is None:
             return True
         now = self.keyring.current(identity.key_id)
-        return now is not None and scope in now.scopes
+        return now is not None and scope in now.scopes and identity.prefix.startswith(now.prefix)
+
+    def check_still_allowed(self, identity: Identity, scope: Scope) -> None:
+        """For a request that has waited. Raises `Unauthenticated` unless `still_allows`."""
+        if not self.still_allows(identity, scope):
+            raise Unauthenticated("The API key was revoked or changed during the request.")
 
     def check_host(self, request: web.Request) -> None:
         """In open mode, reject requests to a host name that is not allowed, on every route.

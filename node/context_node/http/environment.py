@@ -9,6 +9,7 @@ from aiohttp import WSCloseCode, web
 from prometheus_client import CollectorRegistry
 
 from context_node.admission.scheduler import Admission
+from context_node.admission.storage_limits import StorageLimits
 from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.status.standalone import StandaloneStatus
 from context_node.contexts.api.errors import Overloaded, Unavailable
@@ -109,6 +110,7 @@ class Environment:
     service: Service
     limits: HttpLimits
     admission: Admission
+    storage_limits: StorageLimits
     metrics: HttpMetrics
     registry: CollectorRegistry
     """The metrics that `/metrics` returns."""

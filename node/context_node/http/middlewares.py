@@ -13,11 +13,20 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from context_node.admission.fair_queue import FlowId, Lane
-from context_node.contexts.api.errors import ApiError, OutcomeUnknown, Unavailable, drop_tracebacks
-from context_node.http import auth, compression
+from context_node.admission.scheduler import Admitted
+from context_node.contexts.api.errors import (
+    ApiError,
+    OutcomeUnknown,
+    RateLimited,
+    StorageLimitExceeded,
+    Unavailable,
+    drop_tracebacks,
+)
+from context_node.http import auth, compression, tenants
 from context_node.http.auth import ANYONE
 from context_node.http.connections import ClientConnection
 from context_node.http.environment import ENVIRONMENT, Environment
+from context_node.http.handlers.streams import reconnect_response
 from context_node.http.limits import KIB, HttpLimits
 from context_node.http.requests import IDENTITY, REQUEST_ID, TICKET, read_query
 from context_node.http.responses import (
@@ -75,8 +84,8 @@ class Middlewares:
 
     @web.middleware
     async def admit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Check the host name and the key, wait for admission, run the handler within the timeout,
-        and compress its response."""
+        """Check the host name, the key, its rate and its prefix, wait for admission, run the
+        handler within the timeout, and compress its response."""
         environment = self._environment
         environment.access.check_host(request)
         route = environment.routes.get(request.match_info.route)
@@ -96,6 +105,17 @@ class Middlewares:
             connection = None
         elif route.scope is not None:
             connection.mark_authenticated()
+        if identity.is_restricted:
+            admission = environment.admission
+            try:
+                admission.rates.take(
+                    identity.key_id, identity.requests_per_second, admission.clock()
+                )
+            except RateLimited:
+                if route.query is StreamQuery and "Last-Event-ID" in request.headers:
+                    return reconnect_response()
+                raise
+            tenants.confine(identity, route, request.match_info)
         admitted = None
         if not route.is_exempt:
             body_bytes = _body_bytes(request, environment.limits)
@@ -113,7 +133,10 @@ class Middlewares:
             assert task is not None
             environment.deadlines.begin(task)
             try:
-                response = await handler(request)
+                if identity.storage_bytes and admitted and _may_add_data(route):
+                    response = await self._write_within_limit(request, handler, admitted)
+                else:
+                    response = await handler(request)
             except asyncio.CancelledError:
                 if environment.deadlines.has_expired(task):
                     timeout_s = environment.limits.request_timeout_s
@@ -131,6 +154,21 @@ class Middlewares:
                 accepted = request.headers.get("Accept-Encoding", "")
                 await compression.compress_response(response, body, accepted)
             return response
+
+    async def _write_within_limit(
+        self, request: web.Request, handler: Handler, admitted: Admitted
+    ) -> web.StreamResponse:
+        """Run the handler of a write whose key has a storage limit."""
+        environment, identity = self._environment, request[IDENTITY]
+        assert identity.storage_bytes is not None
+        try:
+            async with environment.storage_limits.write(
+                admitted, identity.prefix, identity.storage_bytes, request.content_length or 0
+            ):
+                return await handler(request)
+        except StorageLimitExceeded:
+            environment.admission.rates.count_storage_limited(identity.key_id)
+            raise
 
     async def add_headers(self, request: web.Request, response: web.StreamResponse) -> None:
         """For `on_response_prepare`, which also sees streams before their headers are sent."""
@@ -212,6 +250,10 @@ def _body_bytes(request: web.Request, limits: HttpLimits) -> int:
         return request.content.total_bytes if request.body_exists else 0
     announced = request.content_length
     return UNKNOWN_BODY_BYTES if announced is None else min(announced, limits.batch_bytes_max)
+
+
+def _may_add_data(route: Route) -> bool:
+    return route.is_write and route.method != "DELETE"
 
 
 def _flow(request: web.Request, identity: Identity, route: Route, body_bytes: int) -> FlowId:

@@ -26,12 +26,13 @@ STATUS_TEXT = {
     304: "Not modified",
     400: "A field or parameter is invalid; `details.field` names it",
     401: "The API key is missing or unknown",
-    403: "The API key lacks the scope",
+    403: "The API key lacks the scope, or the id lacks its prefix",
     404: "The context, message, policy or route does not exist",
     409: "Conflict with the current state; `details` describes it",
     413: "The request exceeds a limit",
     415: "The content type is not supported",
     422: "The request is well-formed but impossible",
+    429: "The API key has reached its rate limit (see `Retry-After`) or its storage limit",
     503: "The node is busy or stopping, or did not finish in time; see `Retry-After`",
 }
 TAG_TEXT = {
@@ -40,6 +41,7 @@ TAG_TEXT = {
     "Window": "The part of a conversation that a model gets, because it has a token limit.",
     "Streams": "A conversation live, while it grows.",
     "Policies": "How windows are kept below their limit.",
+    "Keys": "What API keys may use, and how much they have used.",
     "Cluster": "Nodes and shards, for administrators.",
     "Node": "Health, metrics and documentation. No key is needed.",
 }
@@ -256,7 +258,7 @@ def _responses(route: Route, shown: list[Example]) -> dict[str, Any]:
             for content in response["content"].values():
                 content["examples"] = _examples(found)
         responses[str(status)] = response
-    for status in route.errors:
+    for status in sorted((*route.errors, 429)) if route.scope is not None else route.errors:
         responses.setdefault(
             str(status),
             {

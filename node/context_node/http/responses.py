@@ -29,7 +29,8 @@ class Unauthenticated(ApiError):
 
 
 class Forbidden(ApiError):
-    """The key is valid but lacks the scope, or the request's origin or host name is not allowed."""
+    """The key is valid but lacks the scope or the prefix, or the request's origin or host name is
+    not allowed."""
 
     code = "forbidden"
 
@@ -77,6 +78,8 @@ ERROR_STATUS: Mapping[str, int] = {
     ExpectationFailed.code: 417,
     errors.Unprocessable.code: 422,
     errors.InvalidPolicy.code: 422,
+    errors.RateLimited.code: 429,
+    errors.StorageLimitExceeded.code: 429,
     errors.Overloaded.code: 503,
     errors.Unavailable.code: 503,
     errors.ArchiveUnavailable.code: 503,
@@ -109,7 +112,7 @@ def error_response(error: ApiError) -> web.Response:
     """The response for an error whose code is in `ERROR_STATUS`."""
     status = ERROR_STATUS[error.code]
     headers: list[tuple[str, str]] = []
-    if status == 503:
+    if status == 503 or isinstance(error, errors.RateLimited):
         headers.append(("Retry-After", str(_retry_after_s(error))))
     elif status == 401:
         headers.append(("WWW-Authenticate", 'Bearer realm="contextstore"'))

@@ -11,19 +11,22 @@ from context_node.http.handlers import (
     contexts,
     deltas,
     health,
+    keys,
     messages,
     policies,
     streams,
     window,
 )
-from context_node.http.routing import Route
+from context_node.http.routing import Confinement, Route
 from context_node.http.schema import bodies, cluster_bodies, queries, responses
 from context_node.http.schema.compactions import CompactionsQuery, CompactionsResponse
+from context_node.http.schema.keys import KeyResponse, KeysResponse
 from context_node.security.api_keys import Scope
 
 READ_ERRORS = (400, 401, 403, 404, 503)
 WRITE_ERRORS = (400, 401, 403, 404, 409, 413, 415, 422, 503)
 CONTEXT = "/v1/contexts/{id}"
+PATH, HANDLER, SHARED = Confinement.PATH, Confinement.HANDLER, Confinement.SHARED
 
 
 def all_routes() -> tuple[Route, ...]:
@@ -34,6 +37,7 @@ def all_routes() -> tuple[Route, ...]:
         *window_routes(),
         *stream_routes(),
         *policy_routes(),
+        *key_routes(),
         *(replace(route, is_exempt=True) for route in cluster_routes()),
         *health_routes(),
     )
@@ -44,6 +48,7 @@ def context_routes() -> tuple[Route, ...]:
     return (
         Route(
             method="PUT", path=CONTEXT, name="putContext", tag="Contexts", scope=Scope.WRITE,
+            confinement=PATH,
             is_write=True, is_keyed=True,
             summary="Create a context, or change its configuration",
             description="Omitted fields keep their values. A PUT without changes writes nothing. "
@@ -54,11 +59,13 @@ def context_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="GET", path=CONTEXT, name="getContext", tag="Contexts", scope=Scope.READ,
+            confinement=PATH,
             summary="Show a context", handler=contexts.get, query=queries.ReadQuery, responses=one,
             errors=READ_ERRORS,
         ),
         Route(
             method="DELETE", path=CONTEXT, name="deleteContext", tag="Contexts", scope=Scope.WRITE,
+            confinement=PATH,
             is_write=True,
             summary="Delete or purge a context",
             description="A deleted context stays readable and rejects writes. `purge=true` "
@@ -68,7 +75,7 @@ def context_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="PATCH", path=CONTEXT + "/metadata", name="patchMetadata", tag="Contexts",
-            scope=Scope.WRITE,
+            scope=Scope.WRITE, confinement=PATH,
             is_write=True, is_keyed=True,
             summary="Change metadata by a JSON merge patch (RFC 7396)",
             description="As `application/json` the body is `{\"metadata\": patch}`; as "
@@ -79,7 +86,7 @@ def context_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="GET", path="/v1/contexts", name="listContexts", tag="Contexts",
-            scope=Scope.READ,
+            scope=Scope.READ, confinement=HANDLER,
             summary="List contexts",
             description="`metadata.KEY=VALUE` selects contexts with this scalar value in a "
             "top-level metadata field.",
@@ -89,14 +96,14 @@ def context_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="POST", path="/v1/contexts", name="createContext", tag="Contexts",
-            scope=Scope.WRITE, is_write=True, is_keyed=True,
+            scope=Scope.WRITE, is_write=True, is_keyed=True, confinement=HANDLER,
             summary="Create a context with a generated id", handler=contexts.create,
             body=bodies.ContextBody,
             responses={201: responses.ContextResponse}, errors=WRITE_ERRORS,
         ),
         Route(
             method="POST", path=CONTEXT + "/fork", name="forkContext", tag="Contexts",
-            scope=Scope.WRITE, is_write=True, is_keyed=True,
+            scope=Scope.WRITE, is_write=True, is_keyed=True, confinement=PATH,
             summary="Create a context with the history of this one up to a message",
             description="The fork has the settings of this context, and its window of that time.",
             handler=contexts.fork, body=bodies.ForkBody,
@@ -120,7 +127,7 @@ def message_routes() -> tuple[Route, ...]:
     return (
         Route(
             method="POST", path=CONTEXT + "/messages", name="appendMessages", tag="Messages",
-            scope=Scope.WRITE, is_frequent=True,
+            scope=Scope.WRITE, is_frequent=True, confinement=PATH,
             is_write=True, is_keyed=True, summary="Append one message, or several atomically",
             description="201 means that the messages are in the fsynced log of a majority of the "
             "replicas, and applied. An `Idempotency-Key` or message `id`s make retries safe. With "
@@ -131,7 +138,7 @@ def message_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="POST", path=CONTEXT + "/deltas", name="appendDelta", tag="Messages",
-            scope=Scope.WRITE, is_frequent=True,
+            scope=Scope.WRITE, is_frequent=True, confinement=PATH,
             is_write=True, summary="Add text to the open message",
             description="It has the effect of an append of the whole message. A retry is safe. "
             "After 409, append the whole message.",
@@ -141,20 +148,21 @@ def message_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="GET", path=CONTEXT + "/messages", name="getMessages", tag="Messages",
-            scope=Scope.READ,
+            scope=Scope.READ, confinement=PATH,
             summary="Page through the history", handler=messages.page, query=queries.PageQuery,
             responses={200: responses.MessagesResponse | responses.FormattedMessagesResponse},
             errors=READ_ERRORS,
         ),
         Route(
             method="GET", path=CONTEXT + "/messages/by-id/{message_id}", name="getMessageById",
-            tag="Messages", scope=Scope.READ,
+            tag="Messages", scope=Scope.READ, confinement=PATH,
             summary="Find a message by the id that the client gave it", handler=messages.by_id,
             query=queries.MessageQuery,
             responses={200: responses.Message | responses.FormattedMessage}, errors=READ_ERRORS,
         ),
         Route(
             method="GET", path=CONTEXT + "/tail", name="getTail", tag="Messages", scope=Scope.READ,
+            confinement=PATH,
             summary="Page backwards from the newest message",
             description="Within a page the order is chronological.", handler=messages.tail,
             query=queries.TailQuery,
@@ -163,7 +171,7 @@ def message_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="GET", path=CONTEXT + "/export", name="exportContext", tag="Messages",
-            scope=Scope.READ, is_stream=True,
+            scope=Scope.READ, is_stream=True, confinement=PATH,
             summary="Stream the whole history as JSON Lines", handler=messages.export,
             query=queries.ExportQuery,
             responses={200: None},
@@ -171,6 +179,7 @@ def message_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="PUT", path=pins, name="pinMessage", tag="Messages", scope=Scope.WRITE,
+            confinement=PATH,
             is_write=True,
             summary="Pin a message, so that it stays in the window", handler=messages.pin,
             responses={200: responses.VersionResponse},
@@ -178,6 +187,7 @@ def message_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="DELETE", path=pins, name="unpinMessage", tag="Messages", scope=Scope.WRITE,
+            confinement=PATH,
             is_write=True,
             summary="Unpin a message", handler=messages.unpin,
             responses={200: responses.VersionResponse},
@@ -190,7 +200,7 @@ def window_routes() -> tuple[Route, ...]:
     return (
         Route(
             method="GET", path=CONTEXT + "/context", name="getWindow", tag="Window",
-            scope=Scope.READ, is_frequent=True,
+            scope=Scope.READ, is_frequent=True, confinement=PATH,
             summary="Read the window, the input for the model",
             description="Send the last `ETag` as `If-None-Match` to get 304 if the window is "
             "unchanged. With `base`, the response has only what is new.",
@@ -200,7 +210,7 @@ def window_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="POST", path=CONTEXT + "/compact", name="compactContext", tag="Window",
-            scope=Scope.WRITE, is_write=True, is_keyed=True,
+            scope=Scope.WRITE, is_write=True, is_keyed=True, confinement=PATH,
             summary="Replace messages of the window",
             description="A dry run also needs the scope `read`.", handler=window.compact,
             body=bodies.CompactBody,
@@ -209,7 +219,7 @@ def window_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="POST", path=CONTEXT + "/usage", name="reportUsage", tag="Window",
-            scope=Scope.WRITE,
+            scope=Scope.WRITE, confinement=PATH,
             is_write=True, is_keyed=True,
             summary="Report what a provider counted for a window",
             description="Corrects the size of later windows.",
@@ -224,7 +234,7 @@ def stream_routes() -> tuple[Route, ...]:
     return (
         Route(
             method="GET", path=CONTEXT + "/stream", name="streamContext", tag="Streams",
-            scope=Scope.READ, is_stream=True, is_waiting=True,
+            scope=Scope.READ, is_stream=True, is_waiting=True, confinement=PATH,
             summary="Follow a context: replay from a cursor, then live",
             description="A WebSocket, or Server-Sent Events with `Accept: text/event-stream`. "
             "Events: message, context, compaction, tombstoned, purged, gap, heartbeat, closing. "
@@ -237,7 +247,7 @@ def stream_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="POST", path=CONTEXT + "/stream-ticket", name="createStreamTicket",
-            tag="Streams", scope=Scope.READ,
+            tag="Streams", scope=Scope.READ, confinement=PATH,
             summary="Create a short-lived ticket for one stream, for clients that cannot set "
             "headers",
             handler=streams.ticket,
@@ -259,6 +269,7 @@ def policy_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="GET", path=one, name="getPolicy", tag="Policies", scope=Scope.READ,
+            confinement=HANDLER,
             summary="Show a policy",
             handler=policies.get, responses={200: responses.NamedPolicyResponse},
             errors=READ_ERRORS,
@@ -273,7 +284,7 @@ def policy_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="POST", path="/v1/policies/preview", name="previewPolicy", tag="Policies",
-            scope=Scope.READ,
+            scope=Scope.READ, confinement=HANDLER,
             summary="Try a policy on a stored or given conversation", handler=policies.preview,
             description="Replays the conversation message by message. Writes nothing.",
             body=bodies.PolicyPreviewBody,
@@ -282,18 +293,34 @@ def policy_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="GET", path="/v1/policies", name="listPolicies", tag="Policies",
-            scope=Scope.READ, summary="List policies",
+            scope=Scope.READ, summary="List policies", confinement=HANDLER,
             handler=policies.list_policies, responses={200: responses.PoliciesResponse},
             errors=(400, 401, 403, 503),
         ),
         Route(
             method="GET", path="/v1/compactions", name="takeCompactions", tag="Policies",
-            scope=Scope.WRITE, is_write=True, is_waiting=True,
+            scope=Scope.WRITE, is_write=True, is_waiting=True, confinement=HANDLER,
             summary="Take ranges that your own worker replaces",
             description="For contexts with a `worker` policy. Each range is reserved for the "
             "caller until `until`. The key needs the scopes `read` and `write`.",
             handler=compactions.take, query=CompactionsQuery, responses={200: CompactionsResponse},
             errors=READ_ERRORS,
+        ),
+    )  # fmt: skip
+
+
+def key_routes() -> tuple[Route, ...]:
+    return (
+        Route(
+            method="GET", path="/v1/key", name="getKey", tag="Keys", scope=Scope.READ,
+            confinement=HANDLER,
+            summary="Show the prefix, limits and usage of the key that asks",
+            handler=keys.get_own, responses={200: KeyResponse}, errors=(400, 401, 403, 503),
+        ),
+        Route(
+            method="GET", path="/v1/keys", name="listKeys", tag="Keys", scope=Scope.ADMIN,
+            summary="List the prefixes, limits and usage of all keys",
+            handler=keys.list_keys, responses={200: KeysResponse}, errors=(400, 401, 403, 503),
         ),
     )  # fmt: skip
 
@@ -310,6 +337,7 @@ def cluster_routes() -> tuple[Route, ...]:
     return (
         Route(
             method="GET", path="/v1/shards", name="getShardMap", tag="Cluster", scope=Scope.READ,
+            confinement=SHARED,
             summary="Show the URL of each shard's leader",
             description="For clients that send requests straight to the leaders. The shard of a "
             "context is the BLAKE2b hash of its id (digest size 8, big-endian) modulo `shards`.",

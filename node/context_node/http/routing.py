@@ -3,12 +3,27 @@
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from types import UnionType
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from context_node.security.api_keys import Scope
+
+
+class Confinement(Enum):
+    """How a route keeps a key with a prefix away from the data of others (S6)."""
+
+    CLOSED = auto()
+    """Such a key gets 403. A new route is closed until it declares something else."""
+    PATH = auto()
+    """The id in the path must have the prefix. The handler passes other ids and names in the
+    request through `tenants.py`."""
+    HANDLER = auto()
+    """The path has no id. The handler passes all that it names or lists through `tenants.py`."""
+    SHARED = auto()
+    """The response is the same for all keys, and says nothing about contexts."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,6 +38,7 @@ class Route:
     handler: Handler
     scope: Scope | None
     """The scope that the API key needs. None: no key is needed."""
+    confinement: Confinement = Confinement.CLOSED
     query: type | None = None
     body: type | None = None
     responses: Mapping[int, type | UnionType | None] = field(default_factory=dict)

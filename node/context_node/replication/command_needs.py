@@ -25,7 +25,8 @@ from context_node.contexts.shard.commands import (
     UseArchive,
 )
 from context_node.contexts.shard.context import Context, IdRow
-from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found
+from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found, find_form, known_rows
+from context_node.contexts.shard.shard_state import ShardState
 from context_node.storage.state.mapping import key_row
 from context_node.storage.state.state_store import StateStore
 
@@ -89,6 +90,36 @@ def found_for(
     if key is not None and key.key not in context.fresh_keys:
         known = key_row(store.key(context.ordinal, key.key))
     return Found(known, store.message_ids(context.ordinal, ids, context.meta.sources))
+
+
+def added_bytes(
+    command: Command,
+    command_bytes: int,
+    state: ShardState,
+    context_of: Callable[[str], Context | None],
+    store: StateStore,
+) -> int:
+    """About how much a command of this encoded size adds to the size of its context. It is 0 for
+    the retry of a write that has happened, which must get its first result (H4). Raises
+    `IdempotencyConflict`."""
+    if isinstance(command, MakesRoom):
+        return 0
+    if not isinstance(command, WithoutContext | WithoutKey | GrowMessage) and (
+        context := context_of(command.context_id)
+    ):
+        found = found_for(command, context_of, store)
+        if state.known_key(context, command.key, command.rules, found) is not None:
+            return 0
+        if isinstance(command, AppendMessages):
+            rows = known_rows(context, command.messages, found)
+            if all(
+                (row := rows.get(message.id or "")) and find_form(row, message.digest)
+                for message in command.messages
+            ):
+                return 0
+    if isinstance(command, ForkContext):
+        return max(command_bytes, command.history_bytes)
+    return command_bytes
 
 
 def id_rows(context: Context, ids: Sequence[str], store: StateStore) -> dict[str, IdRow]:

@@ -15,7 +15,8 @@ from typing import Any
 
 import msgspec
 
-from context_node.contexts.api.errors import Overloaded, Unavailable
+from context_node.admission.scheduler import room_bytes
+from context_node.contexts.api.errors import Overloaded, StorageLimitExceeded, Unavailable
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.api.views import Totals
 from context_node.contexts.apply.machine import Machine
@@ -44,7 +45,7 @@ from context_node.raft import (
     ReplicaPanicked,
     Role,
 )
-from context_node.replication.command_needs import MakesRoom, found_for
+from context_node.replication.command_needs import MakesRoom, added_bytes, found_for
 from context_node.replication.held_messages import HeldMessages, SnapshotAnnouncements
 from context_node.replication.proposals import Proposal, Proposals
 from context_node.replication.read_index import PendingReads
@@ -167,7 +168,8 @@ class Replica:
         """Propose a command. The future returns the result once the entry is durable, committed and
         applied (H3). The caller may pass its own future.
 
-        Raises `Overloaded` if too many writes are pending, and `Unavailable` if this replica does
+        Raises `Overloaded` if too many writes are pending, `StorageLimitExceeded` if the command
+        does not fit into the room of this task's request, and `Unavailable` if this replica does
         not lead.
         """
         if self.write_error is not None:
@@ -185,6 +187,10 @@ class Replica:
                 f" {self.level()}"
             )
         data = encode_command(command)
+        if (room := room_bytes()) is not None:
+            added = added_bytes(command, len(data), self.machine, self.context, self.store)
+            if added > max(0, room):
+                raise StorageLimitExceeded("This write does not fit into the storage limit.")
         queued_bytes = self._proposals.queued_bytes
         if queued_bytes and queued_bytes + len(data) > self.queued_bytes_max:
             raise Overloaded(

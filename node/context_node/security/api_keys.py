@@ -79,6 +79,11 @@ class Identity:
     requests_per_second: float | None = None
     storage_bytes: int | None = None
 
+    @property
+    def is_restricted(self) -> bool:
+        """Whether it has a prefix or a limit."""
+        return bool(self.prefix or self.requests_per_second or self.storage_bytes)
+
 
 class StoredKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """One line of the key file.
@@ -355,7 +360,7 @@ class KeyRing:
 
     def __len__(self) -> int:
         """The number of active keys without the derived ones."""
-        return sum(key.active for key in {**self._filed, **self._given}.values())
+        return len(self.identities())
 
     def verify(self, header: str | None) -> Identity | None:
         """The identity for an `Authorization` header, `Bearer cs_ID_SECRET`, or None if the header
@@ -390,6 +395,10 @@ class KeyRing:
         authenticate anyone."""
         key = self._keys.get(key_id)
         return key.identity if key is not None and key.active else None
+
+    def identities(self) -> list[Identity]:
+        """Those of the active keys without the derived ones."""
+        return [key.identity for key in {**self._filed, **self._given}.values() if key.active]
 
     def on_change(self, callback: Callable[[], None]) -> None:
         """Call `callback` after each reload of the file. It must not raise."""

@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 from context_node.admission.scheduler import Admission
 from context_node.cluster.consistency_check import note_comparison
+from context_node.cluster.key_reports import share_rates
 from context_node.cluster.membership import StoreRemoved
 from context_node.cluster.options import ClusterOptions
 from context_node.cluster.status.standalone import StandaloneStatus
@@ -84,6 +85,9 @@ class NodeParts:
         self.runs = Scheduler(self.store, options.rules, now_ms)
         """For the compactors, which the caller runs."""
         self.admission = Admission(options.admission)
+        if self.cluster is not None:
+            members, connections = self.cluster.members, self.cluster.connections
+            share_rates(self.admission.rates, members, connections, self.admission.clock)
         self.service = self._make_service()
         self._recovery = Recovery(self.store, self.cluster, self.health, options, now_ms)
 

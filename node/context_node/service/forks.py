@@ -43,9 +43,9 @@ KEPT_MESSAGES = 200
 class Forks(Operations):
     """The operations on forks."""
 
-    def new_fork_id(self, source_id: str, request: Fork, owner: str) -> str:
+    def new_fork_id(self, source_id: str, request: Fork, owner: str, prefix: str = "") -> str:
         """The id of a new fork, in the shard of its source. Without one in the request it is
-        generated, and with an idempotency key derived from `owner` and the key.
+        generated after `prefix`, and with an idempotency key derived from `owner` and the key.
 
         Raises `Unprocessable` for an id in another shard, with one that is possible."""
         shard = shard_for(source_id, self._shards.count)
@@ -55,6 +55,7 @@ class Forks(Operations):
                 ids = (random_id(now_ms, self._parts.random_bytes(10)) for _ in count())
             else:
                 ids = (derived_id(owner, f"{number} {request.key}") for number in count())
+            ids = (prefix + one for one in ids)
             return next(one for one in ids if shard_for(one, self._shards.count) == shard)
         if shard_for(request.id, self._shards.count) == shard:
             return request.id

@@ -11,6 +11,7 @@ from context_node.service.reads import Reads
 from context_node.service.restores import Restores
 from context_node.service.steps import Steps
 from context_node.service.streams.streams import StreamReads
+from context_node.service.totals import TotalsReads
 from context_node.service.workers import Workers
 
 
@@ -35,7 +36,18 @@ class NodeState:
         self.is_ready, self._reason = False, reason
 
 
-class Service(Steps, Deltas, Previews, Forks, Restores, Reads, StreamReads, NamedPolicies, Workers):
+class Service(
+    Steps,
+    Deltas,
+    Previews,
+    Forks,
+    Restores,
+    Reads,
+    StreamReads,
+    NamedPolicies,
+    Workers,
+    TotalsReads,
+):
     """The operations of all groups. `Previews` brings those of `Writes`, and `Steps` those of
     `Appends` and `WindowReads`. In a cluster it also handles the calls of other nodes."""
 

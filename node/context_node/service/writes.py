@@ -144,15 +144,17 @@ class Writes(Operations):
             sets_model=request.model is not None,
         )
 
-    async def create_context(self, request: PutContext, owner: str) -> ContextView:
-        """Create a context with a generated id that sorts by time. With an idempotency key the id
-        is derived from that key and from `owner`, the id of the API key, so a retry gets the same
-        context."""
+    async def create_context(
+        self, request: PutContext, owner: str, prefix: str = ""
+    ) -> ContextView:
+        """Create a context with `prefix` and a generated id that sorts by time. With an idempotency
+        key the id is derived from that key and from `owner`, the id of the API key, so a retry gets
+        the same context."""
         if request.key is None:
             context_id = random_id(self._now_ms(), self._parts.random_bytes(10))
         else:
             context_id = derived_id(owner, request.key)
-        return (await self.put_context(context_id, request)).view
+        return (await self.put_context(prefix + context_id, request)).view
 
     @write(On.SHARD_LEADER)
     async def patch_metadata(self, context_id: str, request: PatchMetadata) -> ContextView:
@@ -364,6 +366,9 @@ def _changes_nothing(context: Context, command: PutConfig, replica: Replica) -> 
         return False
     return changed_config(meta.config, command, replica.machine.policies) == meta.config
 
+
+GENERATED_ID_BYTES = 30
+"""Length of `random_id` and `derived_id`."""
 
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"
 """Crockford's base 32 in lower case. Its text sorts like the numbers."""

@@ -9,14 +9,17 @@ from typing import Any
 FAST = ("--raft-tick-s", "0.05", "--shards", "4", "--drain-s", "0")
 
 
-def call(url: str, method: str = "GET", body: Any = None, trust: str = "") -> tuple[int, Any]:
+def call(
+    url: str, method: str = "GET", body: Any = None, trust: str = "", key: str = ""
+) -> tuple[int, Any]:
     """Send a request and return the status and the decoded body. For HTTPS, `trust` has the trusted
     certificates (PEM). Raises OSError if there is no response."""
     data = None if body is None else json.dumps(body).encode()
     tls = ssl.create_default_context(cadata=trust) if trust else None
-    request = urllib.request.Request(
-        url, method=method, headers={"Content-Type": "application/json"}, data=data
-    )
+    headers = {"Content-Type": "application/json"}
+    if key:
+        headers["Authorization"] = f"Bearer {key}"
+    request = urllib.request.Request(url, method=method, headers=headers, data=data)
     try:
         with urllib.request.urlopen(request, timeout=30, context=tls) as response:
             status, content = response.status, response.read()

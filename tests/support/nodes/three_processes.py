@@ -11,9 +11,11 @@ from support.nodes.contextstore_process import RunningNode, run_command, running
 
 
 @contextmanager
-def three_nodes(folder: Path, *arguments: str, **environment: str) -> Iterator[list[RunningNode]]:
+def three_nodes(
+    folder: Path, *arguments: str, key: str = "", **environment: str
+) -> Iterator[list[RunningNode]]:
     """Start three nodes, or those of an earlier call again. All shards are fully replicated when
-    the block starts. At its end the nodes are killed."""
+    the block starts. At its end the nodes are killed. `key` is an admin key, if they need one."""
     secret = folder / "secret"
     if not secret.exists():
         assert run_command("cluster", "init", str(secret)).returncode == 0
@@ -39,12 +41,12 @@ def three_nodes(folder: Path, *arguments: str, **environment: str) -> Iterator[l
             nodes.append(stack.enter_context(process))
         for node in nodes:
             node.wait_ready()
-        wait_until(lambda: is_replicated(nodes[1]), "every shard to have three voters")
+        wait_until(lambda: is_replicated(nodes[1], key), "every shard to have three voters")
         yield nodes
 
 
-def is_replicated(node: RunningNode) -> bool:
-    view = call(f"{node.url}/v1/cluster")[1]
+def is_replicated(node: RunningNode, key: str = "") -> bool:
+    view = call(f"{node.url}/v1/cluster", key=key)[1]
     return bool(
         view["shards_healthy"] == 4
         and all(sum(one["is_voter"] for one in shard["replicas"]) == 3 for shard in view["shards"])

@@ -3,7 +3,7 @@
 429, 502, 503, 504 and lost connections are retried with growing pauses, not earlier than
 `Retry-After`. The number of attempts is limited. Callers must make their writes safe to repeat, for
 example with an idempotency key. Other 4xx responses are not retried. A rejected API key ends the
-command.
+command, and so does its storage limit.
 """
 
 import asyncio
@@ -21,6 +21,7 @@ from yarl import URL
 from context_node.backoff import Backoff
 from context_node.cli.remote.options import DEFAULT_URL
 from context_node.cli.remote.own_node import own_key, trusted
+from context_node.contexts.api.errors import StorageLimitExceeded
 from context_node.server.exits import CannotStart, WorkFailed
 
 ATTEMPTS_MAX = 8
@@ -38,11 +39,14 @@ class ResponseError(Exception):
     """The node rejected the request, and a retry would not help. `code` and `message` come from the
     response; `status` is the HTTP status."""
 
-    def __init__(self, status: int, code: str, message: str) -> None:
+    def __init__(
+        self, status: int, code: str, message: str, details: Mapping[str, Any] | None = None
+    ) -> None:
         super().__init__(f"{message} ({status} {code})")
         self.status = status
         self.code = code
         self.message = message
+        self.details = details or {}
 
 
 class RetriesExhausted(Exception):
@@ -124,7 +128,10 @@ class Client:
                     if response.status not in RETRIED_STATUSES:
                         return parse_response(response.status, content, missing_ok)
                     after_s = retry_after_s(response.headers.get("Retry-After"))
-                    reason = str(parse_error(response.status, content))
+                    refusal = parse_error(response.status, content)
+                    if refusal.code == StorageLimitExceeded.code:
+                        raise WorkFailed(refusal.message)
+                    reason = str(refusal)
             except (aiohttp.ClientError, TimeoutError, OSError) as error:
                 reason = str(error) or type(error).__name__
             self.retries += 1
@@ -235,6 +242,8 @@ def parse_response(status: int, content: bytes, missing_ok: bool) -> JsonRespons
     error = parse_error(status, content)
     if status == 404 and missing_ok and error.code == "context_not_found":
         return JsonResponse(status, None)
+    if status == 403 and "prefix" in error.details:
+        raise WorkFailed(f"{error.message} Ids are given in full; `import` adds --prefix to them.")
     if status in (401, 403):
         raise WorkFailed(f"{error.message} Set the key with --key or CONTEXTSTORE_API_KEY.")
     raise error
@@ -245,8 +254,9 @@ def parse_error(status: int, content: bytes) -> ResponseError:
     the result has only the HTTP status."""
     try:
         problem = msgspec.json.decode(content)
-        return ResponseError(status, str(problem["error"]), str(problem["message"]))
-    except (msgspec.DecodeError, UnicodeDecodeError, KeyError, TypeError):
+        code, message = str(problem["error"]), str(problem["message"])
+        return ResponseError(status, code, message, dict(problem.get("details", {})))
+    except (msgspec.DecodeError, UnicodeDecodeError, KeyError, TypeError, ValueError):
         return ResponseError(status, "http_error", f"The server returned HTTP status {status}.")
 
 

@@ -114,6 +114,20 @@ class Overloaded(ApiError):
     code = "overloaded"
 
 
+class RateLimited(ApiError):
+    """The API key has exceeded its rate; nothing was done. `details["retry_after_s"]` is the delay
+    before a retry."""
+
+    code = "rate_limited"
+
+
+class StorageLimitExceeded(ApiError):
+    """The write does not fit into the storage limit of the API key; nothing was written. A retry
+    helps only after a purge."""
+
+    code = "storage_limit_exceeded"
+
+
 class Unavailable(ApiError):
     """The node cannot serve the request now (starting, draining, storage failed). Nothing was
     done."""

@@ -215,6 +215,8 @@ class TakeRanges(msgspec.Struct, frozen=True):
     """How long to wait for the first range."""
     policy: str | None = None
     """Only contexts with this policy."""
+    prefix: str = ""
+    """Only contexts whose ids begin with it."""
 
 
 class PutPolicy(msgspec.Struct, frozen=True):

@@ -11,6 +11,7 @@ from context_node import formats
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.api.requests import TakeRanges
 from context_node.contexts.api.views import TakenRange
+from context_node.http import tenants
 from context_node.http.auth import require
 from context_node.http.environment import ENVIRONMENT, Environment
 from context_node.http.handlers.contexts import timestamp
@@ -36,15 +37,18 @@ async def take(request: web.Request) -> web.Response:
     if request.method == "HEAD":
         # It would take ranges that the client never sees.
         raise MethodNotAllowed("This path supports only GET.", allow="GET")
-    require(request[IDENTITY], Scope.READ, "A worker gets messages, so it also")
+    identity = request[IDENTITY]
+    require(identity, Scope.READ, "A worker gets messages, so it also")
     query = read_query(request, CompactionsQuery)
     check_format(query.format)
     if query.policy is not None:
+        tenants.check_policy(identity, query.policy)
         await _check_policy(environment, query.policy)
     # The response must leave before the request's own timeout.
     wait_s = min(float(query.wait_s), environment.limits.request_timeout_s * 0.8)
-    operation = TakeRanges(query.limit, wait_s, query.policy)
+    operation = TakeRanges(query.limit, wait_s, query.policy, identity.prefix)
     taken = await _while_connected(request, environment.service.take_ranges(operation))
+    environment.access.check_still_allowed(identity, Scope.READ)
     body = await asyncio.to_thread(_encode_ranges, taken, query.format, query.model)
     return json_response(200, body, (("Cache-Control", "no-store"),))
 

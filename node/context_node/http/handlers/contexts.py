@@ -20,6 +20,7 @@ from context_node.contexts.api.requests import (
 from context_node.contexts.api.views import CompactionView, ContextView
 from context_node.formats.messages import FormatError
 from context_node.formats.usage import input_tokens, is_summed
+from context_node.http import tenants
 from context_node.http.environment import ENVIRONMENT
 from context_node.http.handlers.new_messages import check_metadata
 from context_node.http.handlers.preambles import instructions_json, shown, tools_json
@@ -49,8 +50,9 @@ from context_node.http.schema.responses import (
     PolicyResponse,
     RestoreResponse,
 )
-from context_node.security.api_keys import Scope
+from context_node.security.api_keys import Identity, Scope
 from context_node.service.models import about_model
+from context_node.service.writes import GENERATED_ID_BYTES
 
 _CONTEXT = msgspec.json.Decoder(ContextBody)
 _FORK = msgspec.json.Decoder(ForkBody)
@@ -86,7 +88,8 @@ async def create(request: web.Request) -> web.Response:
     environment = request.app[ENVIRONMENT]
     read_query(request, NoQuery)
     operation = await _put_request(request)
-    view = await environment.service.create_context(operation, request[IDENTITY].key_id)
+    identity = request[IDENTITY]
+    view = await environment.service.create_context(operation, identity.key_id, identity.prefix)
     context_id = view.id
     headers = (
         ("X-Context-Leader", environment.service.leader_name(context_id)),
@@ -111,7 +114,7 @@ async def _put_request(request: web.Request) -> PutContext:
         token_budget=body.token_budget,
         trigger_ratio=body.trigger_ratio,
         target_ratio=body.target_ratio,
-        policy=policy_choice(body.policy) if body.policy is not None else None,
+        policy=policy_choice(body.policy, request[IDENTITY]) if body.policy is not None else None,
         tokenizer=body.tokenizer,
         model=body.model,
         model_family=body.model_family,
@@ -134,8 +137,9 @@ def check_ratios(trigger_ratio: float | None, target_ratio: float | None) -> Non
         raise InvalidRequest("target_ratio must be below trigger_ratio.", field="target_ratio")
 
 
-def policy_choice(body: PolicyBody) -> PolicyChoice:
-    """The policy of a request. Raises `InvalidRequest` without exactly one of strategy and ref."""
+def policy_choice(body: PolicyBody, identity: Identity) -> PolicyChoice:
+    """The policy of a request. Raises `InvalidRequest` without exactly one of strategy and ref, and
+    `Forbidden` for the policy of another tenant."""
     if (body.strategy is None) == (body.ref is None):
         raise InvalidRequest("policy needs either a strategy or a ref.", field="policy")
     if body.ref is not None:
@@ -145,6 +149,7 @@ def policy_choice(body: PolicyBody) -> PolicyChoice:
                 " own.",
                 field="policy.config",
             )
+        tenants.check_policy(identity, body.ref)
         return PolicyChoice(ref=body.ref)
     return PolicyChoice(strategy=body.strategy, config=body.config or {})
 
@@ -245,9 +250,10 @@ async def list_contexts(request: web.Request) -> web.Response:
         raise InvalidRequest(
             f"limit is at most {environment.limits.page_messages_max}.", field="limit"
         )
-    operation = ListContexts(
-        query.prefix, query.status, metadata, query.order, query.limit, query.cursor
-    )
+    prefix = tenants.listed_prefix(request[IDENTITY], query.prefix)
+    if prefix is None:
+        return json_response(200, _ENCODE(ContextsResponse([], None)))
+    operation = ListContexts(prefix, query.status, metadata, query.order, query.limit, query.cursor)
     views, next_cursor = await environment.service.list_contexts(operation)
     contexts = [context_response(view, request[IDENTITY].scopes) for view in views]
     return json_response(200, _ENCODE(ContextsResponse(contexts, next_cursor)))
@@ -292,9 +298,17 @@ async def fork(request: web.Request) -> web.Response:
     if body.metadata is not None:
         check_metadata(body.metadata, "metadata", limits.metadata_bytes_max)
     given = None if body.id is None else valid_id(body.id, limits.id_bytes_max)
+    identity = request[IDENTITY]
+    prefix = identity.prefix
+    if body.prefix is not None:
+        if given is not None:
+            raise InvalidRequest("Give either id or prefix, not both.", field="prefix")
+        prefix = valid_id(body.prefix, max(0, limits.id_bytes_max - GENERATED_ID_BYTES), "prefix")
+    tenants.check_context(identity, given or prefix)
     operation = Fork(body.seq, given, body.metadata, read_idempotency_key(request))
-    fork_id = service.new_fork_id(source_id, operation, request[IDENTITY].key_id)
+    fork_id = service.new_fork_id(source_id, operation, identity.key_id, prefix)
     view = await service.fork_context(source_id, operation, fork_id)
+    environment.storage_limits.expire(identity.prefix)
     headers = (
         ("X-Context-Leader", service.leader_name(fork_id)),
         ("Location", f"/v1/contexts/{fork_id}"),

@@ -264,7 +264,7 @@ async def export(request: web.Request) -> web.StreamResponse:
     response.headers["X-Context-Leader"] = environment.service.leader_name(context_id)
     await response.prepare(request)
     try:
-        await _write_all(environment, response, first, chunks)
+        await _write_all(request, response, first, chunks)
         await response.write_eof()
     except ConnectionError:
         pass  # The client disconnected.
@@ -292,13 +292,14 @@ async def _formatted(chunks: AsyncIterator[bytes], format: str) -> AsyncIterator
 
 
 async def _write_all(
-    environment: Environment,
+    request: web.Request,
     response: web.StreamResponse,
     first: bytes | None,
     chunks: AsyncIterator[bytes],
 ) -> None:
-    chunk = first
+    environment, chunk = request.app[ENVIRONMENT], first
     while chunk is not None:
+        environment.access.check_still_allowed(request[IDENTITY], Scope.READ)
         if chunk:
             environment.metrics.bytes_out += len(chunk)
             await response.write(chunk)

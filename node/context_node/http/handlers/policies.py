@@ -14,6 +14,7 @@ from context_node.contexts.api import views
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.api.requests import PreviewPolicy, PutContext, PutPolicy
 from context_node.contexts.api.views import NamedPolicyView
+from context_node.http import tenants
 from context_node.http.environment import ENVIRONMENT
 from context_node.http.handlers.contexts import check_ratios, policy_choice, timestamp
 from context_node.http.handlers.new_messages import new_messages
@@ -90,7 +91,11 @@ async def list_policies(request: web.Request) -> web.Response:
     """GET /v1/policies"""
     environment = request.app[ENVIRONMENT]
     read_query(request, NoQuery)
-    policies = await environment.service.list_policies()
+    policies = [
+        view
+        for view in await environment.service.list_policies()
+        if tenants.may_use_policy(request[IDENTITY], view.name)
+    ]
     return json_response(
         200, _ENCODE(PoliciesResponse([_policy_response(view, request) for view in policies]))
     )
@@ -108,13 +113,13 @@ async def preview(request: web.Request) -> web.Response:
         raise InvalidRequest("Give either a context or messages.", field="context")
     check_ratios(body.trigger_ratio, body.target_ratio)
     if body.context is not None:
-        valid_id(body.context, limits.id_bytes_max)
+        tenants.check_context(request[IDENTITY], valid_id(body.context, limits.id_bytes_max))
     operation = PreviewPolicy(
         PutContext(
             token_budget=body.token_budget,
             trigger_ratio=body.trigger_ratio,
             target_ratio=body.target_ratio,
-            policy=None if body.policy is None else policy_choice(body.policy),
+            policy=None if body.policy is None else policy_choice(body.policy, request[IDENTITY]),
             model=body.model,
         ),
         await in_slices(new_messages(body.messages or (), None, "messages", len(data), limits)),
@@ -129,7 +134,9 @@ async def preview(request: web.Request) -> web.Response:
 
 def _read_name(request: web.Request) -> str:
     bytes_max = request.app[ENVIRONMENT].limits.id_bytes_max
-    return valid_id(request.match_info["name"], bytes_max, "policy name")
+    name = valid_id(request.match_info["name"], bytes_max, "policy name")
+    tenants.check_policy(request[IDENTITY], name)
+    return name
 
 
 def _trial(trial: views.TrialResult) -> PolicyTrialResponse:

@@ -63,9 +63,14 @@ async def stream(request: web.Request) -> web.StreamResponse:
     except (Overloaded, Unavailable):
         if "Last-Event-ID" not in request.headers:
             raise
-        # A browser's `EventSource` gives up at an error, but opens a stream that ended again.
-        headers = {"Content-Type": EVENTS, "Cache-Control": "no-store"}
-        return web.Response(body=b": not ready\n\n", headers=headers)
+        return reconnect_response()
+
+
+def reconnect_response() -> web.Response:
+    """An empty stream, instead of a temporary error. A browser's `EventSource` gives up at an
+    error, but opens a stream that ended again."""
+    headers = {"Content-Type": EVENTS, "Cache-Control": "no-store"}
+    return web.Response(body=b": not ready\n\n", headers=headers)
 
 
 async def _stream(request: web.Request) -> web.StreamResponse:

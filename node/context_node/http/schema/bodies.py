@@ -219,6 +219,17 @@ class ForkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         ]
         | None
     ) = None
+    prefix: (
+        Annotated[
+            str,
+            Meta(
+                min_length=1,
+                max_length=1024,
+                description="The beginning of a generated id. The default is the API key's prefix.",
+            ),
+        ]
+        | None
+    ) = None
     metadata: Annotated[MetadataObject, Meta(description="Replaces the source's.")] | None = None
 
 
