@@ -1,13 +1,15 @@
 """The Python client with real SDKs and frameworks."""
 
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from context_node.security.api_keys import create_key
 from formats.provider import Provider
 from support.machine.effort import EFFORT
 from support.nodes import python_sdks
-from support.nodes.contextstore_process import RunningNode
+from support.nodes.contextstore_process import running_node
 
 SUITE = Path(__file__).parent / "frameworks"
 PARTS = sorted({path.stem.split("_")[1] for path in SUITE.glob("test_*.py")})
@@ -25,21 +27,35 @@ FRAMEWORKS = (
 pytestmark = pytest.mark.slow
 
 
+@pytest.fixture(scope="module")
+def tenant(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
+    """The variables of an app whose key has a prefix. Adapters derive ids, which must get it."""
+    file = tmp_path_factory.mktemp("keys") / "keys.jsonl"
+    key = create_key(file, "app", prefix="acme:").plain
+    arguments = "--shards", "2", "--api-keys-file", str(file)
+    with running_node(tmp_path_factory.mktemp("node"), *arguments) as node:
+        yield {
+            "CONTEXTSTORE_URL": node.url,
+            "CONTEXTSTORE_API_KEY": key,
+            "CONTEXTSTORE_PREFIX": "acme:",
+        }
+
+
 @pytest.mark.parametrize("part", PARTS)
 def test_sdks_and_frameworks_work_with_the_client(
-    part: str, node: RunningNode, provider: Provider
+    part: str, tenant: dict[str, str], provider: Provider
 ) -> None:
     files = sorted(SUITE.glob(f"test_{part}*.py"))
     options = ["-q", "-c", SUITE / "pytest.ini", "--confcutdir", SUITE]
-    environment = {"CONTEXTSTORE_URL": node.url, "TEST_EFFORT": str(EFFORT), **provider.environment}
+    environment = {**tenant, "TEST_EFFORT": str(EFFORT), **provider.environment}
     python_sdks.run("-m", "pytest", *options, *files, environment=environment)
 
 
 @pytest.mark.parametrize("framework", FRAMEWORKS)
 def test_a_provider_accepts_each_window_of_a_long_chat(
-    framework: str, node: RunningNode, provider: Provider
+    framework: str, tenant: dict[str, str], provider: Provider
 ) -> None:
-    environment = {"CONTEXTSTORE_URL": node.url, **provider.environment}
+    environment = {**tenant, **provider.environment}
     python_sdks.run(SUITE / "long_chat.py", framework, environment=environment)
     lengths = [len(request.steps) for request in provider.answered]
     assert len(lengths) == 14

@@ -10,6 +10,7 @@ import pytest
 
 from context_node.http import openapi
 from context_node.http.routes import all_routes
+from context_node.security.api_keys import create_key
 from support.fault_runs.machines import log_tails
 from support.fault_runs.typescript_run import TypescriptRun
 from support.machine.effort import EFFORT
@@ -32,6 +33,18 @@ def built_client() -> None:
 def test_the_clients_own_suite_passes(tmp_path: Path) -> None:
     with running_node(tmp_path, "--shards", "2") as node:
         result = npm("test", CONTEXTSTORE_URL=node.url, TEST_EFFORT=str(EFFORT))
+    assert result.returncode == 0, result.stdout
+
+
+def test_the_client_works_for_a_tenant(tmp_path: Path) -> None:
+    file = tmp_path / "keys.jsonl"
+    keys = {
+        "CONTEXTSTORE_API_KEY": create_key(file, "ts", prefix="ts:", storage_bytes=50_000).plain,
+        "SLOW_KEY": create_key(file, "slow", requests_per_second=0.01).plain,
+    }
+    with running_node(tmp_path / "data", "--shards", "2", "--api-keys-file", str(file)) as node:
+        script = ("exec", "--", "node", "test/tenant.mjs")
+        result = npm(*script, CONTEXTSTORE_URL=node.url, CONTEXTSTORE_PREFIX="ts:app:", **keys)
     assert result.returncode == 0, result.stdout
 
 

@@ -15,6 +15,7 @@ from contextstore.core.contexts import (
     Tools,
     WindowRead,
     build_settings,
+    key_info,
     listing,
 )
 from contextstore.core.errors import Unavailable
@@ -24,6 +25,7 @@ from contextstore.core.options import Http, HttpClient, find_transport_error, sh
 from contextstore.core.responses import (
     Appended,
     ContextInfo,
+    KeyInfo,
     Page,
     PolicyPreview,
     Window,
@@ -47,7 +49,8 @@ class Store:
 
     A call that fails or finds a busy node is retried, also on the other nodes. Every write has an
     idempotency key, so it takes effect once. Any call may raise `Unavailable`, `AccessDenied`,
-    `InvalidRequest` or `ServerError`; the calls name their other errors.
+    `InvalidRequest` or `ServerError`, and any write `StorageLimitExceeded`; the calls name their
+    other errors.
 
     The requests are those of the HTTP API, `docs/using/api.md`. Paths begin with `/v1`.
     """
@@ -57,6 +60,7 @@ class Store:
         url: str | Sequence[str] | None = None,
         api_key: str | None = None,
         *,
+        prefix: str | None = None,
         timeout_s: float = 10.0,
         retry_s: float = 60.0,
         window_cache_bytes: int = CACHE_BYTES,
@@ -69,6 +73,8 @@ class Store:
             url: One node or several, as a list or separated by commas. By default
                 `CONTEXTSTORE_URL`, or `http://127.0.0.1:4000`.
             api_key: By default `CONTEXTSTORE_API_KEY`.
+            prefix: For a key with a prefix; by default `CONTEXTSTORE_PREFIX`. The store adds it
+                before every id that it sends, and removes it from those that it returns.
             timeout_s: Seconds that a node has to respond.
             retry_s: Seconds for which a call is retried after its first failure.
             window_cache_bytes: Memory for the windows that were read, of which nodes then send only
@@ -83,7 +89,9 @@ class Store:
             ValueError: A URL, the key or `CONTEXTSTORE_CA_CERT` is malformed.
             TypeError: `http` is another kind of client.
         """
-        self._shared = shared(url, api_key, timeout_s, retry_s, window_cache_bytes, discover)
+        self._shared = shared(
+            url, api_key, prefix, timeout_s, retry_s, window_cache_bytes, discover
+        )
         self._background = Background()
         # httpx2 has the same calls as httpx, but its own errors.
         self._http = Http() if http is None else cast(httpx.Client, http)
@@ -150,11 +158,15 @@ class Store:
         cursor: str | None = None
         while True:
             found, cursor = self._run(
-                listing(self._shared.exchange, prefix, metadata, order, cursor)
+                listing(self._shared.exchange, self._shared.prefix, prefix, metadata, order, cursor)
             )
             yield from found
             if cursor is None:
                 return
+
+    def key(self) -> KeyInfo:
+        """The prefix, limits and usage of the API key (`GET /key`)."""
+        return self._run(key_info(self._shared.exchange))
 
     def close(self) -> None:
         """Close the connections."""
@@ -232,7 +244,13 @@ class Context:
         self._model = model
         common = store._shared
         self._calls = ContextCalls(
-            common.exchange, id, settings, common.applied, common.windows, common.saved
+            common.exchange,
+            common.prefix,
+            id,
+            settings,
+            common.applied,
+            common.windows,
+            common.saved,
         )
 
     def append(

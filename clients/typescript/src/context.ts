@@ -103,7 +103,7 @@ export class Context {
     if (typeof id !== "string" || ["", ".", ".."].includes(id)) {
       throw new TypeError(`The id of a context is a text such as "chat-42", not ${String(id)}.`);
     }
-    this.path = `/v1/contexts/${encodeURIComponent(id)}`;
+    this.path = `/v1/contexts/${encodeURIComponent(shared.prefix + id)}`;
     this.model = settings.model;
     this.settings = toApiFields(settings);
   }
@@ -381,7 +381,7 @@ export class Context {
    */
   async info(): Promise<ContextResponse> {
     await this.configure();
-    return read(await this.send("GET", ""));
+    return this.shared.withoutPrefix(read(await this.send("GET", "")));
   }
 
   /**
@@ -394,7 +394,8 @@ export class Context {
   async update(settings: Settings = {}): Promise<ContextResponse> {
     const { metadata, ...others } = toApiFields(settings);
     const updated = await this.write("PUT", "", others);
-    return read(metadata ? await this.write("PATCH", "/metadata", { metadata }) : updated);
+    const last = metadata ? await this.write("PATCH", "/metadata", { metadata }) : updated;
+    return this.shared.withoutPrefix(read(last));
   }
 
   /**
@@ -431,7 +432,8 @@ export class Context {
    * @throws `NotFound` if the context has not begun.
    */
   async fork(options: { seq?: number; metadata?: Record<string, unknown> } = {}): Promise<Context> {
-    const { id } = read<ContextResponse>(await this.write("POST", "/fork", options));
+    const body = { ...options, prefix: this.shared.prefix || undefined };
+    const { id } = this.shared.withoutPrefix(read(await this.write("POST", "/fork", body)));
     return new Context(this.shared, id, { model: this.model });
   }
 
@@ -447,7 +449,8 @@ export class Context {
     settings: Omit<Settings, "metadata" | "instructions" | "tools">,
   ): Promise<PolicyPreviewResponse> {
     const { model_family, ...fields } = toApiFields(settings);
-    const body = encode({ context: this.id, ...fields, model: model_family ?? fields.model });
+    const context = this.shared.prefix + this.id;
+    const body = encode({ context, ...fields, model: model_family ?? fields.model });
     return read(
       await this.shared.exchange.send({ method: "POST", path: "/v1/policies/preview", body }),
     );

@@ -74,6 +74,19 @@ export class Unavailable extends ContextStoreError {
   key?: string;
 }
 
+/** The API key has exceeded its rate limit for all of `retryMs`. Send fewer requests. */
+export class RateLimited extends Unavailable {
+  override name = "RateLimited";
+}
+
+/**
+ * The write does not fit into the storage limit of the API key, so it is not retried. Purge
+ * contexts: `delete({ purge: true })`. `details` has `storage_bytes` and `used_bytes`.
+ */
+export class StorageLimitExceeded extends ContextStoreError {
+  override name = "StorageLimitExceeded";
+}
+
 /**
  * `step` has appended its messages, as `appended` says, but got no window. Do not append them
  * again; call `window`.
@@ -107,6 +120,12 @@ const BY_STATUS: Record<number, typeof ContextStoreError> = {
   504: Unavailable,
 };
 
+const BY_CODE: Record<string, typeof ContextStoreError> = {
+  context_tombstoned: Deleted,
+  rate_limited: RateLimited,
+  storage_limit_exceeded: StorageLimitExceeded,
+};
+
 /** Messages that name a call of this client, where the server names a request. */
 const ADVICE: Record<string, string> = {
   unauthenticated:
@@ -131,9 +150,11 @@ export function parseError(status: number, body: string, requestId: string): Con
     // It is no JSON.
   }
   const code = problem.error;
-  let kind = BY_STATUS[status] ?? (status >= 500 ? ServerError : InvalidRequest);
-  if (code === "context_tombstoned") kind = Deleted;
+  let kind = BY_CODE[code] ?? BY_STATUS[status] ?? (status >= 500 ? ServerError : InvalidRequest);
   // The URL is wrong. The context may exist.
-  else if (kind === NotFound && ["", "route_not_found"].includes(code)) kind = InvalidRequest;
+  if (kind === NotFound && ["", "route_not_found"].includes(code)) kind = InvalidRequest;
+  if (kind === AccessDenied && problem.details?.prefix) {
+    problem.message += " Give the store this prefix, or set CONTEXTSTORE_PREFIX.";
+  }
   return new kind(ADVICE[code] ?? problem.message, code, status, problem.details, requestId);
 }

@@ -231,8 +231,8 @@ export class RetryBudget {
     if (!this.failures++) this.until = now + exchange.retryMs;
     if (node !== undefined) exchange.leave(node, busyMs);
     let pauseMs = exchange.pauseMs(this.failures) + (node === undefined ? busyMs : 0);
-    if (error.code === "overloaded") {
-      // Another node would forward the request to the same leader.
+    if (["overloaded", "rate_limited"].includes(error.code)) {
+      // Another node would forward the request to the same leader, or has the same limit.
       pauseMs = Math.max(pauseMs, busyMs * (1 + exchange.runtime.random() / 2));
     }
     if (now + pauseMs > this.until) throw error;

@@ -13,6 +13,7 @@ export type {
   AppendResponse,
   ContextResponse,
   DryRunResponse,
+  KeyResponse,
   Message,
   Part,
   PolicyPreviewResponse,

@@ -1,5 +1,6 @@
 /** What all contexts of a client share. */
 
+import type { ContextResponse } from "./api.js";
 import type { WindowCache } from "./cache.js";
 import { SavedForms } from "./deltas.js";
 import type { Exchange } from "./exchange.js";
@@ -15,8 +16,15 @@ export class Shared {
   constructor(
     readonly exchange: Exchange,
     readonly windows: WindowCache,
+    /** What the client adds before each id that it sends. */
+    readonly prefix: string,
     readonly ticket?: (contextId: string) => Promise<string>,
   ) {}
+
+  /** A context of a response, with its id as the app knows it. */
+  withoutPrefix(context: ContextResponse): ContextResponse {
+    return { ...context, id: context.id.slice(this.prefix.length) };
+  }
 
   remember(id: string, settings: string): void {
     if (this.applied.size >= APPLIED_MAX) this.applied.clear();

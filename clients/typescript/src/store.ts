@@ -1,6 +1,6 @@
 /** The client of a Context Store. */
 
-import type { ContextResponse } from "./api.js";
+import type { ContextResponse, KeyResponse } from "./api.js";
 import { fetchTrusting } from "./authority.js";
 import { WindowCache } from "./cache.js";
 import { Context, buildQuery } from "./context.js";
@@ -16,6 +16,11 @@ export interface StoreOptions {
   baseUrl?: string | readonly string[];
   /** By default `CONTEXTSTORE_API_KEY`. */
   apiKey?: string;
+  /**
+   * For a key with a prefix; by default `CONTEXTSTORE_PREFIX`. The store adds it before every id that
+   * it sends, and removes it from those that it returns.
+   */
+  prefix?: string;
   /** In a browser, which must not have a key: returns a ticket for `follow` from your server. */
   ticket?: (contextId: string) => Promise<string>;
   /** Milliseconds that a node has to respond; by default 10,000. */
@@ -48,7 +53,8 @@ export interface StoreOptions {
  *
  * A call that fails or finds a busy node is retried, also on the other nodes. Every write has an
  * idempotency key, so it takes effect once. Any call may throw `Unavailable`, `AccessDenied`,
- * `InvalidRequest` or `ServerError`; the calls name their other errors.
+ * `InvalidRequest` or `ServerError`, and any write `StorageLimitExceeded`; the calls name their
+ * other errors.
  *
  * The requests are those of the HTTP API, `docs/using/api.md`. Paths begin with `/v1`.
  */
@@ -65,6 +71,7 @@ export class Store {
       timeoutMs = 10_000,
       retryMs = 60_000,
       windowCacheBytes = 64 * 2 ** 20,
+      prefix = variable("CONTEXTSTORE_PREFIX")?.trim() ?? "",
       ticket,
     } = options;
     const given = options.baseUrl ?? variable("CONTEXTSTORE_URL") ?? "http://127.0.0.1:4000";
@@ -82,7 +89,7 @@ export class Store {
     const runtime: Partial<Runtime> = own ? { fetch: own } : {};
     const discover = options.discover ?? !("document" in globalThis);
     const exchange = new Exchange(urls, headers, timeoutMs, retryMs, runtime, discover);
-    this.shared = new Shared(exchange, new WindowCache(windowCacheBytes), ticket);
+    this.shared = new Shared(exchange, new WindowCache(windowCacheBytes), prefix, ticket);
   }
 
   /**
@@ -115,7 +122,7 @@ export class Store {
     } = {},
   ): AsyncGenerator<ContextResponse, void, undefined> {
     const query: Record<string, string | undefined> = {
-      prefix: options.prefix || undefined,
+      prefix: this.shared.prefix + (options.prefix ?? "") || undefined,
       order: options.newestFirst ? "-updated_at" : "id",
     };
     for (const [name, value] of Object.entries(options.metadata ?? {})) {
@@ -124,9 +131,14 @@ export class Store {
     do {
       const path = `/v1/contexts${buildQuery(query)}`;
       const page: any = read(await this.shared.exchange.send({ method: "GET", path }));
-      yield* page.contexts;
+      for (const context of page.contexts) yield this.shared.withoutPrefix(context);
       query.cursor = page.next_cursor ?? undefined;
     } while (query.cursor);
+  }
+
+  /** The prefix, limits and usage of the API key (`GET /key`). */
+  async key(): Promise<KeyResponse> {
+    return read(await this.shared.exchange.send({ method: "GET", path: "/v1/key" }));
   }
 
   /** The same as `store.context(id).delete()`. */

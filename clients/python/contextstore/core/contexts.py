@@ -21,6 +21,7 @@ from contextstore.core.messages import JsonObject, encode, extract_messages, wit
 from contextstore.core.responses import (
     Appended,
     ContextInfo,
+    KeyInfo,
     Page,
     PolicyPreview,
     Window,
@@ -85,12 +86,12 @@ def build_settings(
     )
 
 
-def context_path(context_id: Any) -> str:
+def context_path(context_id: Any, prefix: str) -> str:
     """The path of a context. Dots are escaped too, as `..` would mean another path. Raises
     `ValueError` if the id is no text, as `None` would be one context for everybody."""
     if not isinstance(context_id, str) or not context_id:
         raise ValueError(f'The id of a context is a text such as "chat-42", not {context_id!r}.')
-    return "/v1/contexts/" + quote(context_id, safe="").replace(".", "%2E")
+    return "/v1/contexts/" + quote(prefix + context_id, safe="").replace(".", "%2E")
 
 
 class ContextCalls:
@@ -103,6 +104,7 @@ class ContextCalls:
     def __init__(
         self,
         exchange: Exchange,
+        prefix: str,
         context_id: str,
         settings: Mapping[str, Any],
         applied: dict[str, int],
@@ -111,7 +113,8 @@ class ContextCalls:
     ) -> None:
         """`applied` has a hash of the settings of each context that need not be sent again."""
         self.exchange = exchange
-        self.path = context_path(context_id)
+        self.path = context_path(context_id, prefix)
+        self._prefix = prefix
         self._id = context_id
         self._settings = settings
         self._hash = hash(encode(settings)) if settings else 0
@@ -271,14 +274,14 @@ class ContextCalls:
     def info(self) -> Steps[ContextInfo]:
         yield from self._configure()
         response = yield from self._send("GET")
-        return parse_response(ContextInfo, response.json())
+        return _info(response.json(), self._prefix)
 
     def update(self, settings: Mapping[str, Any]) -> Steps[ContextInfo]:
         others = {name: value for name, value in settings.items() if name != "metadata"}
         response = yield from self._send("PUT", body=others, key=new_key())
         if "metadata" in settings:
             response = yield from self._merge(settings["metadata"])
-        return parse_response(ContextInfo, response.json())
+        return _info(response.json(), self._prefix)
 
     def compact(
         self,
@@ -319,12 +322,12 @@ class ContextCalls:
         return parse_response(WindowChange, response.json())
 
     def fork(self, seq: int | None, metadata: Mapping[str, Any] | None) -> Steps[str]:
-        body = _given({"seq": seq, "metadata": metadata})
+        body = _given({"seq": seq, "metadata": metadata, "prefix": self._prefix or None})
         response = yield from self._send("POST", "/fork", body=body, key=new_key())
-        return str(response.json()["id"])
+        return _info(response.json(), self._prefix).id
 
     def preview_policy(self, settings: Mapping[str, Any]) -> Steps[PolicyPreview]:
-        body = encode({"context": self._id, **settings})
+        body = encode({"context": self._prefix + self._id, **settings})
         response = yield from self.exchange.send(Request("POST", "/v1/policies/preview", body))
         return parse_response(PolicyPreview, response.json())
 
@@ -459,18 +462,30 @@ def _rewrite(
 
 def listing(
     exchange: Exchange,
+    store_prefix: str,
     prefix: str,
     metadata: Mapping[str, Any] | None,
     order: str,
     cursor: str | None,
 ) -> Steps[tuple[list[ContextInfo], str | None]]:
     """A page of contexts, and the cursor of the next one."""
-    query = _given({"prefix": prefix or None, "order": order, "cursor": cursor})
+    query = _given({"prefix": store_prefix + prefix or None, "order": order, "cursor": cursor})
     for name, value in (metadata or {}).items():
         query[f"metadata.{name}"] = value if isinstance(value, str) else json.dumps(value)
     response = yield from exchange.send(Request("GET", "/v1/contexts?" + urlencode(query)))
     body = response.json()
-    return [parse_response(ContextInfo, each) for each in body["contexts"]], body["next_cursor"]
+    return [_info(each, store_prefix) for each in body["contexts"]], body["next_cursor"]
+
+
+def key_info(exchange: Exchange) -> Steps[KeyInfo]:
+    """The prefix, limits and usage of the client's API key."""
+    body = (yield from exchange.send(Request("GET", "/v1/key"))).json()
+    used = body["usage"]
+    return parse_response(KeyInfo, {**used, **body, "used_bytes": used["storage_bytes"]})
+
+
+def _info(body: Mapping[str, Any], prefix: str) -> ContextInfo:
+    return parse_response(ContextInfo, {**body, "id": body["id"].removeprefix(prefix)})
 
 
 def _given(options: Mapping[str, Any]) -> dict[str, Any]:

@@ -73,6 +73,15 @@ class Unavailable(ContextStoreError):
     key: str | None = None
 
 
+class RateLimited(Unavailable):
+    """The API key has exceeded its rate limit for all of `retry_s`. Send fewer requests."""
+
+
+class StorageLimitExceeded(ContextStoreError):
+    """The write does not fit into the storage limit of the API key, so it is not retried. Purge
+    contexts: `delete(purge=True)`. `details` has `storage_bytes` and `used_bytes`."""
+
+
 class WindowNotRead(ContextStoreError):
     """`step` has appended its messages, as `appended` says, but got no window. Do not append them
     again; call `window`."""
@@ -94,6 +103,13 @@ _BY_STATUS: dict[int, type[ContextStoreError]] = {
     502: Unavailable,
     503: Unavailable,
     504: Unavailable,
+}
+
+
+_BY_CODE: dict[str, type[ContextStoreError]] = {
+    "context_tombstoned": Deleted,
+    "rate_limited": RateLimited,
+    "storage_limit_exceeded": StorageLimitExceeded,
 }
 
 
@@ -120,8 +136,10 @@ def parse_error(status: int, body: bytes, request_id: str) -> ContextStoreError:
             f"HTTP status {status} came from no Context Store node. Check the URL and proxies."
         )
     kind = _BY_STATUS.get(status, ServerError if status >= 500 else InvalidRequest)
-    if code == "context_tombstoned":
-        kind = Deleted
+    if code in _BY_CODE:
+        kind = _BY_CODE[code]
+    elif kind is AccessDenied and "prefix" in details:
+        message += " Give the store this prefix, or set CONTEXTSTORE_PREFIX."
     elif kind is NotFound and code in ("", "route_not_found"):
         kind = InvalidRequest  # The URL is wrong. The context may exist.
     return kind(

@@ -22,7 +22,6 @@ from contextstore.core.shard_map import NODE_ID, Node, ShardMap
 
 logger = logging.getLogger("contextstore")
 
-RETRIED = frozenset({429, 502, 503, 504})
 PAUSE_FIRST_S = 0.05
 PAUSE_MAX_S = 2.0
 RETRY_AFTER_MAX_S = 60.0
@@ -195,8 +194,8 @@ class Exchange:
             if isinstance(outcome, Response):
                 if outcome.status < 300:
                     return outcome
-                if outcome.status not in RETRIED:
-                    raise _error(outcome)
+                if not isinstance(refusal := _error(outcome), Unavailable):
+                    raise refusal
             try:
                 yield Pause(retries.after(None if node else given, outcome))
             except Unavailable as error:
@@ -266,8 +265,8 @@ class RetryBudget:
         if node is not None:
             self._nodes.leave(node, busy_s)
         pause_s = self._nodes.pause_s(self._failures) + (busy_s if node is None else 0.0)
-        if error.code == "overloaded":
-            # Another node would forward the request to the same leader.
+        if error.code in ("overloaded", "rate_limited"):
+            # Another node would forward the request to the same leader, or has the same limit.
             pause_s = max(pause_s, busy_s * (1 + self._nodes.jitter() / 2))
         if now + pause_s > self._until:
             raise error

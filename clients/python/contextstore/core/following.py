@@ -8,8 +8,8 @@ from typing import Any
 from urllib.parse import quote
 
 from contextstore.core.deltas import apply_changes
-from contextstore.core.errors import parse_error
-from contextstore.core.exchange import RETRIED, Exchange, Lost, Response, RetryBudget, Send
+from contextstore.core.errors import Unavailable, parse_error
+from contextstore.core.exchange import Exchange, Lost, Response, RetryBudget, Send
 from contextstore.core.messages import with_bytes
 
 
@@ -90,7 +90,7 @@ class Follower:
         a further one would not help."""
         if self.is_behind or self.is_over:
             return 0.0
-        if isinstance(outcome, Response) and outcome.status not in (200, *RETRIED):
+        if isinstance(outcome, Response) and outcome.status != 200:
             request_id = outcome.headers.get("X-Request-Id", "")
             error = parse_error(outcome.status, outcome.body, request_id)
             if error.code in ("context_not_found", "cursor_ahead"):
@@ -98,7 +98,8 @@ class Follower:
                 # has its id.
                 self.is_over = True
                 return 0.0
-            raise error
+            if not isinstance(error, Unavailable):
+                raise error
         return self._retries.after(self._node, outcome)
 
 

@@ -103,6 +103,8 @@ class Shared:
     timeout: Timeout
     stream_timeout: Timeout
     windows: WindowCache
+    prefix: str
+    """What the client adds before each id that it sends, and removes from those that it returns."""
     applied: dict[str, int] = field(default_factory=dict)
     saved: SavedForms = field(default_factory=SavedForms)
 
@@ -110,6 +112,7 @@ class Shared:
 def shared(
     url: str | Sequence[str] | None,
     api_key: str | None,
+    prefix: str | None,
     timeout_s: float,
     retry_s: float,
     window_cache_bytes: int,
@@ -132,6 +135,7 @@ def shared(
         (connect_s, timeout_s, timeout_s, timeout_s),
         (connect_s, STREAM_TIMEOUT_S, timeout_s, timeout_s),
         WindowCache(window_cache_bytes),
+        os.environ.get("CONTEXTSTORE_PREFIX", "").strip() if prefix is None else prefix,
     )
 
 

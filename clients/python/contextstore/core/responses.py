@@ -52,6 +52,23 @@ class ContextInfo:
 
 
 @dataclass(frozen=True)
+class KeyInfo:
+    """What an API key may use, and what the contexts with its prefix hold."""
+
+    name: str
+    scopes: list[str]
+    prefix: str
+    """The key can use only contexts whose ids begin with it; empty if it can use all."""
+    requests_per_second: float | None
+    """Its rate limit, if it has one."""
+    storage_bytes: int | None
+    """Its limit for `used_bytes`, if it has one."""
+    contexts: int
+    messages: int
+    used_bytes: int
+
+
+@dataclass(frozen=True)
 class Page:
     """Some messages of a history, in chronological order."""
 

@@ -23,7 +23,7 @@ import {
 } from "ai";
 import type { Message } from "../api.js";
 import type { Context } from "../context.js";
-import { Conflict, NotFound } from "../errors.js";
+import { Conflict, ContextStoreError, NotFound } from "../errors.js";
 import { AGAIN, askAfter, askAgain, currentMessages, storedId } from "./branches.js";
 import { BadRequest, continued, parseQuestion } from "./browser.js";
 import { endNewest, MARK, REPLACES, unfinished, unlessEnded, without, WRITER } from "./forms.js";
@@ -101,6 +101,10 @@ export async function respond<TOOLS extends ToolSet = {}>(
   } catch (error) {
     if (error instanceof BadRequest) return new Response(error.message, { status: 400 });
     if (error instanceof Conflict) return new Response(error.message, { status: 409 });
+    // The message has the tenant's usage, which is not for its users.
+    if (error instanceof ContextStoreError && error.status === 429) {
+      return new Response("A limit of the app is reached.", { status: 429 });
+    }
     throw error;
   }
   if (begun instanceof Response) return begun;
