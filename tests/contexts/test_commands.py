@@ -10,7 +10,9 @@ from hypothesis import strategies as st
 from context_node.contexts.api.requests import NewMessage, RestoredMessage, RestoreEnd
 from context_node.contexts.shard.cluster_state import (
     AdvanceEpoch,
+    BackupRecord,
     MarkNode,
+    NoteBackup,
     RaiseLevel,
     RegisterNode,
     SetReplication,
@@ -200,6 +202,10 @@ GOLDEN: list[tuple[Command, str]] = [
     ),
     (RaiseLevel(1, 2, 3), "94ad6c6576656c2d72616973652f31010203"),
     (AdvanceEpoch(1, 2), "93af65706f63682d616476616e63652f310102"),
+    (
+        NoteBackup(1, BackupRecord("n", 2, 3, 4, 5, 6)),
+        "93ad6261636b75702d6e6f74652f310196a16e0203040506",
+    ),
     (Compare(1, "m"), "93a9636f6d706172652f3101a16d"),
     (MarkNode(1, 2, 3, True, False, True), "97ab6e6f64652d6d61726b2f31010203c3c2c3"),
     (SetReplication(1, 2, 3), "94b17265706c69636174696f6e2d7365742f31010203"),

@@ -1,7 +1,7 @@
 """Backups: their format, and how they are made, read, verified and pruned.
 
     destination = open_destination("s3://bucket/prefix", os.environ)
-    manifest = await Creation(destination, source).run()
+    manifest = await Creation(destination, source, origin).run()
 
     manifest = await find_backup(destination, name=None)
     await check_backup(destination, manifest)

@@ -5,10 +5,11 @@
     progress/ID.json     the objects that it has written or builds on so far
     damaged/ID           what `verify` found
     objects/ID/RANDOM    the objects that it wrote; later backups use them too
-    latest               the id of the backup that wrote a file last
+    latest               the id of the backup that began or finished last
+    known                the ids that the last `prune` found
 
-An id is known from any of these names, from `latest`, or from another backup's `seen`. Its files
-are then asked for by name.
+An id is known from any of these names, from the last two files, or from a backup's `seen`. Its
+files are then asked for by name.
 """
 
 import asyncio
@@ -21,9 +22,10 @@ from typing import Final
 
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupDamaged, BackupFailed, BackupRefused
-from context_node.backup.manifest import Manifest, check_versions, decode_manifest
+from context_node.backup.manifest import Manifest, StoredObject, check_versions, decode_manifest
 
 LATEST: Final = "latest"
+KNOWN: Final = "known"
 REQUESTS_MAX: Final = 16
 """Maximum number of small requests to a destination at once."""
 
@@ -64,6 +66,11 @@ def name_in(backup_id: str) -> str:
     return backup_id.partition("_")[2] or backup_id
 
 
+def writer_of(path: str) -> str:
+    """The id of the backup that wrote an object."""
+    return path.split("/")[1]
+
+
 def is_id(text: str) -> bool:
     return _ID.fullmatch(text) is not None
 
@@ -87,11 +94,21 @@ class Entry:
         return name_in(self.id)
 
     @property
+    def is_sound(self) -> bool:
+        """Whether it is finished, and not known to be damaged or to lack something."""
+        return self.is_finished and not (
+            self.problem or not self.manifest or self.manifest.warnings
+        )
+
+    def objects(self) -> Iterable[StoredObject]:
+        return () if self.manifest is None else self.manifest.objects()
+
+    @property
     def started_at_ms(self) -> int:
         if self.manifest is not None:
             return self.manifest.started_at_ms
         time = datetime.strptime(self.id.partition("-")[0], _TIME).replace(tzinfo=UTC)
-        return int(time.timestamp()) * 1000
+        return int(time.timestamp()) * 1000 + 999  # If in doubt, it is the newer one.
 
 
 async def list_entries(destination: Destination, hints: Iterable[str] = ()) -> list[Entry]:
@@ -143,15 +160,17 @@ async def find_backup(destination: Destination, name: str | None) -> Manifest:
 
 
 async def _listed_ids(destination: Destination) -> set[str]:
-    ids = {((await destination.get(LATEST)) or b"").decode(errors="replace")}
+    ids: set[str] = set()
+    for path in (LATEST, KNOWN):
+        ids.update((await destination.get(path) or b"").decode(errors="replace").split())
     for folder, suffix in (("running", ""), ("progress", ".json"), ("manifests", ".json")):
-        async for path in destination.paths(folder):
-            ids.add(path.partition("/")[2].removesuffix(suffix))
+        async for file in destination.files(folder):
+            ids.add(file.path.partition("/")[2].removesuffix(suffix))
     return ids
 
 
 async def _entry(destination: Destination, backup_id: str) -> Entry | None:
-    # In the order of their writing: a backup that finishes meanwhile is not missed.
+    # In the order of their writing: so a backup that is finishing is not missed.
     running = await destination.info(running_path(backup_id))
     progress_info = await destination.info(progress_path(backup_id))
     progress = progress_info and await _read(destination, progress_path(backup_id))

@@ -20,6 +20,7 @@ from obstore.store import LocalStore, from_url
 from context_node.backup.errors import BackupError, BackupFailed, BackupRefused
 
 if TYPE_CHECKING:
+    from obstore import ObjectMeta
     from obstore.store import ClientConfig, ObjectStore, RetryConfig
 
 RETRY_S: Final = 60.0
@@ -73,16 +74,15 @@ class Destination:
     async def info(self, path: str) -> FileInfo | None:
         """Size and time of a file; None if there is none."""
         with self._errors(f"read {path} from"), suppress(FileNotFoundError):
-            meta = await self._store.head_async(path)
-            return FileInfo(path, meta["size"], int(meta["last_modified"].timestamp() * 1000))
+            return _info(await self._store.head_async(path))
         return None
 
-    async def paths(self, folder: str) -> AsyncIterator[str]:
+    async def files(self, folder: str) -> AsyncIterator[FileInfo]:
         """The files below a folder, in any order. Some may be omitted."""
         with self._errors("list"):
             async for page in self._store.list(folder, chunk_size=1000):
                 for meta in page:
-                    yield meta["path"]
+                    yield _info(meta)
 
     async def delete(self, path: str) -> None:
         """Remove a file, if it exists."""
@@ -180,6 +180,10 @@ def open_destination(
     except (exceptions.BaseError, OSError, ValueError) as error:
         raise BackupRefused(f"Cannot use {url}: {_reason(error, secrets)}") from None
     return Destination(store, url, secrets)
+
+
+def _info(meta: "ObjectMeta") -> FileInfo:
+    return FileInfo(meta["path"], meta["size"], int(meta["last_modified"].timestamp() * 1000))
 
 
 def _folder(root: Path, create: bool) -> Folder:

@@ -54,6 +54,8 @@ class ShardBackup(msgspec.Struct, frozen=True):
     """No time in its rows is later."""
     archive_id: str = ""
     """The archive that the marks in its records refer to; empty without one."""
+    void: list[int] = []
+    """Only in an unfinished backup: ordinals of contexts whose rows are not valid."""
 
 
 class Versions(msgspec.Struct, frozen=True):

@@ -6,7 +6,7 @@ parts. The next backup reads only the first. The object with the policies is one
 
 import asyncio
 import secrets
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from hashlib import sha256
 from typing import Final
 
@@ -18,8 +18,9 @@ from context_node.backup.errors import BackupDamaged
 from context_node.backup.manifest import Layer, RowsObject, StoredObject
 from context_node.backup.parts import Mark, Part, Policies
 
-OBJECT_BYTES: Final = 4 << 20
-"""An object ends with the part that brings it to this size, before compression."""
+OBJECT_BYTES: Final = 2 << 20
+"""An object ends with the context that brings it to this size, before compression. At twice the
+size it ends within a context."""
 
 OBJECTS: Final = "objects"
 """The folder that has a folder of objects for each backup that wrote some."""
@@ -52,16 +53,21 @@ class Uploads:
 class LayerWriter:
     """Collects parts, by ascending ordinal, into the objects of a layer."""
 
-    def __init__(self, uploads: Uploads) -> None:
-        self.layer: Layer = []
+    def __init__(self, uploads: Uploads, written: Sequence[RowsObject] = ()) -> None:
+        self.layer: Layer = list(written)
         """The objects that are written."""
+        self.cut: list[int] = []
+        """The ordinal of the context that they may have only in part, if there is one."""
         self._uploads = uploads
         self._marks: list[Mark] = []
         self._parts: list[msgspec.Raw] = []
         self._bytes = self._first = self._last = 0
 
-    async def add(self, part: Part) -> None:
-        """Add a part. It takes the part's mark away."""
+    async def add(self, part: Part, *, is_last: bool = False) -> None:
+        """Add a part, and take its mark away. `is_last`: it is known to end its context."""
+        size = self._uploads.object_bytes
+        if part.head is not None and self._bytes >= size:
+            await self.flush()
         if part.mark is not None:
             self._marks.append(part.mark)
             part.mark = None
@@ -71,11 +77,11 @@ class LayerWriter:
         encoded = _encode(part)
         self._parts.append(msgspec.Raw(encoded))
         self._bytes += len(encoded)
-        if self._bytes >= self._uploads.object_bytes:
-            await self.flush()
+        if self._bytes >= (size if is_last else 2 * size):
+            await self.flush(is_whole=is_last)
 
-    async def flush(self) -> None:
-        """Write the collected parts."""
+    async def flush(self, *, is_whole: bool = True) -> None:
+        """Write the collected parts. `is_whole`: the last one ends its context."""
         if not self._parts:
             return
         marks = _compress(_encode(self._marks))
@@ -86,6 +92,7 @@ class LayerWriter:
             RowsObject(one.path, one.bytes, one.sha256, len(marks), digest, self._first, self._last)
         )
         self._marks, self._parts, self._bytes = [], [], 0
+        self.cut = [] if is_whole else [self._last]
 
 
 async def read_object(destination: Destination, one: StoredObject) -> bytes:

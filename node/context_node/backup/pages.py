@@ -14,13 +14,14 @@ from typing import Annotated, Any, Final
 import apsw
 import msgspec
 
+from context_node.backup.errors import BackupRefused
 from context_node.backup.parts import Head, Mark, Part
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.context import RESTORING, ContextMeta, read_meta
 from context_node.storage.state.mapping import machine_record
 from context_node.storage.state.packing import CHECKSUM_BYTES
 from context_node.storage.state.rows import ContextRow, PolicyRow
-from context_node.storage.state.tables import SHARED, read_applied
+from context_node.storage.state.tables import CONTEXTS, read_applied
 
 PAGE_BYTES: Final = 256 << 10
 """A page ends with the row that brings it to this size."""
@@ -88,6 +89,9 @@ class ArchivedQuery(msgspec.Struct, frozen=True, tag="archived"):
 
 Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery
 
+PageRequest = tuple[Number, Query, Annotated[int, msgspec.Meta(ge=0)] | None]
+"""The arguments of `Source.ask`, as a node receives them."""
+
 Listing = list[tuple[int, bytes]]
 """(ordinal, `Mark.digest`), ascending. Empty after the last context."""
 
@@ -114,26 +118,39 @@ class Reply(msgspec.Struct, frozen=True, array_like=True):
 
 
 def answer(connection: apsw.Connection, query: Query) -> bytes:
-    """The response to a query, as MessagePack. Blocks. Raises `apsw.Error`."""
+    """The `response` to a query. Blocks. Raises `apsw.Error`, and `BackupRefused` if the database
+    lacks a message."""
     with connection:
+        result: object
         match query:
             case StateQuery():
-                return _encode(_state(connection))
+                result = _state(connection)
             case ListQuery():
-                return _encode(_listing(connection, query))
+                result = _listing(connection, query)
             case RowsQuery():
-                return _encode(_Page(connection).read(query.wants))
+                result = _Page(connection).read(query.wants)
             case ArchivedQuery():
-                return _encode([])
+                result = []
+        index = read_applied(connection).index
+    return response(index, result)
+
+
+def response(applied_index: int, result: object) -> bytes:
+    """A result with the index of the newest entry that it knows of, as MessagePack."""
+    return _encode((applied_index, result))
 
 
 _encode = msgspec.msgpack.Encoder().encode
 
-_CONTEXTS: Final = f"SELECT {', '.join(ContextRow._fields)} FROM contexts"
-_PURGED_SOURCES: Final = (
-    "SELECT source, max(seq), max(version) FROM shares WHERE source>? AND source<? AND source NOT"
-    " IN (SELECT ordinal FROM contexts) GROUP BY source ORDER BY source LIMIT ?"
-)
+_PURGED_SOURCES: Final = f"""
+SELECT source, seq, version, (
+    SELECT substr(packed, -{CHECKSUM_BYTES}) FROM messages
+    WHERE row_id BETWEEN source<<32 AND (source<<32)+seq ORDER BY row_id DESC LIMIT 1)
+FROM (
+    SELECT source, max(seq) AS seq, max(version) AS version FROM shares
+    WHERE source>? AND source<? AND source NOT IN (SELECT ordinal FROM contexts)
+    GROUP BY source ORDER BY source LIMIT ?)
+"""
 _MESSAGES: Final = (
     "SELECT row_id & 4294967295, packed FROM messages WHERE row_id>? AND row_id<=? ORDER BY row_id"
 )
@@ -157,18 +174,19 @@ _ANCHOR: Final = (
 
 def _state(connection: apsw.Connection) -> ShardState:
     applied = read_applied(connection)
+    machine = machine_record(applied.machine)
     rows = connection.execute(f"SELECT {', '.join(PolicyRow._fields)} FROM policies ORDER BY name")
     return ShardState(
         applied.index,
-        applied.next_ordinal,
+        machine.next_ordinal,
         applied.clock_ms,
-        machine_record(applied.machine).archive_id,
+        machine.archive_id,
         [PolicyRow(*row) for row in rows],
     )
 
 
 def _listing(connection: apsw.Connection, query: ListQuery) -> Listing:
-    statement = _CONTEXTS + " WHERE ordinal>? AND ordinal<? ORDER BY ordinal LIMIT ?"
+    statement = CONTEXTS + " WHERE ordinal>? AND ordinal<? ORDER BY ordinal LIMIT ?"
     rows = connection.execute(statement, (query.after, query.below, LISTED_MAX))
     listed = [(row[0], _digest(row)) for row in rows]
     below = listed[-1][0] if len(listed) == LISTED_MAX else query.below
@@ -197,7 +215,7 @@ class _Page:
 
     def _reply(self, want: Want) -> Reply:
         ordinal = want.ordinal
-        rows = self._execute(_CONTEXTS + " WHERE ordinal=?", (ordinal,)).fetchall()
+        rows: list[Any] = self._execute(CONTEXTS + " WHERE ordinal=?", (ordinal,)).fetchall()
         if not rows:
             return self._purged_source(want)
         row = ContextRow(*rows[0])
@@ -218,10 +236,10 @@ class _Page:
 
     def _purged_source(self, want: Want) -> Reply:
         ordinal, cursor = want.ordinal, want.cursor
-        ((seq, version),) = self._execute(SHARED, (ordinal,))
-        digest = _digest((ordinal, seq, version))
-        if version < 0 or (cursor is not None and cursor.end.digest != digest):
+        row = self._execute(_PURGED_SOURCES, (ordinal - 1, ordinal + 1, 1)).get
+        if row is None or (cursor is not None and cursor.end.digest != _digest(row)):
             return Reply(None)
+        digest, (_, seq, version, _) = _digest(row), row
         part = Part(ordinal)
         if cursor is None:
             part.mark, part.head = (
@@ -249,7 +267,8 @@ class _Page:
     ) -> tuple[bytes, bytes]:
         values = (rowid(row.ordinal, seq), row.ordinal, version)
         ((checksum, rewrite),) = self._execute(_ANCHOR, values)
-        return _digest((row.id, row.created_at, meta.incarnation, rewrite)), checksum or b""
+        identity = row.id, row.created_at, meta.incarnation, meta.sources
+        return _digest((*identity, rewrite)), checksum or b""
 
     def _mark(self, row: ContextRow, meta: ContextMeta) -> Mark:
         anchor, checksum = self._anchor(row, meta, meta.sealed_seq, meta.version)
@@ -322,6 +341,8 @@ def _gaps(part: Part, after: int, last: int, trimmed_seq: int) -> Iterator[tuple
     for seq in [*(seq for seq, _ in part.messages), last + 1]:
         if seq > after + 1:
             if seq - 1 > trimmed_seq:
-                raise apsw.CorruptError(f"message {seq - 1} of context {part.ordinal} is missing")
+                raise BackupRefused(
+                    f"Message {seq - 1} of context number {part.ordinal} is missing."
+                )
             yield after + 1, seq - 1
         after = seq

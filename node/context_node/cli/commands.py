@@ -12,6 +12,7 @@ import click
 
 from context_node import __version__
 from context_node.cli.archive.commands import restore_command, verify_command
+from context_node.cli.backup.commands import backup
 from context_node.cli.cluster.commands import cluster
 from context_node.cli.command_group import CommandGroup
 from context_node.cli.keys import keys
@@ -257,6 +258,7 @@ main.add_command(list_command)
 main.add_command(show_command)
 main.add_command(tail_command)
 main.add_command(window_command)
+main.add_command(backup)
 main.add_command(restore_command)
 main.add_command(verify_command)
 main.add_command(keys)

@@ -18,7 +18,7 @@ from typing import Any, Generic, TypeVar, TypeVarTuple, get_type_hints
 import msgspec
 
 from context_node.contexts.api.errors import BY_CODE, ApiError, OutcomeUnknown, Unavailable
-from context_node.contexts.shard.cluster_state import NodeRecord
+from context_node.contexts.shard.cluster_state import BackupRecord, NodeRecord
 from context_node.health.cluster_view import ArchiveView
 from context_node.replication.shards import NotShardLeader
 
@@ -118,6 +118,7 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     secrets: tuple[str, ...] = ()
     """The names of the cluster secrets that the node accepts, the newest first."""
     health: NodeHealth = NodeHealth()
+    last_backup: BackupRecord | None = None
 
 
 class HeldPolicies(msgspec.Struct, frozen=True, array_like=True):

@@ -62,6 +62,18 @@ class ArchiveView(msgspec.Struct, frozen=True):
     lag_s: float
 
 
+class BackupView(msgspec.Struct, frozen=True):
+    """A complete backup. It has all writes that were acknowledged before `started_at`. `bytes` is
+    its size in the destination."""
+
+    name: str
+    started_at: str
+    finished_at: str
+    contexts: int
+    messages: int
+    bytes: int
+
+
 class NodeView(msgspec.Struct, frozen=True):
     """One node. `is_alive`: it responded to this request. `revision`: the newest revision of
     commands that it understands. `has_slow_disk`: it hands over its leaderships and gets no new
@@ -98,7 +110,8 @@ class ClusterView(msgspec.Struct, frozen=True):
     """The whole cluster. `node` is the number of the node that responded. `feature_level` is the
     newest revision of commands that the cluster uses. `archive` covers all nodes together.
     `headline` says whether the cluster serves, and what is wrong. `runbook`: the sections of the
-    page `/runbook` that help, the worst condition first."""
+    page `/runbook` that help, the worst condition first. `last_backup` is null if there was
+    none."""
 
     cluster_id: str
     node: int
@@ -114,6 +127,7 @@ class ClusterView(msgspec.Struct, frozen=True):
     archive: ArchiveView | None = None
     headline: str = ""
     runbook: tuple[str, ...] = ()
+    last_backup: BackupView | None = None
 
     def node_name(self, number: int) -> str:
         """The name of a node; its number if it is no longer a member."""

@@ -3,9 +3,11 @@
 from dataclasses import replace
 from typing import Any
 
+from context_node.backup.sources import Origin
 from context_node.cluster.shard_map import ShardMap
 from context_node.health.cluster_view import ClusterView, SelfView, ShardComparison
 from context_node.http.handlers import (
+    backups,
     cluster,
     compactions,
     contexts,
@@ -39,6 +41,7 @@ def all_routes() -> tuple[Route, ...]:
         *policy_routes(),
         *key_routes(),
         *(replace(route, is_exempt=True) for route in cluster_routes()),
+        *backup_routes(),
         *health_routes(),
     )
 
@@ -412,6 +415,37 @@ def cluster_routes() -> tuple[Route, ...]:
             "Writes continue.",
             handler=cluster.compare, responses={200: ShardComparison},
             errors=(400, 401, 403, 422, 503),
+        ),
+    )  # fmt: skip
+
+
+def backup_routes() -> tuple[Route, ...]:
+    backup: dict[str, Any] = {
+        "path": "/v1/cluster/backup",
+        "tag": "Cluster",
+        "scope": Scope.ADMIN,
+        "is_exempt": True,  # The node paces them itself, and a backup must finish under load.
+    }
+    errors = (400, 401, 403, 413, 415, 422, 503)
+    return (
+        Route(
+            method="GET", name="getBackupOrigin",
+            summary="Show what a backup records about the cluster",
+            handler=backups.origin, responses={200: Origin}, errors=(400, 401, 403, 503), **backup,
+        ),
+        Route(
+            method="POST", name="readBackupPage",
+            summary="Read rows of a shard (only for `contextstore backup create`)",
+            description="The binary format of body and response changes with the command.",
+            handler=backups.page, body=dict, request_content_types=(backups.MSGPACK,),
+            responses={200: None}, content_types=(backups.MSGPACK,), errors=errors, **backup,
+        ),
+        Route(
+            method="PUT", name="noteBackup", is_write=True,
+            summary="Record a complete backup",
+            description="`GET /v1/cluster` and the metrics show the one that began last.",
+            handler=backups.note, body=cluster_bodies.BackupBody, responses={204: None},
+            errors=errors, **backup,
         ),
     )  # fmt: skip
 

@@ -1,6 +1,7 @@
 """Finds the replica of a shard or of a context on this node."""
 
 from context_node.contexts.api.errors import Unavailable
+from context_node.contexts.shard.cluster_state import BackupRecord
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD, shard_for
 
@@ -41,6 +42,12 @@ class ShardDirectory:
     def held(self, shard: int) -> Replica | None:
         """The replica of a shard; None if this node has none or is not serving."""
         return self._replicas.get(shard) if self.closed_reason is None else None
+
+    @property
+    def last_backup(self) -> BackupRecord | None:
+        """The newest complete backup, as this node's replica of the system group has it."""
+        system = self.held(SYSTEM_SHARD)
+        return None if system is None else system.machine.cluster.last_backup
 
     def replicas(self) -> list[Replica]:
         """The replicas of context shards, by shard. Raises `Unavailable` if the node is not

@@ -188,6 +188,8 @@ class NodeParts:
             defaults=options.defaults,
             stream_lag_max=options.stream_lag_max,
             has_archive=options.has_archive,
+            worker=self._maintenance_worker,
+            cluster_id=lambda: self.store.cluster_id,
             now_ms=self._now_ms,
             random_bytes=self._random_bytes,
         )

@@ -94,7 +94,7 @@ class HistoryReader:
                     if descending
                     else (first, min(cold_seq, last, first + ROWS_PER_READ - 1))
                 )
-                cold = await self._cold(replica, present, low, high, descending=descending)
+                cold = await self.cold_messages(replica, present, low, high, descending=descending)
                 piece: Iterator[BodyRow] = ((one.seq, one.body) for one in cold)
                 present = replica.context(context.id)
             elif descending:
@@ -136,7 +136,7 @@ class HistoryReader:
                     await next_slice()
                 continue
             high = min(cold_seq, first + ROWS_PER_READ - 1)
-            cold = await self._cold(replica, present, first, high)
+            cold = await self.cold_messages(replica, present, first, high)
             if not cold:
                 return []
             found += cold
@@ -169,9 +169,10 @@ class HistoryReader:
                 last = first - 1
         return tuple(FoundCall(call_id, unit) for call_id, unit in units.items())
 
-    async def _cold(
+    async def cold_messages(
         self, replica: Replica, context: Context, first: int, last: int, *, descending: bool = False
     ) -> list[StoredMessage]:
+        """`Cold.read`; none if the context is purged during the read."""
         if self.cold is None:
             raise ArchiveUnavailable(
                 NO_ARCHIVE.format(first=first, last=last), first_seq=first, last_seq=last

@@ -11,6 +11,7 @@ from context_node.service.open_forms import OpenForms
 from context_node.service.preparation import MessagePreparer
 from context_node.service.routing import OperationRouter
 from context_node.service.windows.cache import WindowCache
+from context_node.storage.worker import Worker
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,6 +31,9 @@ class ServiceParts:
     stream_lag_max: int
     """Number of messages that a stream may be behind; above it, it gets a gap."""
     has_archive: bool
+    worker: Worker
+    """Checkpoints the state databases, and may read them."""
+    cluster_id: Callable[[], str]
     now_ms: Callable[[], int]
     random_bytes: Callable[[int], bytes]
 

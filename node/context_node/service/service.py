@@ -2,6 +2,7 @@
 
 from context_node.cluster.shard_map import ShardMap
 from context_node.health.conditions import Readiness
+from context_node.service.backups import Backups
 from context_node.service.deltas import Deltas
 from context_node.service.forks import Forks
 from context_node.service.operations import ServiceParts
@@ -47,6 +48,7 @@ class Service(
     NamedPolicies,
     Workers,
     TotalsReads,
+    Backups,
 ):
     """The operations of all groups. `Previews` brings those of `Writes`, and `Steps` those of
     `Appends` and `WindowReads`. In a cluster it also handles the calls of other nodes."""

@@ -46,11 +46,11 @@ def status_text(view: ClusterView, url: str, with_shards: bool = False) -> str:
     """The state of the cluster in one sentence, the reasons, where to read on, its archive and its
     nodes, and the shards that need attention. `with_shards` includes all shards. `url` is that of a
     node."""
-    tables = _table([NODE_COLUMNS, *map(_node_row, view.nodes)])
+    tables = table([NODE_COLUMNS, *map(_node_row, view.nodes)])
     shown = [shard for shard in view.shards if with_shards or needs_attention(shard)]
     listed = shown if with_shards else shown[:SHARDS_MAX]
     if listed:
-        tables += ["", *_table([SHARD_COLUMNS, *(_shard_row(shard, view) for shard in listed)])]
+        tables += ["", *table([SHARD_COLUMNS, *(_shard_row(shard, view) for shard in listed)])]
     if len(listed) < len(shown):
         tables.append(f"and {len(shown) - len(listed)} more; --shards lists all")
     lines = [
@@ -60,6 +60,7 @@ def status_text(view: ClusterView, url: str, with_shards: bool = False) -> str:
         "",
         *_summary(view),
         archive_line(view),
+        backup_line(view),
         "",
         *tables,
     ]
@@ -94,6 +95,14 @@ def _summary(view: ClusterView) -> list[str]:
     if view.shards_under_replicated:
         health += f", {view.shards_under_replicated} under-replicated"
     return [*lines, health]
+
+
+def backup_line(view: ClusterView) -> str:
+    """The newest complete backup, in one line."""
+    last = view.last_backup
+    if last is None:
+        return "last backup: none"
+    return f"last backup: {last.started_at[:19]}Z ({last.name}, {bytes_text(last.bytes)})"
 
 
 def archive_line(view: ClusterView) -> str:
@@ -204,7 +213,7 @@ def shard_name(number: int, view: ClusterView) -> str:
 def comparison_text(found: Sequence[ShardComparison], view: ClusterView) -> str:
     """A table with one line for each shard. `?` marks a replica that did not respond."""
     return "\n".join(
-        _table(
+        table(
             [
                 ("SHARD", "ENTRY", "STATE", "REPLICAS"),
                 *(_comparison_row(one, view) for one in found),
@@ -223,7 +232,7 @@ def _comparison_row(found: ShardComparison, view: ClusterView) -> tuple[str, ...
     return shard_name(found.shard, view), str(found.index), state, " ".join(replicas)
 
 
-def _table(rows: Sequence[tuple[str, ...]]) -> list[str]:
+def table(rows: Sequence[tuple[str, ...]]) -> list[str]:
     widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
     return [
         "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()

@@ -114,6 +114,20 @@ class Client:
         """Send a request, with retries. If `missing_ok`, return a 404 for a missing context.
 
         Raises `ResponseError`, `RetriesExhausted`, or `WorkFailed` if the API key is rejected."""
+        return parse_response(*await self._send(method, path, body, headers), missing_ok)
+
+    async def call_binary(
+        self, method: str, path: str, *, body: bytes, headers: Mapping[str, str]
+    ) -> bytes:
+        """As `call`, for a response that is not JSON."""
+        status, content = await self._send(method, path, body, headers)
+        if status != 200:
+            parse_response(status, content, False)
+        return content
+
+    async def _send(
+        self, method: str, path: str, body: bytes | None, headers: Mapping[str, str] | None
+    ) -> tuple[int, bytes]:
         sent = dict(headers or {})
         if body is not None:
             sent.setdefault("Content-Type", "application/json")
@@ -126,7 +140,7 @@ class Client:
                 ) as response:
                     content = await read_bounded(response)
                     if response.status not in RETRIED_STATUSES:
-                        return parse_response(response.status, content, missing_ok)
+                        return response.status, content
                     after_s = retry_after_s(response.headers.get("Retry-After"))
                     refusal = parse_error(response.status, content)
                     if refusal.code == StorageLimitExceeded.code:

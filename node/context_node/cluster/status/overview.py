@@ -1,6 +1,6 @@
 """The state of the whole cluster, put together from what each node reports about itself."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -8,8 +8,10 @@ from context_node.cluster.conf_change import CAUGHT_UP_ENTRIES
 from context_node.cluster.rpc import Follower, NodeStatus, ReplicaStatus
 from context_node.cluster.status.members_watch import MemberAbsence
 from context_node.contexts.shard.cluster_state import NodeRecord
+from context_node.contexts.window.items import timestamp
 from context_node.health.cluster_view import (
     ArchiveView,
+    BackupView,
     ClusterView,
     NodeView,
     ReplicaView,
@@ -53,8 +55,18 @@ def cluster_view(
         nodes=nodes,
         shards=shards,
         archive=combined_archive({node.name: node.archive for node in nodes if node.is_alive}),
+        last_backup=_last_backup(alive.values()),
     )
     return msgspec.structs.replace(view, headline=headline(view), runbook=tuple(sections(view)))
+
+
+def _last_backup(statuses: Iterable[NodeStatus]) -> BackupView | None:
+    known = [status.last_backup for status in statuses if status.last_backup is not None]
+    if not known:
+        return None
+    last = max(known, key=lambda one: one.started_at_ms)
+    times = timestamp(last.started_at_ms), timestamp(last.finished_at_ms)
+    return BackupView(last.name, *times, last.contexts, last.messages, last.bytes)
 
 
 def _node(

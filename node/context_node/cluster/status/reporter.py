@@ -70,6 +70,7 @@ class StatusReporter:
             self._archive_health(),
             self._connections.options.secrets.names,
             self._health(),
+            last_backup=self._store.shards.last_backup,
         )
 
     def describe_self(self) -> SelfView:

@@ -49,6 +49,7 @@ class StandaloneStatus:
             has_slow_disk=self._store.has_slow_disk,
             archive=self._archive_health(),
             health=self._health(),
+            last_backup=self._store.shards.last_backup,
         )
         return cluster_view(
             FIRST_NODE,

@@ -30,6 +30,7 @@ from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.cluster_state import (
     AdvanceEpoch,
     MarkNode,
+    NoteBackup,
     RaiseLevel,
     RegisterNode,
     SetReplication,
@@ -148,7 +149,14 @@ class Machine(ShardState):
                 return self._put_policy(command), None
             case DeletePolicyCommand():
                 return self._delete_policy(command), None
-            case RegisterNode() | MarkNode() | SetReplication() | RaiseLevel() | AdvanceEpoch():
+            case (
+                RegisterNode()
+                | MarkNode()
+                | SetReplication()
+                | RaiseLevel()
+                | AdvanceEpoch()
+                | NoteBackup()
+            ):
                 return self.cluster.apply(command), None
             case Compare():
                 return Done(), None

@@ -1,5 +1,5 @@
-"""The state of the system group: the nodes, the replication factor, the feature level, and the
-epoch of the newest administrator.
+"""The state of the system group: the nodes, the replication factor, the feature level, the
+epoch of the newest administrator, and the last backup.
 
 It does not say which node holds which shard: each shard's Raft configuration is the only source for
 that. Invariants: a node number is never given to another store, so a replica id that contains it
@@ -92,7 +92,25 @@ class AdvanceEpoch(msgspec.Struct, frozen=True, array_like=True, tag="epoch-adva
     epoch: int
 
 
-ClusterCommand = RegisterNode | MarkNode | SetReplication | RaiseLevel | AdvanceEpoch
+class BackupRecord(msgspec.Struct, frozen=True, array_like=True):
+    """A complete backup."""
+
+    name: str
+    started_at_ms: int
+    finished_at_ms: int
+    contexts: int
+    messages: int
+    bytes: int
+
+
+class NoteBackup(msgspec.Struct, frozen=True, array_like=True, tag="backup-note/1"):
+    """Record a complete backup, unless one that began later is recorded."""
+
+    at_ms: int
+    backup: BackupRecord
+
+
+ClusterCommand = RegisterNode | MarkNode | SetReplication | RaiseLevel | AdvanceEpoch | NoteBackup
 
 
 class _ClusterRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -101,6 +119,7 @@ class _ClusterRecord(msgspec.Struct, frozen=True, array_like=True):
     factor: int
     nodes: tuple[NodeRecord, ...]
     level: int
+    last_backup: BackupRecord | None = None
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -116,6 +135,7 @@ class ClusterState:
         self.factor = 3
         self.level = 1
         """The feature level: the newest revision whose commands may be proposed."""
+        self.last_backup: BackupRecord | None = None
         self._nodes: dict[int, NodeRecord] = {}
         self._next_number = 1
 
@@ -142,6 +162,12 @@ class ClusterState:
                 return self._raise_level(command)
             case AdvanceEpoch():
                 self._check_epoch(command.epoch)
+                return Done()
+            case NoteBackup(backup=backup):
+                last = self.last_backup
+                # A time in the future must not hide all later backups.
+                if last is None or not backup.started_at_ms < last.started_at_ms <= command.at_ms:
+                    self.last_backup = backup
                 return Done()
 
     def _register(self, command: RegisterNode) -> CommandResult:
@@ -246,8 +272,8 @@ class ClusterState:
         self.epoch = max(self.epoch, epoch)
 
     def encode(self) -> bytes:
-        """The bytes to store; empty without nodes."""
-        if not self._nodes:
+        """The bytes to store; empty without nodes and backups."""
+        if not self._nodes and self.last_backup is None:
             return b""
         return _encode(
             _ClusterRecord(
@@ -256,6 +282,7 @@ class ClusterState:
                 self.factor,
                 tuple(node for _, node in sorted(self._nodes.items())),
                 self.level,
+                self.last_backup,
             )
         )
 
@@ -271,5 +298,6 @@ class ClusterState:
                 stored.factor,
                 stored.level,
             )
+            state.last_backup = stored.last_backup
             state._nodes = {node.number: node for node in stored.nodes}
         return state

@@ -12,12 +12,25 @@ Epoch = Annotated[
 ]
 NodeNumber = Annotated[int, Meta(ge=1, le=2**22)]
 ReplicaId = Annotated[int, Meta(ge=1, le=2**62)]
+Count = Annotated[int, Meta(ge=0, le=2**53)]
+Time = Annotated[int, Meta(ge=0, le=2**45)]
 
 
 class BeginBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The id of the new cluster: 32 hexadecimal digits, unique for each cluster."""
 
     cluster_id: Annotated[str, Meta(pattern="^[0-9a-f]{32}$")]
+
+
+class BackupBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A complete backup. Times are Unix milliseconds."""
+
+    name: Annotated[str, Meta(pattern="^[A-Za-z0-9._-]{1,256}$")]
+    started_at_ms: Time
+    finished_at_ms: Time
+    contexts: Count
+    messages: Count
+    bytes: Count
 
 
 class NodePoliciesResponse(msgspec.Struct, frozen=True):

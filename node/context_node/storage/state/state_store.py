@@ -12,7 +12,7 @@ Invariants
   the calls that need a damaged page, and sets `corruption`.
 
 Threads: reads and `flush` run on the owner's thread, the event loop. `checkpoint`, `vacuum`,
-`scrub`, `backup` and `digest` are for a worker. They open a second connection for the duration of
+`scrub`, `backup`, `read` and `digest` are for a worker. They open a second connection during
 the call; with a single one, every read of the shard would wait for a checkpoint's fsync. Reads
 continue in the meantime, but the owner must not flush during `checkpoint` or `vacuum`. With
 `exclusive` (a disk without shared memory), all calls share one connection and must not overlap.
@@ -399,6 +399,12 @@ class StateStore:
             disk.rename(partial, path)
             disk.sync_directory(os.path.dirname(path) or ".")
         return applied
+
+    def read(self, job: Callable[[apsw.Connection], bytes]) -> bytes:
+        """Run a job that only reads. Flushes may continue. Raises `StorageError`."""
+        self._check_usable()
+        with self._worker_connection("read", poisons=False) as connection:
+            return job(connection)
 
     def digest(self) -> StateDigest:
         """Hash all logical rows. Equal on replicas that applied the same log."""

@@ -1,0 +1,190 @@
+"""Brings the backup of one shard up to date: adds a layer with what has changed since its base."""
+
+from collections import deque
+from collections.abc import AsyncIterator
+from typing import Final
+
+from context_node.backup.errors import BackupFailed
+from context_node.backup.layers import with_few_layers, without_contexts
+from context_node.backup.manifest import ShardBackup
+from context_node.backup.objects import LayerWriter, Uploads
+from context_node.backup.pages import WANTS_MAX, Listing, Reply, Want
+from context_node.backup.parts import Mark, Part
+from context_node.backup.reader import merged_marks
+from context_node.backup.sources import ShardReader
+from context_node.storage.state.rows import PolicyRow
+
+RESTARTS_MAX: Final = 10
+"""How often a context is read again because it, or one of its forks, was purged during the read."""
+
+
+class ShardCopy:
+    """One shard during a backup. `base` is the shard in an earlier backup, finished or not."""
+
+    def __init__(self, reader: ShardReader, base: ShardBackup, uploads: Uploads) -> None:
+        self.contexts = self.messages = 0
+        """Of the contexts that are done."""
+        self.share = 0.0
+        """How much is done, in [0, 1]."""
+        self.missing = 0
+        """The number of trimmed messages that the source could not provide."""
+        self.policies: list[PolicyRow] = []
+        """Its copies of the named policies, after `run`."""
+        self._reader = reader
+        self._uploads = uploads
+        self._base = base
+        self._writer = LayerWriter(uploads)
+        self._gone: list[int] = []
+        """Ordinals whose rows in the base are no longer valid."""
+        self._replaced: list[int] = []
+        """Those of them that have other rows in the new layer."""
+        self._restarts = 0
+        self._result: ShardBackup | None = None
+
+    def state(self) -> ShardBackup:
+        """The result after `run`. Before, what another backup can build on if this one stops."""
+        if self._result is not None:
+            return self._result
+        layers = [*self._base.layers, list(self._writer.layer)]
+        void = [*self._base.void, *self._replaced, *self._writer.cut]
+        return ShardBackup([layer for layer in layers if layer], void=void)
+
+    async def run(self) -> None:
+        """Copy the shard. Raises `BackupDamaged` if the base is, and other `BackupError`s."""
+        uploads = self._uploads
+        self._base = ShardBackup(
+            await without_contexts(uploads, self._base.layers, self._base.void)
+        )
+        start = await self._reader.state()
+        # Later contexts are left out. So no id is there twice, and every fork has its sources.
+        below, after = start.next_ordinal, 0
+        known = _KnownMarks(merged_marks(uploads.destination, self._base.layers), self._gone)
+        while listing := await self._reader.listing(after, below):
+            await self._copy(listing, [await known.take(ordinal) for ordinal, _ in listing], below)
+            after = listing[-1][0]
+        await known.take(None)
+        await self._writer.flush()
+        layers = await without_contexts(uploads, self._base.layers, self._gone)
+        layers = await with_few_layers(uploads, [*layers, self._writer.layer])
+        end = await self._reader.state()
+        self._result = ShardBackup(
+            layers, self.contexts, self.messages, start.applied_index, end.clock_ms, end.archive_id
+        )
+        self.policies, self.share = end.policies, 1.0
+
+    async def _copy(self, listing: Listing, marks: list[Mark | None], below: int) -> None:
+        """Copy those of the listed contexts that differ from their marks."""
+        digests = dict(listing)
+        pending = deque(Want(ordinal, mark) for ordinal, mark in zip(digests, marks, strict=True))
+        changed = deque(
+            want
+            for want in pending
+            if want.known is None or want.known.digest != digests[want.ordinal]
+        )
+        is_outdated = False
+        while changed:
+            wants = [changed[position] for position in range(min(len(changed), WANTS_MAX))]
+            replies = await self._reader.rows(wants)
+            restarts = self._restarts
+            for reply in replies:
+                want = changed.popleft()
+                while (unchanged := pending.popleft()) is not want:
+                    self._count(unchanged.known)
+                mark = await self._copy_context(want, reply)
+                self._count(mark)
+                self.share = want.ordinal / below
+                is_purged = mark is None or (
+                    mark.messages is None and mark.digest != digests[want.ordinal]
+                )
+                if is_purged and not is_outdated:
+                    # A fork that was listed as unchanged may be gone too, with rows of this one.
+                    changed, is_outdated = pending.copy(), True
+                    break
+                if self._restarts != restarts:
+                    break  # The other replies are older than the rows of this one.
+        for unchanged in pending:
+            self._count(unchanged.known)
+        self.share = listing[-1][0] / below
+
+    async def _copy_context(self, want: Want, reply: Reply) -> Mark | None:
+        """Write all parts of a context, from its first reply. Returns None if it is gone."""
+        ordinal, known = want.ordinal, want.known
+        for _ in range(RESTARTS_MAX):
+            mark = None if reply.part is None else reply.part.mark
+            if mark is not None and known is not None and mark.digest == known.digest:
+                return mark
+            if known is not None and not reply.is_continuation:
+                self._gone.append(ordinal)
+                self._replaced += [] if mark is None else [ordinal]
+                known = None
+            if mark is None or await self._write(reply):
+                return mark
+            self._restarts += 1
+            await self._discard(ordinal)
+            (reply,) = await self._reader.rows([Want(ordinal)])
+        raise BackupFailed("The forks of a purged context keep changing; try again.")
+
+    async def _write(self, reply: Reply) -> bool:
+        """Write this part and the following ones. Returns False if their rows are gone."""
+        while (part := reply.part) is not None:
+            if part.missing and not await self._add_archived(part):
+                return False
+            await self._writer.add(part, is_last=reply.cursor is None)
+            if reply.cursor is None:
+                return True
+            (reply,) = await self._reader.rows([Want(part.ordinal, cursor=reply.cursor)])
+        return False
+
+    async def _add_archived(self, part: Part) -> bool:
+        """Write the messages of a part, with those from the archive in between. Its other rows
+        remain in it. Returns False if the context is gone."""
+        hot, gaps, part.messages, part.missing = deque(part.messages), part.missing, [], []
+        for first, last in gaps:
+            while hot and hot[0][0] < first:
+                part.messages.append(hot.popleft())
+            while first <= last:
+                found = await self._reader.archived(part.ordinal, first, last)
+                if found is None:
+                    return False
+                if not found:
+                    part.missing.append((first, last))
+                    self.missing += last - first + 1
+                    break
+                rows = [*part.messages, *found]
+                await self._writer.add(Part(part.ordinal, part.head, rows, mark=part.mark))
+                part.head, part.mark, part.messages = None, None, []
+                first = found[-1][0] + 1
+        part.messages += hot
+        return True
+
+    async def _discard(self, ordinal: int) -> None:
+        """Remove the parts of the newest context from the new layer."""
+        await self._writer.flush(is_whole=False)
+        layers = await without_contexts(self._uploads, [self._writer.layer], [ordinal])
+        self._writer = LayerWriter(self._uploads, layers[0] if layers else [])
+
+    def _count(self, mark: Mark | None) -> None:
+        if mark is not None and mark.messages is not None:
+            self.contexts += 1
+            self.messages += mark.messages
+
+
+class _KnownMarks:
+    """The marks of a base, by ascending ordinal. It adds those that are passed over to `gone`."""
+
+    def __init__(self, marks: AsyncIterator[Mark], gone: list[int]) -> None:
+        self._marks = marks
+        self._gone = gone
+        self._next: Mark | None = None
+
+    async def take(self, ordinal: int | None) -> Mark | None:
+        """The mark of a context, if there is one. None passes over all that are left."""
+        while (mark := self._next or await anext(self._marks, None)) is not None:
+            if ordinal is not None and mark.ordinal > ordinal:
+                self._next = mark
+                return None
+            self._next = None
+            if mark.ordinal == ordinal:
+                return mark
+            self._gone.append(mark.ordinal)
+        return None

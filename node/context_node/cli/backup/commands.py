@@ -1,0 +1,156 @@
+"""The commands of `contextstore backup` with their options and help."""
+
+import re
+
+import click
+
+from context_node.cli.remote.options import interruptible, node_options
+
+SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
+
+destination_argument = click.argument("destination")
+json_option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+quiet_option = click.option("--quiet", is_flag=True, help="Show no progress.")
+
+
+def duration_s(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
+    """Parse a duration such as `30d` or `1h30m`."""
+    if text is None:
+        return None
+    if not re.fullmatch(r"([0-9]{1,9}[smhdw])+", text):
+        raise click.BadParameter("use a number with s, m, h, d or w, such as 12h or 30d.")
+    return sum(int(number) * SECONDS[unit] for number, unit in re.findall(r"(\d+)(\D)", text))
+
+
+@click.group("backup")
+def backup() -> None:
+    """Back up a running cluster, and restore it.
+
+    DESTINATION is a folder, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX.
+    Credentials and endpoint come from the usual variables, such as AWS_ACCESS_KEY_ID,
+    AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL.
+
+    The exit code is 1 after a failure that a repeat may overcome, and 2 if it cannot.
+    """
+
+
+@backup.command("create")
+@destination_argument
+@click.option("--name", metavar="NAME", help="Name of the backup. Default: its time.")
+@click.option("--full", is_flag=True, help="Send everything, also what earlier backups have.")
+@click.option("--exists-ok", is_flag=True, help="Succeed if a backup has this name already.")
+@node_options
+@json_option
+@quiet_option
+def create_command(
+    destination: str,
+    name: str | None,
+    full: bool,
+    exists_ok: bool,
+    url: str,
+    key: str | None,
+    as_json: bool,
+    quiet: bool,
+) -> None:
+    """Back up everything that the cluster has acknowledged. Needs a key with scope admin.
+
+    The cluster continues to serve. Only what has changed since the last backup is sent. After a
+    failure, run the command again: it continues.
+
+    Examples:
+
+    \b
+        contextstore backup create /var/backups/contextstore
+        contextstore backup create s3://backups/chat --name before-upgrade
+    """
+    from context_node.cli.backup.creation import run_create
+
+    interruptible(
+        lambda: run_create(
+            destination,
+            url,
+            key,
+            name=name,
+            is_full=full,
+            exists_ok=exists_ok,
+            as_json=as_json,
+            quiet=quiet,
+        ),
+        "Stopped. Run the same command to continue.",
+    )
+
+
+@backup.command("list")
+@destination_argument
+@json_option
+def list_command(destination: str, as_json: bool) -> None:
+    """List the backups of a destination, also unfinished and damaged ones.
+
+    It notices missing objects, but reads none: `verify` does.
+
+    Example:
+
+    \b
+        contextstore backup list s3://backups/chat
+    """
+    from context_node.cli.backup.upkeep import run_list
+
+    interruptible(lambda: run_list(destination, as_json=as_json), "Stopped.")
+
+
+@backup.command("verify")
+@destination_argument
+@click.option("--name", metavar="NAME", help="Name of the backup. Default: the newest.")
+@json_option
+@quiet_option
+def verify_command(destination: str, name: str | None, as_json: bool, quiet: bool) -> None:
+    """Read a whole backup, and name each object that is missing or damaged.
+
+    The next backup sends the rows of those objects again.
+
+    Example:
+
+    \b
+        contextstore backup verify s3://backups/chat --name before-upgrade
+    """
+    from context_node.cli.backup.upkeep import run_verify
+
+    interruptible(lambda: run_verify(destination, name, as_json=as_json, quiet=quiet), "Stopped.")
+
+
+@backup.command("prune")
+@destination_argument
+@click.option(
+    "--keep-last", type=click.IntRange(1), metavar="N", help="Keep the newest N of each cluster."
+)
+@click.option(
+    "--keep-for",
+    callback=duration_s,
+    metavar="DURATION",
+    help="Keep those up to this age, such as 12h or 30d.",
+)
+@click.option("--name", metavar="NAME", help="Remove only this backup, even if it is the last.")
+@json_option
+def prune_command(
+    destination: str, keep_last: int | None, keep_for: int | None, name: str | None, as_json: bool
+) -> None:
+    """Remove old backups, and the objects that no other backup needs.
+
+    A backup stays if --keep-last or --keep-for keeps it. The newest complete one of each cluster
+    always stays. Without options, only the leftovers of failed backups are removed. Backups may
+    run at the same time.
+
+    Examples:
+
+    \b
+        contextstore backup prune s3://backups/chat --keep-last 7 --keep-for 30d
+        contextstore backup prune s3://backups/chat --name before-upgrade
+    """
+    if name is not None and (keep_last, keep_for) != (None, None):
+        raise click.UsageError("Give either --name, or --keep-last and --keep-for.")
+    from context_node.cli.backup.upkeep import run_prune
+
+    interruptible(
+        lambda: run_prune(destination, keep_last, keep_for, name, as_json=as_json),
+        "Stopped. Run the same command to continue.",
+    )

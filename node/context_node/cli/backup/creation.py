@@ -1,0 +1,152 @@
+"""Runs `contextstore backup create`: the nodes as the source of a backup."""
+
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import AsyncExitStack, contextmanager
+
+import click
+import msgspec
+
+from context_node.backup.creation import SHARDS_AT_ONCE, Creation, NameTaken, Progress
+from context_node.backup.destination import Destination, open_destination
+from context_node.backup.errors import BackupError, BackupFailed, BackupRefused
+from context_node.backup.manifest import Manifest
+from context_node.backup.pages import Query
+from context_node.backup.sources import Origin, Source
+from context_node.cli.backup.results import contents, exit_codes, print_result, summary
+from context_node.cli.remote.client import (
+    Client,
+    ResponseError,
+    RetriesExhausted,
+    base_url,
+    connected,
+)
+from context_node.cli.remote.progress import ProgressBar
+from context_node.health.cluster_view import bytes_text
+from context_node.server.exits import CannotStart, WorkFailed
+
+PATH = "/v1/cluster/backup"
+MSGPACK = {"Content-Type": "application/msgpack"}
+NICENESS = 10
+"""The command often runs on the machine of a node, whose requests come first."""
+
+
+class NodeSource:
+    """A running cluster, through any of its nodes. Methods raise `BackupError`."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    async def origin(self) -> Origin:
+        with node_errors(self._client.url):
+            return msgspec.convert((await self._client.call("GET", PATH)).body, Origin)
+
+    async def ask(self, shard: int, query: Query, index_min: int | None) -> bytes:
+        body = msgspec.msgpack.encode((shard, query, index_min))
+        with node_errors(self._client.url):
+            return await self._client.call_binary("POST", PATH, body=body, headers=MSGPACK)
+
+    async def note(self, manifest: Manifest) -> None:
+        """Let the cluster record a complete backup."""
+        body = msgspec.json.encode(
+            {
+                "name": manifest.name,
+                "started_at_ms": manifest.started_at_ms,
+                "finished_at_ms": manifest.finished_at_ms,
+                "contexts": manifest.contexts,
+                "messages": manifest.messages,
+                "bytes": manifest.bytes,
+            }
+        )
+        with node_errors(self._client.url):
+            await self._client.call("PUT", PATH, body=body)
+
+
+@contextmanager
+def node_errors(url: str) -> Iterator[None]:
+    """Turns the errors of a `Client` into `BackupError`s."""
+    try:
+        yield
+    except CannotStart as error:  # The node may be restarting.
+        raise BackupFailed(error.message) from None
+    except WorkFailed as error:  # The key is rejected.
+        raise BackupRefused(error.message) from None
+    except RetriesExhausted as error:
+        raise BackupFailed(f"A request to {url} {error}. Run the command again.") from None
+    except ResponseError as error:
+        kind = BackupFailed if error.status >= 500 else BackupRefused
+        raise kind(f"{url} responds: {error}") from None
+
+
+async def run_create(
+    destination_url: str,
+    url: str,
+    key: str | None,
+    *,
+    name: str | None,
+    is_full: bool,
+    exists_ok: bool,
+    as_json: bool,
+    quiet: bool,
+) -> None:
+    """Make a backup of the cluster at `url`. Raises `WorkFailed` and `CannotStart`."""
+    os.nice(NICENESS)
+    url = base_url(url)
+    with exit_codes():
+        async with AsyncExitStack() as stack:
+            with node_errors(url):
+                client = await stack.enter_async_context(connected(url, key, SHARDS_AT_ONCE))
+            source = NodeSource(client)
+            origin = await source.origin()
+            destination = open_destination(destination_url, os.environ, create=True)
+            try:
+                manifest = await create_backup(
+                    destination, source, origin, name=name, is_full=is_full, quiet=quiet
+                )
+            except NameTaken as error:
+                found = error.manifest
+                if not exists_ok or found is None or found.cluster_id != origin.cluster_id:
+                    raise
+                manifest = found
+            try:
+                await source.note(manifest)
+            except BackupError as error:
+                click.echo(f"The cluster has not recorded this backup. {error}", err=True)
+    print_created(manifest, as_json=as_json)
+
+
+async def create_backup(
+    destination: Destination,
+    source: Source,
+    origin: Origin,
+    *,
+    name: str | None,
+    is_full: bool,
+    quiet: bool,
+    warnings: Sequence[str] = (),
+) -> Manifest:
+    """Run a `Creation` with a progress bar. Raises `BackupError`."""
+    with ProgressBar("backup", 100, unit="%", quiet=quiet) as bar:
+
+        def show(done: Progress) -> None:
+            sent = bytes_text(done.sent_bytes)
+            text = f"{done.contexts:,} contexts, {done.messages:,} messages, {sent} sent"
+            bar.reached(int(100 * done.share), text)
+
+        return await Creation(
+            destination,
+            source,
+            origin,
+            name=name,
+            is_full=is_full,
+            warnings=warnings,
+            on_progress=show,
+            on_notice=bar.say,
+        ).run()
+
+
+def print_created(manifest: Manifest, *, as_json: bool) -> None:
+    """Print the result of a backup."""
+    sent = bytes_text(manifest.sent_bytes)
+    sentence = f"Backup {manifest.name} is complete: {contents(manifest)}, of which {sent} are new."
+    print_result(summary(manifest), sentence, as_json=as_json)

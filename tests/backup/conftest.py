@@ -1,0 +1,44 @@
+"""The tests of this folder may be coroutines, and get a running node."""
+
+from pathlib import Path
+
+import pytest
+
+from context_node.backup import pages
+from context_node.service import backups
+from support.machine import coroutines
+from support.nodes.running_nodes import NodeLife, life
+
+
+@pytest.fixture(autouse=True)
+def unpaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backups, "PAUSE_FACTOR", 0.0)
+
+
+@pytest.fixture
+def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Most contexts need several pages."""
+    monkeypatch.setattr(pages, "PAGE_BYTES", 700)
+    monkeypatch.setattr(pages, "LISTED_MAX", 4)
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> NodeLife:
+    """A node that runs during the test. With one shard any context can be forked to any id."""
+    return life(tmp_path / "node", shards=1)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    test, node = pyfuncitem.obj, pyfuncitem.funcargs.get("node")
+
+    async def with_node(**arguments: object) -> None:
+        await node.start()
+        try:
+            await test(**arguments)
+        finally:
+            await node.stop()
+
+    if isinstance(node, NodeLife):
+        pyfuncitem.obj = with_node
+    return coroutines.pytest_pyfunc_call(pyfuncitem)

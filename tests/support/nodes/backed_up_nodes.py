@@ -1,0 +1,136 @@
+"""Backs up a node of the test's process, and reads its rows and those of a backup in one form."""
+
+import os
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+from obstore.store import MemoryStore
+
+from context_node.backup.creation import Creation
+from context_node.backup.destination import Destination
+from context_node.backup.manifest import Manifest
+from context_node.backup.pages import Query
+from context_node.backup.reader import read_parts
+from context_node.contexts.shard.context import read_meta
+from context_node.replication.shards import SYSTEM_SHARD
+from context_node.storage.state.rows import ContextRow
+from support.nodes.running_nodes import NodeLife
+
+Hook = Callable[[Query], Awaitable[None]]
+
+
+def in_memory() -> Destination:
+    return Destination(MemoryStore(), "memory")
+
+
+def noise(size: int) -> str:
+    """Text that compresses only to half of its size."""
+    return os.urandom(size // 2).hex()
+
+
+@dataclass
+class NodeSource:
+    """A node as a source. `before` runs before each query."""
+
+    life: NodeLife
+    before: Hook | None = None
+    read_bytes: int = 0
+
+    async def ask(self, shard: int, query: Query, index_min: int | None) -> bytes:
+        if self.before is not None:
+            await self.before(query)
+        response = await self.life.service.backup_page(shard, query, index_min)
+        self.read_bytes += len(response)
+        return response
+
+
+async def back_up(
+    life: NodeLife, destination: Destination, before: Hook | None = None, **options: Any
+) -> Manifest:
+    origin = await life.service.backup_origin()
+    return await Creation(destination, NodeSource(life, before), origin, **options).run()
+
+
+@dataclass
+class Rows:
+    """The own rows of a context. `context` is None for a purged one whose rows forks share."""
+
+    context: ContextRow | None = None
+    preamble: bytes | None = None
+    messages: dict[int, bytes] = field(default_factory=dict)
+    ids: dict[bytes, tuple[Any, ...]] = field(default_factory=dict)
+    keys: dict[bytes, tuple[Any, ...]] = field(default_factory=dict)
+    rewrites: dict[int, bytes] = field(default_factory=dict)
+
+
+AllRows = dict[tuple[int, int], Rows]
+"""By shard and ordinal."""
+
+
+async def backup_rows(destination: Destination, manifest: Manifest) -> AllRows:
+    """The rows of a backup. Checks the order that `read_parts` promises."""
+    found: AllRows = {}
+    for number, shard in enumerate(manifest.shards):
+        async for part in read_parts(destination, shard):
+            key = number, part.ordinal
+            if part.head is not None:
+                assert not found or key > next(reversed(found))
+                found[key] = Rows(part.head.context, part.head.preamble)
+            assert key == next(reversed(found))
+            rows = found[key]
+            for seq, packed in part.messages:
+                assert seq > next(reversed(rows.messages), 0)
+                rows.messages[seq] = packed
+            rows.ids.update({row[0]: tuple(row[1:]) for row in part.message_ids})
+            rows.keys.update({row[0]: tuple(row[1:]) for row in part.keys})
+            rows.rewrites.update(part.rewrites)
+    return found
+
+
+async def node_rows(life: NodeLife) -> AllRows:
+    """The rows of a node, without forgotten keys and those that wait for their deletion."""
+    await life.flush_all()
+    found: AllRows = defaultdict(Rows)
+    for replica in life.replicas:
+        if (shard := replica.shard) == SYSTEM_SHARD:
+            continue
+        execute = replica.store._database.execute
+        for row in replica.store.list_contexts(limit=10**9):
+            found[shard, row.ordinal].context = row
+        for ordinal, record in execute("SELECT * FROM preambles"):
+            found[shard, ordinal].preamble = record
+        for (source,) in execute("SELECT source FROM shares"):
+            found.setdefault((shard, source), Rows())
+        for row_id, packed in execute("SELECT * FROM messages"):
+            found[shard, row_id >> 32].messages[row_id & 0xFFFFFFFF] = packed
+        for ordinal, name, *rest in execute("SELECT * FROM message_ids"):
+            found[shard, ordinal].ids[name] = tuple(rest)
+        for ordinal, name, *rest in execute("SELECT * FROM keys"):
+            rows = found[shard, ordinal]
+            if rows.context is not None and rest[0] >= read_meta(rows.context.record).keys_from:
+                rows.keys[name] = tuple(rest)
+        for ordinal, version, record in execute("SELECT * FROM rewrites"):
+            found[shard, ordinal].rewrites[version] = record
+    return dict(found)
+
+
+def whole_contexts(rows: AllRows) -> dict[str, Rows]:
+    """The contexts by id, forks with the rows that they share."""
+    found = {}
+    for (shard, _), own in rows.items():
+        if own.context is None:
+            continue
+        whole = Rows(own.context, own.preamble, keys=own.keys)
+        for source in read_meta(own.context.record).sources:
+            shared = rows[shard, source.ordinal]
+            whole.messages |= {k: v for k, v in shared.messages.items() if k <= source.last_seq}
+            whole.ids |= {k: v for k, v in shared.ids.items() if v[0] <= source.last_seq}
+            whole.rewrites |= {k: v for k, v in shared.rewrites.items() if k <= source.last_version}
+        whole.messages |= own.messages
+        whole.ids |= own.ids
+        whole.rewrites |= own.rewrites
+        assert own.context.id not in found
+        found[own.context.id] = whole
+    return found
