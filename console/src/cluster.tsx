@@ -18,6 +18,7 @@ interface Node {
   number: number;
   name: string;
   zone: string;
+  machine: string;
   version: string;
   is_alive: boolean;
   is_ready: boolean;
@@ -94,6 +95,7 @@ const COLUMNS: [string, (node: Node) => string][] = [
   ["Leads", ({ leaders }) => count(leaders, "shard")],
   ["Replicas", ({ replicas }) => number(replicas)],
   ["Zone", ({ zone }) => zone],
+  ["Machine", ({ machine }) => machine],
   ["Disk", ({ disk_free_bytes: free }) => (free === null ? "" : `${gibibytes(free)} GiB free`)],
   ["Not archived", ({ archive }) => (archive ? count(archive.lag_messages, "message") : "")],
   ["Version", ({ version }) => version],

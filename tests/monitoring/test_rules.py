@@ -40,6 +40,7 @@ CONDITIONS: dict[str, tuple[dict[str, int], tuple[str, ...]]] = {
     "DiskLow": ({}, (NodeCondition.DISK_LOW,)),
     "DiskSlow": ({}, (NodeCondition.DISK_SLOW,)),
     "NodeOverloaded": ({}, (NodeCondition.OVERLOADED,)),
+    "MachineMajority": ({}, (NodeCondition.MACHINE_MAJORITY,)),
     "ClockSkew": ({}, (NodeCondition.CLOCK_SKEW,)),
     "CertificateExpiring": ({}, (NodeCondition.CERTIFICATE_EXPIRING,)),
     "ShardsLeaderless": ({"shards_leaderless": 32, **UNREACHABLE}, (NodeCondition.UNREACHABLE,)),

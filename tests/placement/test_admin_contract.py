@@ -119,8 +119,8 @@ def test_node_statuses_of_older_and_newer_versions_can_be_read() -> None:
         1, "1", 1, True, "", (), archive=ArchiveView(True, False, "", "", 0, 0, 0.0)
     )
     values = msgspec.msgpack.decode(msgspec.msgpack.encode(status))
-    # A version without archives sends three values fewer, and ignores additional ones.
-    older = msgspec.msgpack.encode(values[:-3])
+    # A version without archives sends five values fewer, and ignores additional ones.
+    older = msgspec.msgpack.encode(values[:-5])
     assert msgspec.msgpack.decode(older, type=rpc.NodeStatus) == msgspec.structs.replace(
         status, archive=None
     )

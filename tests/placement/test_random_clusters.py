@@ -23,6 +23,7 @@ from support.nodes.planned_cluster import (
     odd,
     shard,
     voters,
+    wanted_voters,
 )
 
 pytestmark = pytest.mark.generated
@@ -102,9 +103,7 @@ def test_steps_in_any_order_reach_the_best_possible_placement(
     if not last.blocked:
         assert last.moves_left == 0
         for s in it.state.shards:
-            assert len(voters(s)) == odd(
-                min(5 if s.shard == SYSTEM else state.replication_factor, len(usable))
-            )
+            assert len(voters(s)) == wanted_voters(it.state, s)
     for s in it.state.shards:
         assert (
             all(node in [n.number for n in usable] for node in [r.node for r in s.replicas])
@@ -184,14 +183,21 @@ def test_no_other_choice_of_nodes_is_better_than_spread(
     wanted: list[tuple[int, list[int]]], data: st.DataObject
 ) -> None:
     zones = {node: data.draw(st.sampled_from("ab")) for node in range(1, 5)}
+    machines = {node: zone + data.draw(st.sampled_from("12")) for node, zone in zones.items()}
     demands = [Demand(size, dict(enumerate(costs, start=1))) for size, costs in wanted]
 
-    def cost(chosen: Sequence[Sequence[int]]) -> tuple[int, int, int]:
+    def cost(chosen: Sequence[Sequence[int]]) -> tuple[int, int, int, int]:
         in_zones = [[zones[node] for node in nodes] for nodes in chosen]
         uneven = sum(names.count(zone) ** 2 for names in in_zones for zone in "ab")
         load = sum(sum(node in nodes for nodes in chosen) ** 2 for node in zones)
         return (
             uneven,
+            sum(
+                machines[one] == machines[other]
+                for nodes in chosen
+                for one in nodes
+                for other in nodes
+            ),
             load,
             sum(
                 demand.costs[node]
@@ -201,7 +207,7 @@ def test_no_other_choice_of_nodes_is_better_than_spread(
         )
 
     every = product(*(list(combinations(zones, demand.size)) for demand in demands))
-    assert cost(spread(demands, zones)) == min(map(cost, every))
+    assert cost(spread(demands, zones, machines)) == min(map(cost, every))
 
 
 def test_planning_for_thirty_nodes_finishes() -> None:

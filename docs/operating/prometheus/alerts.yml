@@ -133,6 +133,14 @@ groups:
     annotations:
       summary: The certificate of {{ $labels.node }} expires soon or has expired.
       runbook_url: http://127.0.0.1:4000/runbook#a-certificate-expires-soon
+  - alert: ContextStoreMachineMajority
+    expr: max by (job, node) (contextstore_node_condition{condition="machine_majority"}) > 0
+    for: 15m
+    labels:
+      severity: warning
+    annotations:
+      summary: The machine of {{ $labels.node }} holds a majority of some shards.
+      runbook_url: http://127.0.0.1:4000/runbook#one-machine-holds-a-majority
   - alert: ContextStoreDown
     expr: absent(contextstore_ready)
     for: 1m

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Protocol
 
+from context_node.admin import repair
 from context_node.health.cluster_view import ClusterView, ShardView, cluster_info
 from context_node.placement.model import (
     AddLearner,
@@ -54,8 +55,11 @@ class ResidentAdmin(ShardAdmin, Protocol):
     async def changed(self, timeout_s: float) -> None: ...
 
 
-async def run(admin: ResidentAdmin, moves_max: int = MOVES_MAX) -> None:
-    """Balance the cluster whenever this node leads the system group, until cancelled."""
+async def run(
+    admin: ResidentAdmin, moves_max: int = MOVES_MAX, repair_after_s: float = 0.0
+) -> None:
+    """Balance the cluster whenever this node leads the system group, until cancelled.
+    `repair_after_s` as in `turn`."""
     logged: tuple[str, ...] = ()
     pause_s = POLL_EVERY_S
     while True:
@@ -67,7 +71,7 @@ async def run(admin: ResidentAdmin, moves_max: int = MOVES_MAX) -> None:
         pause_s = POLL_EVERY_S
         if not admin.leads:
             continue
-        planned = await turn(admin, moves_max)
+        planned = await turn(admin, moves_max, repair_after_s=repair_after_s)
         if planned is not None and planned.blocked != logged:
             logged = planned.blocked
             for sentence in logged:
@@ -75,7 +79,8 @@ async def run(admin: ResidentAdmin, moves_max: int = MOVES_MAX) -> None:
         if planned is not None and planned.steps:
             pause_s = BUSY_EVERY_S
         elif planned is not None and not planned.moves_left:
-            pause_s = IDLE_EVERY_S
+            # No change is reported when a repair becomes due.
+            pause_s = min(IDLE_EVERY_S, repair_after_s or IDLE_EVERY_S)
 
 
 async def turn(
@@ -84,12 +89,14 @@ async def turn(
     report: Callable[[str], None] | None = None,
     *,
     only_needed: bool = False,
+    repair_after_s: float = 0.0,
 ) -> PlacementPlan | None:
     """Read the cluster's state once and take the planned steps. Returns the plan, or None if the
     state cannot be read.
 
     `report` gets a sentence for each step. With `only_needed`, replicas move only in
     `shards_in_need`, and not for balance. A refused step is logged, and the next turn plans again.
+    Nodes that are unreachable for `repair_after_s` are replaced (`repair.py`); 0: never.
     """
     try:
         view = await admin.get_cluster()
@@ -98,6 +105,7 @@ async def turn(
             "cannot read the state of the cluster: %s", error, extra={"event": "balancer_failed"}
         )
         return None
+    view = repair.with_repairs(view, repair_after_s)
     planned = plan(cluster_info(view), moves_max)
     if only_needed:
         moving = shards_in_need(view)

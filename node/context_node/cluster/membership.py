@@ -184,6 +184,7 @@ class Membership:
             options.zone,
             self._members.revision,
             belongs_to,
+            options.machine,
         )
 
     async def ask_nodes(self) -> None:
@@ -249,6 +250,7 @@ class Membership:
             member.client,
             member.zone,
             member.revision,
+            member.machine,
         )
         result = accepted(await system.propose(command))
         assert isinstance(result, NodeNumber)

@@ -17,6 +17,7 @@ class ClusterOptions:
     advertise: str = ""
     """The address that other nodes dial (`host:port`). Empty: `host` and `port`."""
     zone: str = ""
+    machine: str = ""
     join: tuple[str, ...] = ()
     """Nodes to ask for membership. Without any, an empty data directory starts a new cluster."""
     tick_s: float = 0.1

@@ -37,6 +37,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     """The newest revision of commands that it understands."""
     cluster_id: str = ""
     """The cluster that its data belongs to; empty if none."""
+    machine: str = ""
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True):
@@ -119,6 +120,8 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """The names of the cluster secrets that the node accepts, the newest first."""
     health: NodeHealth = NodeHealth()
     last_backup: BackupRecord | None = None
+    unreachable_s: dict[int, float] = {}
+    """See `MembersWatch.unreachable_s`."""
 
 
 class HeldPolicies(msgspec.Struct, frozen=True, array_like=True):

@@ -125,6 +125,11 @@ class Settings:
         reason="failure zone of this node; the replicas of a shard are placed in different zones "
         "if possible",
     )
+    machine: str = setting(
+        "", group=CLUSTER, low=0, high=253,
+        reason="name of this node's machine, if it runs several nodes; the replicas of a shard are "
+        "placed on different machines if possible",
+    )
     raft_tick_s: float = setting(
         0.1, group=CLUSTER, unit="s", low=0.005, high=5,
         reason="duration of a Raft tick; leaders send a heartbeat every second tick",
@@ -144,6 +149,11 @@ class Settings:
         "auto", group=CLUSTER, choices=("auto", "manual"),
         reason="whether the nodes move replicas and leaders automatically, or only when you run "
         "`contextstore cluster rebalance`",
+    )
+    repair_after_s: float = setting(
+        600.0, group=CLUSTER, unit="s", low=0, high=2_592_000,
+        reason="time after which the replicas of an unreachable node are copied to other nodes, if "
+        "`rebalance` is auto; 0 disables this",
     )
 
     api_keys_file: Path | None = setting(

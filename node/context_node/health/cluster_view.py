@@ -81,7 +81,8 @@ class NodeView(msgspec.Struct, frozen=True):
     cluster secrets that it accepts, the newest first; two while the secret is being changed.
     `conditions`: what is wrong with it, by name (docs/operating/troubleshooting.md). `reason`: why
     it is not ready or cannot be reached. `certificate_expires_at`: when the first of its
-    certificates expires."""
+    certificates expires. `machine`: its setting of that name. `unreachable_s`: for how long no node
+    has reached it, without the time in which the system group had no leader."""
 
     number: int
     name: str
@@ -104,6 +105,8 @@ class NodeView(msgspec.Struct, frozen=True):
     disk_free_bytes: int | None = None
     disk_size_bytes: int | None = None
     certificate_expires_at: str | None = None
+    machine: str = ""
+    unreachable_s: float = 0.0
 
 
 class ClusterView(msgspec.Struct, frozen=True):
@@ -194,6 +197,7 @@ def cluster_info(view: ClusterView) -> ClusterInfo:
                 node.cordoned or node.has_slow_disk or NodeCondition.DISK_FULL in node.conditions,
                 node.draining,
                 node.name,
+                node.machine,
             )
             for node in view.nodes
         ),

@@ -44,6 +44,8 @@ class NodeCondition(StrEnum):
     """Its clock differs from those of most nodes."""
     CERTIFICATE_EXPIRING = "certificate_expiring"
     """Its certificate expires soon or has expired."""
+    MACHINE_MAJORITY = "machine_majority"
+    """With other nodes of its machine, it holds a majority of a shard's replicas."""
 
 
 ABSENT = frozenset(
@@ -88,6 +90,7 @@ RUNBOOK = {
     NodeCondition.COMPACTOR_PAUSED: "summaries-or-webhooks-fail",
     NodeCondition.CLOCK_SKEW: "a-clock-is-skewed",
     NodeCondition.CERTIFICATE_EXPIRING: "a-certificate-expires-soon",
+    NodeCondition.MACHINE_MAJORITY: "one-machine-holds-a-majority",
 }
 """The section of the runbook for each condition. Every node serves the page at `/runbook`."""
 

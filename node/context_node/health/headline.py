@@ -36,6 +36,10 @@ _PHRASES: Mapping[NodeCondition, tuple[str, str]] = {
     ),
     NodeCondition.CLOCK_SKEW: ("the clock of {} is skewed", "the clocks of {} are skewed"),
     NodeCondition.CERTIFICATE_EXPIRING: ("the certificate of {} {}", "the certificates of {} {}"),
+    NodeCondition.MACHINE_MAJORITY: (
+        "machine {} holds a majority of some shards, with {}",
+        "machines {} each hold a majority of some shards, with {}",
+    ),
 }
 """For one node, and for several."""
 
@@ -106,8 +110,11 @@ def _is_starting(node: NodeView) -> bool:
 
 
 def _phrase(condition: NodeCondition, nodes: Sequence[NodeView]) -> str:
-    text = _PHRASES[condition][len(nodes) > 1]
     names = _names([node.name for node in nodes])
+    if condition is NodeCondition.MACHINE_MAJORITY:
+        machines = list({node.machine for node in nodes})
+        return _PHRASES[condition][len(machines) > 1].format(_names(machines), names)
+    text = _PHRASES[condition][len(nodes) > 1]
     if condition is not NodeCondition.CERTIFICATE_EXPIRING:
         return text.format(names)
     return text.format(names, _expiry(min(node.certificate_expires_at or "" for node in nodes)))

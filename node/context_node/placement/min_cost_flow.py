@@ -1,18 +1,20 @@
 """Chooses nodes for many demands as evenly as possible and at the least cost, by a minimum-cost
 flow. Used for replicas and for leaders.
 
-- The result is optimal, in this order: each demand spreads evenly over the zones, all demands
-  spread evenly over the nodes, and the cost is the least. Evenness is the sum of squares, so counts
-  differ by at most one wherever that is possible.
+- The result is optimal, in this order: each demand spreads evenly over the zones, then over the
+  machines, all demands spread evenly over the nodes, and the cost is the least. Evenness is the sum
+  of squares, so counts differ by at most one wherever that is possible.
+- So a machine has most nodes of a demand only if no other choice exists.
 - As the result is exact, each step towards it lowers the cost of the next result. So a caller that
   plans again after each step finishes.
 - Deterministic: the same demands in the same order give the same result.
 
-Method: a flow from each demand through its zones to the nodes. It starts with a greedy choice and
-cancels negative cycles of the residual graph until there are none (Klein 1967; Ahuja, Magnanti,
-Orlin, "Network Flows", 9.6; convex costs as in 14.3).
+Method: a flow from each demand through its zones and machines to the nodes. It starts with a greedy
+choice and cancels negative cycles of the residual graph until there are none (Klein 1967; Ahuja,
+Magnanti, Orlin, "Network Flows", 9.6; convex costs as in 14.3).
 """
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
@@ -26,13 +28,16 @@ class Demand:
     costs: Mapping[int, int]
     """The nodes that may be chosen, with their costs; no fixed ones."""
     fixed: tuple[int, ...] = ()
-    """Nodes that always belong to the result. They count for the evenness of the zones, but not of
-    the nodes."""
+    """Nodes that always belong to the result. They count for the evenness of the zones and
+    machines, but not of the nodes."""
 
 
-def spread(demands: Sequence[Demand], zones: Mapping[int, str]) -> list[tuple[int, ...]]:
-    """The sorted nodes of each demand. `zones` maps every node to its zone."""
-    flow = _Flow(demands, zones)
+def spread(
+    demands: Sequence[Demand], zones: Mapping[int, str], machines: Mapping[int, str]
+) -> list[tuple[int, ...]]:
+    """The sorted nodes of each demand. `zones` maps every node to its zone. `machines` maps nodes
+    to their machines, each of which lies in one zone; other nodes have a machine of their own."""
+    flow = _Flow(demands, zones, machines)
     while cycles := _negative_cycles(flow.vertices, flow.residual()):
         # The cycles of one pass share no vertex, so none changes the cost of another.
         for cycle in cycles:
@@ -45,37 +50,49 @@ def spread(demands: Sequence[Demand], zones: Mapping[int, str]) -> list[tuple[in
 
 class _Flow:
     """The flow. Vertices: 0 is the sink, then come the nodes, then for each demand its hub and one
-    vertex for each zone."""
+    vertex for each domain. Domains are the zones, and the machines with several nodes. They are
+    numbered from 1; 0 is the hub."""
 
-    def __init__(self, demands: Sequence[Demand], zones: Mapping[int, str]) -> None:
+    def __init__(
+        self, demands: Sequence[Demand], zones: Mapping[int, str], machines: Mapping[int, str]
+    ) -> None:
         self._demands = demands
         self._nodes = sorted(zones)
-        names = sorted(dict.fromkeys(zones.values()))
-        self._zone_by_node = {node: names.index(zone) for node, zone in zones.items()}
-        self._width = len(names) + 1
+        shared = sorted(name for name, nodes in Counter(machines.values()).items() if nodes > 1)
+        names = sorted(set(zones.values()))
+        self._domains = {node: [1 + names.index(zone)] for node, zone in zones.items()}
+        """By node: its zone, then its machine if it shares one."""
+        self._parents = [0] * (1 + len(names) + len(shared))
+        for node, machine in machines.items():
+            if machine in shared:
+                domain = 1 + len(names) + shared.index(machine)
+                self._parents[domain] = self._domains[node][0]
+                self._domains[node].append(domain)
+        self._width = len(self._parents)
         self._vertex_by_node = {node: at for at, node in enumerate(self._nodes, start=1)}
         self.vertices = 1 + len(self._nodes) + len(demands) * self._width
-        # One unit of evenness over nodes outweighs all costs together, and one unit of evenness
-        # over zones outweighs all evenness over nodes.
+        # One unit of each kind of evenness outweighs all of the next kind together.
         units = sum(demand.size for demand in demands)
         self._per_node = 1 + sum(
             demand.size * max(demand.costs.values(), default=0) for demand in demands
         )
-        self._per_zone = self._per_node * (1 + units * units)
+        self._per_machine = self._per_node * (1 + units * units)
+        self._per_zone = self._per_machine * (1 + sum(demand.size**2 for demand in demands))
         self._load = dict.fromkeys(self._nodes, 0)
-        self._fixed_in = [self._count_zones(demand.fixed) for demand in demands]
+        self._fixed_in = [self._count_domains(demand.fixed) for demand in demands]
         self.chosen = [
             self._cheapest(demand, list(fixed))
             for demand, fixed in zip(demands, self._fixed_in, strict=True)
         ]
 
-    def _count_zones(self, nodes: Sequence[int]) -> list[int]:
-        counts = [0] * (self._width - 1)
+    def _count_domains(self, nodes: Sequence[int]) -> list[int]:
+        counts = [0] * self._width
         for node in nodes:
-            counts[self._zone_by_node[node]] += 1
+            for domain in self._domains[node]:
+                counts[domain] += 1
         return counts
 
-    def _cheapest(self, demand: Demand, in_zone: list[int]) -> list[int]:
+    def _cheapest(self, demand: Demand, held: list[int]) -> list[int]:
         chosen: list[int] = []
         for _ in range(demand.size - len(demand.fixed)):
             free = (node for node in demand.costs if node not in chosen)
@@ -83,13 +100,14 @@ class _Flow:
                 free,
                 key=lambda node: (
                     demand.costs[node],
-                    in_zone[self._zone_by_node[node]],
+                    sum(held[domain] for domain in self._domains[node]),
                     self._load[node],
                     node,
                 ),
             )
             chosen.append(node)
-            in_zone[self._zone_by_node[node]] += 1
+            for domain in self._domains[node]:
+                held[domain] += 1
             self._load[node] += 1
         return chosen
 
@@ -102,14 +120,16 @@ class _Flow:
                 arcs.append((0, self._vertex_by_node[node], (1 - 2 * load) * self._per_node))
         hub = 1 + len(self._nodes)
         for demand, fixed, chosen in zip(self._demands, self._fixed_in, self.chosen, strict=True):
-            in_zone = self._count_zones(chosen)
-            for zone, free in enumerate(in_zone):
-                count = free + fixed[zone]
-                arcs.append((hub, hub + 1 + zone, (2 * count + 1) * self._per_zone))
-                if free:
-                    arcs.append((hub + 1 + zone, hub, (1 - 2 * count) * self._per_zone))
+            held = self._count_domains(chosen)
+            for domain, parent in enumerate(self._parents[1:], start=1):
+                # A domain's first node is free, so a machine with one node needs no vertex.
+                count = held[domain] + fixed[domain]
+                weight = self._per_machine if parent else self._per_zone
+                arcs.append((hub + parent, hub + domain, count * weight))
+                if held[domain]:
+                    arcs.append((hub + domain, hub + parent, (1 - count) * weight))
             for node, cost in demand.costs.items():
-                at = hub + 1 + self._zone_by_node[node]
+                at = hub + self._domains[node][-1]
                 arcs.append(
                     (self._vertex_by_node[node], at, -cost)
                     if node in chosen

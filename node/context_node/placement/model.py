@@ -16,6 +16,8 @@ class NodeInfo:
     """All its replicas must move away."""
     name: str = ""
     """For people."""
+    machine: str = ""
+    """The machine that it runs on; empty if it shares it with no other node."""
 
 
 @dataclass(frozen=True, slots=True)

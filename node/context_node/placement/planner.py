@@ -9,6 +9,8 @@ rebalance|drain` and the operator use the same planner.
   learner that is catching up. Only a learner on a dead node is removed.
 - A change of voters leaves a live majority, and at least as many live voters as are wanted or as
   there were. It never removes the leader.
+- If a shard survives the loss of any machine before a change of voters and in the best placement,
+  it does so after the change too.
 - A broken replica is removed first, if a live majority remains. Its shard then lacks a replica,
   and gets a new one like any other.
 - A node never has two replicas of a shard. A dead node keeps its voters unless it is draining.
@@ -17,8 +19,16 @@ rebalance|drain` and the operator use the same planner.
   (`_leader_costs`) or evens out the leaders. So repeated planning finishes.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from itertools import combinations, product
 
+from context_node.placement.machines import (
+    TOLERANT_VOTERS_MIN,
+    can_spread,
+    machine_of,
+    survives_any,
+    zones_of,
+)
 from context_node.placement.min_cost_flow import Demand, spread
 from context_node.placement.model import (
     AddLearner,
@@ -90,11 +100,17 @@ class _View:
             self._nodes.setdefault(replica.node, NodeInfo(replica.node, alive=False, draining=True))
         self._usable = [node for node in self._nodes.values() if node.alive and not node.draining]
         self._takers = [node.number for node in self._usable if not node.cordoned]
+        self._zones = zones_of(self._nodes.values())
+        self._machines = {number: machine_of(node) for number, node in self._nodes.items()}
         self._ordinary = sorted(
             (s for s in cluster.shards if s.shard != cluster.system_shard),
             key=lambda shard: shard.shard,
         )
         self._system = [shard for shard in cluster.shards if shard.shard == cluster.system_shard]
+        voting = [voter.node for shard in self._system for voter in _voters(shard)]
+        self._system_factor = system_factor(
+            [n for n in self._nodes.values() if n.number in (*self._takers, *voting)]
+        )
         # The system shard is on every node, so it is placed without regard to the other shards.
         self._targets = self._place(self._ordinary) | self._place(self._system)
         self._led = dict.fromkeys(self._nodes, 0)
@@ -106,7 +122,7 @@ class _View:
 
     def _factor(self, shard: ShardInfo) -> int:
         return (
-            SYSTEM_VOTERS_MAX
+            self._system_factor
             if shard.shard == self._cluster.system_shard
             else self._cluster.replication_factor
         )
@@ -115,8 +131,7 @@ class _View:
         return largest_odd(min(self._factor(shard), len(self._usable)))
 
     def _place(self, shards: Sequence[ShardInfo]) -> dict[int, tuple[int, ...]]:
-        zones = {node.number: node.zone for node in self._nodes.values()}
-        placed = spread([self._demand(shard) for shard in shards], zones)
+        placed = spread([self._demand(shard) for shard in shards], self._zones, self._machines)
         # A shard that no node may take stays where it is.
         return {
             shard.shard: nodes or _node_numbers(_voters(shard))
@@ -329,8 +344,7 @@ class _View:
             return self._stuck(shard)
         followers = [voter for voter in leavers if voter.node != shard.leader]
         if not is_last:
-            ready, followers = ready[: len(followers)], followers[: len(ready)]
-            return self._promote(shard, ready, followers) if ready else None
+            return self._swap(shard, ready, followers)
         staying = [
             v
             for v in self._live(_voters(shard))
@@ -341,7 +355,36 @@ class _View:
                 staying, key=lambda v: (self._nodes[v.node].cordoned, self._led[v.node], v.node)
             )
             return TransferLeader(shard.shard, best.node)
+        if ready and not self._keeps_spread(shard, ready, followers):
+            # The leader stays for now, so the learner that replaces it must wait.
+            for early in combinations(ready, len(ready) - 1):
+                if (early or followers) and self._keeps_spread(shard, early, followers):
+                    return self._promote(shard, early, followers)
         return self._promote(shard, ready, followers) if ready or followers else None
+
+    def _swap(
+        self, shard: ShardInfo, ready: Sequence[ReplicaInfo], leavers: Sequence[ReplicaInfo]
+    ) -> Promote | str | None:
+        """The change that exchanges as many of `ready` and `leavers` as possible. None if each
+        would give a machine a majority: the next learner is needed first."""
+        if count := min(len(ready), len(leavers)):
+            for joins, leaves in product(combinations(ready, count), combinations(leavers, count)):
+                if self._keeps_spread(shard, joins, leaves):
+                    return self._promote(shard, joins, leaves)
+        return None
+
+    def _keeps_spread(
+        self, shard: ShardInfo, joins: Sequence[ReplicaInfo], leaves: Sequence[ReplicaInfo]
+    ) -> bool:
+        """False if the shard survives the loss of any machine now and in the best placement, but
+        not after this change."""
+        voters = _voters(shard)
+        changed = [*(voter for voter in voters if voter not in leaves), *joins]
+        before, best, after = (
+            survives_any([self._machines[node] for node in nodes])
+            for nodes in (_node_numbers(voters), self._targets[shard.shard], _node_numbers(changed))
+        )
+        return after or not (before and best)
 
     def _stuck(self, shard: ShardInfo) -> str | None:
         draining = [
@@ -364,6 +407,7 @@ class _View:
                 (ready or removes)
                 and self._has_majority(after)
                 and len(self._live(after)) >= live_min
+                and self._keeps_spread(shard, ready, removes)
             ):
                 return Promote(
                     shard.shard,
@@ -392,7 +436,7 @@ class _View:
             zones = dict.fromkeys(self._nodes, "")
             for shard, nodes in zip(
                 led,
-                spread([Demand(1, self._leader_costs(shard)) for shard in led], zones),
+                spread([Demand(1, self._leader_costs(shard)) for shard in led], zones, {}),
                 strict=True,
             ):
                 if (
@@ -429,6 +473,20 @@ class _View:
         return (
             node is not None and not self._nodes[node].draining and not self._nodes[node].cordoned
         )
+
+
+def system_factor(nodes: Collection[NodeInfo]) -> int:
+    """The number of voters that the system shard gets on these nodes, if they are enough. It is
+    lower than `SYSTEM_VOTERS_MAX` if only that keeps a machine, or else a zone, from holding a
+    majority."""
+    staying, zones = [node for node in nodes if not node.draining], zones_of(nodes)
+    return max(
+        (SYSTEM_VOTERS_MAX, TOLERANT_VOTERS_MIN),
+        key=lambda voters: (
+            can_spread(map(machine_of, staying), voters),
+            can_spread((zones[node.number] for node in staying), voters),
+        ),
+    )
 
 
 def largest_odd(number: int) -> int:

@@ -96,6 +96,7 @@ class ClusterParts:
             archive_health,
             policy_errors,
             health,
+            self.watch.unreachable_s,
         )
         self.notices = Notices(store, self.members, self.connections, self.reports, self.endpoint)
         self.admin = ClusterAdmin(

@@ -122,6 +122,7 @@ class HealthWatch:
             NodeCondition.OVERLOADED: self._recent_rejections.growth >= REJECTIONS_MIN,
             NodeCondition.COMPACTOR_PAUSED: self._paused() > 0,
             NodeCondition.CLOCK_SKEW: NodeCondition.CLOCK_SKEW in compared,
+            NodeCondition.MACHINE_MAJORITY: NodeCondition.MACHINE_MAJORITY in compared,
             NodeCondition.CERTIFICATE_EXPIRING: self._is_certificate_expiring(),
         }
         return tuple(condition for condition, is_there in known.items() if is_there)

@@ -68,6 +68,7 @@ def cluster_options(
         secrets=secrets,
         advertise=settings.peer_address or "",
         zone=settings.zone,
+        machine=settings.machine,
         join=settings.join,
         tick_s=settings.raft_tick_s,
         election_ticks=settings.election_ticks,

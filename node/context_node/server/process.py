@@ -154,7 +154,8 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
             await start_or_stop(node, shutdown)
         if not shutdown.requested.is_set():
             if node.admin is not None and settings.rebalance == "auto":
-                services.append(asyncio.create_task(balancer.run(node.admin), name="balancer"))
+                balancing = balancer.run(node.admin, repair_after_s=settings.repair_after_s)
+                services.append(asyncio.create_task(balancing, name="balancer"))
                 services[-1].add_done_callback(shutdown.task_ended)
             if archiver is not None:
                 services.append(asyncio.create_task(archiver.run(), name="archive"))

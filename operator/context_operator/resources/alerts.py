@@ -71,6 +71,10 @@ CONDITION_ALERTS = {
         *("CertificateExpiring", "5m", "warning"),
         "The certificate of {} expires soon or has expired.",
     ),
+    NodeCondition.MACHINE_MAJORITY: (
+        *("MachineMajority", "15m", "warning"),
+        "The machine of {} holds a majority of some shards.",
+    ),
 }
 """Name, time, severity and summary of the alert for each condition. `COMPACTOR_PAUSED` has one for
 all nodes together: they call the same endpoints."""

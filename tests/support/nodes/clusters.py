@@ -82,7 +82,9 @@ class TestCluster:
         await self.fill()
         return self
 
-    async def add(self, name: str | None = None, folder: str | None = None) -> NodeLife:
+    async def add(
+        self, name: str | None = None, folder: str | None = None, machine: str = ""
+    ) -> NodeLife:
         """Start another node, without replicas."""
         index = len(self.nodes)
         port = free_port()
@@ -90,6 +92,7 @@ class TestCluster:
             host="127.0.0.1",
             port=port,
             secrets=SECRETS,
+            machine=machine,
             join=tuple(f"127.0.0.1:{each}" for each in self.ports),
             tick_s=0.02,
             report_s=0.05,

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
+from itertools import combinations
 from random import Random
 
 from context_node.placement.model import (
@@ -80,6 +81,33 @@ def leaders(state: ClusterInfo) -> dict[int, int]:
     }
 
 
+def survives(nodes: Iterable[NodeInfo], domain: str = "machine") -> bool:
+    """Whether voters on these nodes keep a majority without any one machine, or zone."""
+    names = [node.zone if domain == "zone" else node.machine or str(node.number) for node in nodes]
+    return all(2 * sum(name != lost for name in names) > len(names) for lost in names)
+
+
+def wanted_voters(state: ClusterInfo, of: ShardInfo) -> int:
+    """The number of live voters that a shard should have. The system shard has three if they
+    survive a loss that five do not."""
+    usable = sum(node.alive and not node.draining for node in state.nodes)
+    if of.shard != SYSTEM:
+        return odd(min(state.replication_factor, usable))
+    able = [
+        node
+        for node in state.nodes
+        if not node.draining and (node.number in voters(of) or (node.alive and not node.cordoned))
+    ]
+    three, five = (
+        [
+            any(survives(some, domain) for some in combinations(able, size))
+            for domain in ("machine", "zone")
+        ]
+        for size in (3, 5)
+    )
+    return odd(min(3 if three > five else 5, usable))
+
+
 class Cluster:
     """Takes steps like real nodes, and checks that each is safe."""
 
@@ -87,12 +115,6 @@ class Cluster:
         self.state = state
         self.taken: list[Step] = []
         self._next_id = 10_000_000
-        usable = sum(node.alive and not node.draining for node in state.nodes)
-        self._usable = usable
-        self._wanted = {
-            s.shard: odd(min(5 if s.shard == SYSTEM else state.replication_factor, usable))
-            for s in state.shards
-        }
 
     def take(self, step: Step) -> None:
         """Take one step. Raises AssertionError if it is not safe."""
@@ -160,7 +182,7 @@ class Cluster:
         for one in (before, after):
             assert 2 * sum(map(self.is_alive, voters(one))) > len(voters(one)), "no live majority"
         live_before, live_after = (sum(map(self.is_alive, voters(one))) for one in (before, after))
-        assert live_after >= min(self._wanted[before.shard], live_before)
+        assert live_after >= min(wanted_voters(self.state, before), live_before)
 
     def is_alive(self, number: int) -> bool:
         """Whether the node is listed and alive."""

@@ -16,7 +16,7 @@ from context_node.health.headline import headline, reasons, sections
 
 SYSTEM_NAME = "system"
 NODE_COLUMNS = (
-    *("NODE", "NAME", "STATE", "ZONE", "REPLICAS", "LEADS"),
+    *("NODE", "NAME", "STATE", "ZONE", "MACHINE", "REPLICAS", "LEADS"),
     *("DISK", "ARCHIVE", "PEERS AT", "VERSION"),
 )
 SHARD_COLUMNS = ("SHARD", "LEADER", "VOTERS", "LEARNERS", "TERM", "APPLIED", "LAG")
@@ -134,6 +134,7 @@ def _node_row(node: NodeView) -> tuple[str, ...]:
         node.name,
         state,
         node.zone,
+        node.machine,
         *held,
         _disk_cell(node),
         archive,

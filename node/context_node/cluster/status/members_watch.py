@@ -16,10 +16,11 @@ from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import ReportedShard
 from context_node.contexts.shard.cluster_state import NodeRecord
 from context_node.health.conditions import NodeCondition
+from context_node.placement.machines import TOLERANT_VOTERS_MIN, is_fatal
 from context_node.placement.planner import largest_odd
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
-from context_node.replication.shards import host_node
+from context_node.replication.shards import SYSTEM_SHARD, host_node
 
 RESTART_S_MAX = 330.0
 """Time after which a node that kept restarting counts as unreachable. Kubernetes waits up to five
@@ -29,6 +30,9 @@ minutes before it starts a container again."""
 PARTITIONED_S = 10.0
 """Time after which the network is to blame if only other nodes reach a member. One that has just
 returned is not connected to all nodes at once."""
+
+LOOK_S_MAX = 5.0
+"""Maximum time that one look adds to `unreachable_s`. A node that stood still has seen nothing."""
 
 CLOCK_S = 30.0
 """Difference between two clocks that is no delay of a message."""
@@ -71,6 +75,8 @@ class MembersWatch:
         """By shard: the number of replicas that its leader reported."""
         self._cut_since: dict[int, float] = {}
         """By member: since when other nodes reach it and this one does not."""
+        self._unreachable_s: dict[int, float] = {}
+        self._looked_at = self._loop.time()
         reports.on_led(self._note_replicas)
 
     def _note_replicas(self, _node: int, led: ReportedShard) -> None:
@@ -117,14 +123,26 @@ class MembersWatch:
         )
 
     def note_links(self) -> None:
-        """Notice members that only other nodes reach. Call this regularly."""
+        """Notice members that only other nodes reach, or none. Call this regularly."""
         now = self._loop.time()
+        passed_s = min(now - self._looked_at, LOOK_S_MAX) if self._is_led(SYSTEM_SHARD) else 0.0
+        self._looked_at = now
+        self._unreachable_s = {
+            node.number: self._unreachable_s.get(node.number, -passed_s) + passed_s
+            for node in self._members.others()
+            if not self._is_reached(node.number)
+        }
         self._cut_since = {
             node.number: self._cut_since.get(node.number, now)
             for node in self._members.others()
             if not self._connections.is_connected(node.number)
             and self._reports.ways_to(node.number)
         }
+
+    def unreachable_s(self) -> dict[int, float]:
+        """By member that no node reaches: for how long. Only time with a leader of the system group
+        counts, so a partition of this node or an outage of the cluster makes no member overdue."""
+        return self._unreachable_s
 
     def compare(self) -> dict[NodeCondition, str]:
         """The conditions of this node that only a comparison with the others shows, each with a
@@ -149,7 +167,26 @@ class MembersWatch:
             way = "behind" if ahead_s > 0 else "ahead of"
             length = timedelta(seconds=round(abs(ahead_s)))
             found[NodeCondition.CLOCK_SKEW] = f"its clock is {length} {way} the others"
+        if reason := self._machine_majority():
+            found[NodeCondition.MACHINE_MAJORITY] = reason
         return found
+
+    def _machine_majority(self) -> str:
+        """The reason if this node is part of a majority on one machine; else empty."""
+        machine = self._connections.options.machine
+        if not machine:
+            return ""
+        here = {node.number for node in self._members.others() if node.machine == machine}
+        if not here:
+            return ""
+        here.add(self._members.number)
+        count = sum(
+            len(voters := replica.members.voters) >= TOLERANT_VOTERS_MIN
+            and replica.group.replica_id in voters
+            and is_fatal(sum(host_node(voter) in here for voter in voters), len(voters))
+            for replica in self._store.shards.all()
+        )
+        return f"{count} of its shards would stop without machine {machine}" if count else ""
 
     def _is_reached(self, number: int) -> bool:
         """Whether this node or another one has a connection to a member."""

@@ -37,7 +37,7 @@ def cluster_view(
     returns the reason why another did not. `level` is the feature level."""
     shards = [_shard(shard, alive) for shard in (*range(shards_count), SYSTEM_SHARD)]
     ordinary = [shard for shard in shards if not shard.is_system]
-    nodes = [_node(node, alive.get(node.number), ordinary, absence) for node in members]
+    nodes = [_node(node, alive, ordinary, absence) for node in members]
     factor = max((status.factor for status in alive.values()), default=0)
     wanted = largest_odd(min(factor, sum(node.is_alive and not node.draining for node in nodes)))
     under = [shard for shard in ordinary if not _is_replicated(shard, wanted)]
@@ -70,12 +70,14 @@ def _last_backup(statuses: Iterable[NodeStatus]) -> BackupView | None:
 
 
 def _node(
-    node: NodeRecord, status: NodeStatus | None, shards: Sequence[ShardView], absence: Absence
+    node: NodeRecord, alive: Mapping[int, NodeStatus], shards: Sequence[ShardView], absence: Absence
 ) -> NodeView:
+    status = alive.get(node.number)
     seen = NodeView(
         number=node.number,
         name=node.name,
         zone=node.zone,
+        machine=node.machine,
         peer_address=node.peer,
         client_url=node.client,
         is_alive=status is not None,
@@ -90,7 +92,14 @@ def _node(
     )
     if status is None:
         condition, reason = absence(node)
-        return msgspec.structs.replace(seen, conditions=(condition,), reason=reason)
+        # The longest time: a node that has started since then knows only a part of it.
+        times = (other.unreachable_s.get(node.number, 0.0) for other in alive.values())
+        return msgspec.structs.replace(
+            seen,
+            conditions=(condition,),
+            reason=reason,
+            unreachable_s=round(max(times, default=0.0), 1),
+        )
     health = status.health
     return msgspec.structs.replace(
         seen,

@@ -31,6 +31,7 @@ class StatusReporter:
         archive_health: Callable[[], ArchiveView | None],
         policy_errors: Callable[[], dict[str, str]],
         health: Callable[[], NodeHealth],
+        unreachable_s: Callable[[], dict[int, float]],
     ) -> None:
         """`ready` returns whether the node serves, and the reason if it does not. `archive_health`
         returns None without an archive. `policy_errors` as in `NodePolicies`."""
@@ -44,6 +45,7 @@ class StatusReporter:
         self._archive_health = archive_health
         self._policy_errors = policy_errors
         self._health = health
+        self._unreachable_s = unreachable_s
         endpoint.serve(rpc.describe, self._describe)
         endpoint.serve(rpc.describe_other, self._describe_other)
         endpoint.serve(rpc.policies, self._policies)
@@ -71,6 +73,7 @@ class StatusReporter:
             self._connections.options.secrets.names,
             self._health(),
             last_backup=self._store.shards.last_backup,
+            unreachable_s=self._unreachable_s(),
         )
 
     def describe_self(self) -> SelfView:

@@ -41,11 +41,13 @@ class NodeRecord(msgspec.Struct, frozen=True, array_like=True):
     draining: bool = False
     """All replicas are to leave the node."""
     removed: bool = False
+    machine: str = ""
+    """The machine that it ran on last; empty if it names none."""
 
 
 class RegisterNode(msgspec.Struct, frozen=True, array_like=True, tag="node-register/1"):
-    """Add a store to the cluster, or update its name, addresses and revision. The result is its
-    node number, which never changes. Refused for a revision below the feature level."""
+    """Add a store to the cluster, or update its name, addresses, location and revision. The result
+    is its node number, which never changes. Refused for a revision below the feature level."""
 
     at_ms: int
     store: str
@@ -54,6 +56,7 @@ class RegisterNode(msgspec.Struct, frozen=True, array_like=True, tag="node-regis
     client: str
     zone: str
     revision: int
+    machine: str = ""
 
 
 class MarkNode(msgspec.Struct, frozen=True, array_like=True, tag="node-mark/1"):
@@ -195,6 +198,7 @@ class ClusterState:
                 peer=command.peer,
                 client=command.client,
                 zone=command.zone,
+                machine=command.machine,
                 revision=revision,
             )
             return NodeNumber(known.number)
@@ -213,6 +217,7 @@ class ClusterState:
             command.zone,
             command.at_ms,
             revision=revision,
+            machine=command.machine,
         )
         return NodeNumber(number)
 

@@ -1,0 +1,54 @@
+"""Machines as failure domains: the nodes of one machine fail together.
+
+Machines lie inside zones. A node that names no machine is taken to have one of its own.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+
+from context_node.placement.model import ClusterInfo, NodeInfo
+
+TOLERANT_VOTERS_MIN = 3
+"""Fewest voters with which a shard survives the loss of one."""
+
+
+def machine_of(node: NodeInfo) -> str:
+    """A key that only the nodes of one machine share."""
+    return f"machine {node.machine}" if node.machine else f"node {node.number}"
+
+
+def zones_of(nodes: Collection[NodeInfo]) -> dict[int, str]:
+    """The zone of each node, by number. The nodes of a machine get the same one: they name
+    different zones if the machine's label changed between their starts."""
+    zones = {machine_of(node): node.zone for node in sorted(nodes, key=lambda node: node.zone)}
+    return {node.number: zones[machine_of(node)] for node in nodes}
+
+
+def is_fatal(held: int, voters: int) -> bool:
+    """Whether a shard with `voters` loses its majority when `held` of them fail."""
+    return 2 * held >= voters
+
+
+def survives_any(domains: Sequence[str]) -> bool:
+    """Whether a shard survives the loss of any one domain. `domains` has that of each voter."""
+    return not is_fatal(max(Counter(domains).values(), default=0), len(domains))
+
+
+def can_spread(domains: Iterable[str], voters: int) -> bool:
+    """Whether `voters` fit on nodes so that no domain holds a majority. `domains` has that of each
+    node."""
+    return sum(min(nodes, voters // 2) for nodes in Counter(domains).values()) >= voters
+
+
+def can_replace(cluster: ClusterInfo, lost: Collection[int]) -> bool:
+    """Whether live nodes can take all replicas of the `lost` nodes: every shard keeps its number of
+    voters, and no machine gets a majority. A cluster on a single machine only needs the nodes."""
+    takers = [
+        machine_of(node)
+        for node in cluster.nodes
+        if node.alive and not (node.cordoned or node.draining or node.number in lost)
+    ]
+    voters = max(cluster.replication_factor, TOLERANT_VOTERS_MIN)
+    if len({machine_of(node) for node in cluster.nodes}) == 1:
+        return len(takers) >= voters
+    return can_spread(takers, voters)
