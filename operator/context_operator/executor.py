@@ -19,7 +19,13 @@ from context_operator.resources.spec import Cluster, parse_duration_s
 
 logger = logging.getLogger("contextstore.operator")
 
-FENCED = (steps.SetReplicas, steps.DeletePod, steps.DeleteVolume, steps.TransferLeaders)
+FENCED = (
+    steps.SetReplicas,
+    steps.DeletePod,
+    steps.DeleteVolume,
+    steps.RequestReplace,
+    steps.TransferLeaders,
+)
 """Steps that may change only Kubernetes objects, so that no node would refuse them from a replaced
 operator."""
 
@@ -86,10 +92,12 @@ class Executor:
                 outcome = await self._move(cluster, step, admin, outcome)
             case steps.TransferLeaders() if admin is not None:
                 await self._hand_over(cluster, step, observed, admin)
-            case steps.DeletePod(ordinal, uid):
-                await self._delete_pod(cluster, ordinal, uid)
-            case steps.DeleteVolume(ordinal):
-                await self._give_up_volume(cluster, ordinal)
+            case steps.DeletePod(ordinal, uid, is_forced):
+                await self._delete_pod(cluster, ordinal, uid, is_forced=is_forced)
+            case steps.DeleteVolume(ordinal, is_forced):
+                await self._give_up_volume(cluster, ordinal, is_forced=is_forced)
+            case steps.RequestReplace(ordinal):
+                await self._annotate(cluster, str(ordinal))
         await self._crash(type(step).__name__)
         return outcome
 
@@ -97,7 +105,12 @@ class Executor:
         self, cluster: Cluster, step: steps.Move, admin: OperatorAdmin, outcome: ReconcileOutcome
     ) -> ReconcileOutcome:
         moves_max = cluster.spec.rebalance.max_concurrent_moves
-        moved = await balancer.turn(admin, moves_max, only_needed=not step.balances)
+        moved = await balancer.turn(
+            admin,
+            moves_max,
+            only_needed=not step.balances,
+            repair_after_s=cluster.spec.repair_after_s,
+        )
         if moved is None:
             return outcome
         # The removal of a surplus replica is no move, but the cluster is not balanced before it.
@@ -116,9 +129,13 @@ class Executor:
             return False
         return age_s(before.get("startedAt", ""), self._now()) > timeout_s
 
-    async def _delete_pod(self, cluster: Cluster, ordinal: int, uid: str) -> None:
+    async def _delete_pod(
+        self, cluster: Cluster, ordinal: int, uid: str, *, is_forced: bool = False
+    ) -> None:
         meta = cluster.metadata
-        await self._kube.delete("Pod", meta.namespace, names.pod(meta.name, ordinal), uid)
+        await self._kube.delete(
+            "Pod", meta.namespace, names.pod(meta.name, ordinal), uid, is_forced=is_forced
+        )
 
     async def _hand_over(
         self,
@@ -151,9 +168,12 @@ class Executor:
             elif isinstance(result, BaseException):
                 raise result
 
-    async def _give_up_volume(self, cluster: Cluster, ordinal: int) -> None:
+    async def _give_up_volume(self, cluster: Cluster, ordinal: int, *, is_forced: bool) -> None:
         """Delete the volume and the pod. The annotation first records the uid of the claim: after
-        an interruption, a new claim of the same name must not be deleted."""
+        an interruption, a new claim of the same name must not be deleted.
+
+        Force is safe: if the old pod still runs, it has another volume and another number than the
+        new one, and the cluster removes that number."""
         kube, meta = self._kube, cluster.metadata
         name = names.claim(meta.name, ordinal)
         claim = await kube.get("PersistentVolumeClaim", meta.namespace, name)
@@ -168,8 +188,10 @@ class Executor:
                 "PersistentVolumeClaim", meta.namespace, name, uid if claim is not None else ""
             )
             pod = await kube.get("Pod", meta.namespace, names.pod(meta.name, ordinal))
-            if pod is not None and "deletionTimestamp" not in pod["metadata"]:
-                await self._delete_pod(cluster, ordinal, pod["metadata"]["uid"])
+            if pod is not None and (is_forced or "deletionTimestamp" not in pod["metadata"]):
+                await self._delete_pod(
+                    cluster, ordinal, pod["metadata"]["uid"], is_forced=is_forced
+                )
             if claim is None:
                 await self._annotate(cluster, None)
 

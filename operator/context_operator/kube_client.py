@@ -147,14 +147,18 @@ class KubeClient:
             "PATCH", path, query=query, body=body, content_type="application/merge-patch+json"
         )
 
-    async def delete(self, kind: str, namespace: str, name: str, uid: str = "") -> None:
-        """Delete an object, if it exists and has the given uid (if any). Never forces the
-        deletion."""
+    async def delete(
+        self, kind: str, namespace: str, name: str, uid: str = "", *, is_forced: bool = False
+    ) -> None:
+        """Delete an object, if it exists and has the given uid (if any). With `is_forced` a pod is
+        gone at once, even if it still runs."""
         body: Object = {
             "kind": "DeleteOptions",
             "apiVersion": "v1",
             "propagationPolicy": "Background",
         }
+        if is_forced:
+            body["gracePeriodSeconds"] = 0
         if uid:
             body["preconditions"] = {"uid": uid}
         try:

@@ -112,7 +112,7 @@ class NodeClient:
                 found = await response
                 if found is None or not found[1].nodes:
                     continue
-                if _reached(found[1]) == len(found[1].nodes):
+                if _is_enough(found[1]):
                     return found
                 if best is None or _reached(found[1]) > _reached(best[1]):
                     best = found
@@ -155,6 +155,13 @@ class NodeClient:
 
     async def close(self) -> None:
         await self.keep_only(())
+
+
+def _is_enough(view: ClusterView) -> bool:
+    """Whether no other node can know more. Nodes ask each other for those that they do not reach,
+    so this is also true of a view with a leader of every shard."""
+    is_led = bool(view.shards) and all(shard.leader is not None for shard in view.shards)
+    return is_led or _reached(view) == len(view.nodes)
 
 
 def _reached(view: ClusterView) -> int:

@@ -19,9 +19,11 @@ from context_operator.credentials.entries import Unusable
 from context_operator.credentials.keeper import CredentialKeeper, Kept, Known
 from context_operator.executor import Executor
 from context_operator.kube_client import KubeClient, KubeError
+from context_operator.machine_probe import MachineProbe
 from context_operator.node_client import NodeClient, OperatorAdmin
-from context_operator.planning import health, plan, steps, upgrade, wording
+from context_operator.planning import health, machines, plan, steps, upgrade, wording
 from context_operator.planning.observed import (
+    Desired,
     Observed,
     build_desired,
     build_observed,
@@ -113,6 +115,7 @@ class ClusterReconciler:
         )
         self._policies = PolicyKeeper(self._kube, namespace, name, clock, now)
         self._executor = Executor(self._kube, self._applier, clock, now, environment.crash)
+        self._probe = MachineProbe(self._kube)
         self._reporter = Reporter(self._kube, clock, now)
         self._known: Known | None = None
         self._nodes: NodeClient | None = None
@@ -147,6 +150,11 @@ class ClusterReconciler:
         desired = build_desired(cluster, image, self._replace(cluster))
         observed, admin = await self._observe(known, stateful_set, pods)
         desired, kept_nodes = keep_factor(cluster, desired, observed)
+        if kept is not None and stateful_set is not None:
+            try:
+                observed = await self._with_free_machine(cluster, desired, observed, stateful_set)
+            except KubeError as problem:
+                errors.append(self._refused(problem))
         if kept is not None or desired.paused:
             decision = plan.plan(desired, observed)
         else:
@@ -267,6 +275,13 @@ class ClusterReconciler:
             ),
             admin,
         )
+
+    async def _with_free_machine(
+        self, cluster: Cluster, desired: Desired, observed: Observed, stateful_set: Object
+    ) -> Observed:
+        is_needed = machines.needs_machine(desired, observed) is not None
+        template = stateful_set["spec"]["template"] if is_needed else None
+        return replace(observed, has_free_machine=await self._probe.look(cluster, template))
 
     async def _kept(self, pods: list[Object]) -> int:
         """The number of pods that a StatefulSet needs to include all existing volumes and pods."""

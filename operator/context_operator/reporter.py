@@ -9,7 +9,7 @@ from context_node import __version__
 from context_node.config.settings import Settings
 from context_node.config.sources import specs
 from context_operator.kube_client import KubeClient, KubeError
-from context_operator.planning import archive_health, upgrade
+from context_operator.planning import archive_health, machine_status, upgrade
 from context_operator.planning.health import ENDING, RECOVERING
 from context_operator.planning.observed import Desired, Observed
 from context_operator.planning.status import build_status
@@ -70,6 +70,7 @@ class Reporter:
             await self._report_unknown_settings(cluster)
         before = cluster.status.get("conditions") or []
         await self._report_state(cluster, before, status["conditions"])
+        await self._report_majority(cluster, before, status["conditions"])
         await self._report_step(cluster, outcome.decision)
         await self._report_rejection(cluster, outcome.decision)
         if (event := self._archive.event(before, status["conditions"])) is not None:
@@ -99,10 +100,25 @@ class Reporter:
                 self._step = sentence
                 await self.event(cluster, kind, reason, sentence)
 
+    async def _report_majority(
+        self, cluster: Cluster, before: list[Object], conditions: list[Object]
+    ) -> None:
+        """A warning when a machine begins to hold a majority."""
+        old, new = (
+            [
+                one["message"]
+                for one in some
+                if (one["type"], one["reason"]) == (machine_status.KIND, machine_status.MAJORITY)
+            ]
+            for some in (before, conditions)
+        )
+        if new and not old:
+            await self.event(cluster, "Warning", machine_status.MAJORITY, new[0])
+
     async def _report_step(self, cluster: Cluster, decision: Decision) -> None:
-        """An event when a pod, volume or member is removed."""
+        """An event when a pod, volume or member is removed, and for a repair."""
         is_removal = isinstance(decision.step, DeletePod | DeleteVolume | RemoveNodes)
-        if is_removal and decision.sentence != self._step:
+        if (is_removal or decision.operation == "Repair") and decision.sentence != self._step:
             self._step = decision.sentence
             await self.event(cluster, "Normal", decision.operation, decision.sentence)
 

@@ -136,6 +136,11 @@ def test_the_kubectl_plugin_runs_commands_in_a_ready_pod(
     assert plugin("list", "demo").returncode == 0
     down = plugin("status", "down")
     assert down.returncode == 1 and "down  0/3" in down.stderr and "No pod of down" in down.stderr
+    for pod in ("demo-2", "2"):
+        assert plugin("replace", "demo", pod).returncode == 0
+        last = (tmp_path / "calls").read_text().splitlines()[-1]
+        assert last == "kubectl annotate contextcluster demo contextstore.dev/replace=2"
+    assert plugin("replace", "demo", "other-2").stderr.startswith("Error: other-2 is no pod")
     for wrong in (("status",), ("remove", "demo"), ("status", "demo", "-n")):
         assert plugin(*wrong).stderr.startswith("Error: ")
     assert "Usage" in plugin("--help").stdout

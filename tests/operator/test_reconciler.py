@@ -54,7 +54,7 @@ def test_a_cluster_can_be_created_and_changed_and_always_has_all_conditions(run:
         assert {one["type"] for one in operator.status["conditions"]} == {
             "Ready", "Available", "Progressing", "Degraded", "Rebalancing", "ScaleAllowed",
             "ArchiveHealthy", "StorageResized", "Paused", "Stalled",
-            "UpgradeFinalized",
+            "UpgradeFinalized", "SurvivesMachineLoss",
         }  # fmt: skip
         assert operator.status["operation"]["type"] == "Bootstrap"
         await whole_life(operator)

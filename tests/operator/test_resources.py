@@ -363,6 +363,7 @@ def test_conditions_exist_from_the_first_reconcile_on_and_keep_their_times() -> 
         "Available",
         "Progressing",
         "Degraded",
+        "SurvivesMachineLoss",
         "Rebalancing",
         "ScaleAllowed",
         "ArchiveHealthy",

@@ -319,7 +319,8 @@ spec:
                       message: config names settings as docs/reference/settings.md does, in small letters with underscores
                     - rule: >-
                         self.all(name, !(name in ['host', 'port', 'data_dir', 'node_name', 'shards', 'cluster_secret', 'cluster_secret_file',
-                        'cluster_id', 'peer_host', 'peer_port', 'peer_address', 'join', 'zone', 'rebalance', 'renew_removed', 'api_keys',
+                        'cluster_id', 'peer_host', 'peer_port', 'peer_address', 'join', 'zone', 'machine', 'rebalance', 'repair_after_s',
+                        'renew_removed', 'api_keys',
                         'api_keys_file', 'tls_cert_file', 'tls_key_file', 'peer_tls_cert_file', 'peer_tls_key_file',
                         'peer_tls_ca_file', 'archive_postgres',
                         'archive_postgres_file', 'open', 'log_format', 'drain_s']))
@@ -345,6 +346,26 @@ spec:
                       default: 4
                       minimum: 1
                       maximum: 64
+                repair:
+                  description: What happens when a node stays unreachable, as after the loss of its machine.
+                  type: object
+                  default: {}
+                  properties:
+                    after:
+                      description: >-
+                        Time after which its replicas are copied to live nodes, unless a machine would
+                        then hold a majority. 0s turns the repair off.
+                      type: string
+                      default: 10m
+                      minLength: 2
+                      maxLength: 16
+                      pattern: '^([0-9]+h)?([0-9]+m)?([0-9]+s)?$'
+                    replaceVolumes:
+                      description: >-
+                        Whether a pod of a lost machine starts on a free machine if no live node can
+                        take its replicas. Its volume claim is deleted, and the other nodes fill the new one.
+                      type: boolean
+                      default: true
                 scaleDown:
                   description: Removal of nodes.
                   type: object
@@ -542,6 +563,7 @@ spec:
                       name: {type: string, description: Name of the pod.}
                       number: {type: integer, format: int64, description: Number in the cluster. A new volume gets a new number.}
                       zone: {type: string, description: Failure zone.}
+                      machine: {type: string, description: Kubernetes node on which it ran last.}
                       state: {type: string, description: "ready, starting or unreachable; also draining, cordoned, or a condition such as disk full."}
                       version: {type: string, description: Version of the node.}
                       replicas: {type: integer, format: int32, description: Number of replicas.}
@@ -561,7 +583,7 @@ spec:
                   type: object
                   nullable: true
                   properties:
-                    type: {type: string, description: "Bootstrap, ScaleUp, ScaleDown, Rebalance, RollingUpdate or Replace."}
+                    type: {type: string, description: "Bootstrap, ScaleUp, ScaleDown, Rebalance, RollingUpdate, Replace or Repair."}
                     target: {type: string, description: Affected pods.}
                     step: {type: string, description: "Last step, or what the operator waits for."}
                     startedAt: {type: string, format: date-time, description: Start time.}
@@ -581,7 +603,7 @@ spec:
                     caConfigMap: {type: string, description: "ConfigMap with the authority that clients should trust, if TLS is on."}
                 conditions:
                   description: >-
-                    Ready, Available, Progressing, Degraded, Stalled, Rebalancing, ScaleAllowed,
+                    Ready, Available, Progressing, Degraded, Stalled, SurvivesMachineLoss, Rebalancing, ScaleAllowed,
                     ArchiveHealthy, StorageResized, UpgradeFinalized and Paused. All are present from the first reconcile on.
                   type: array
                   x-kubernetes-list-type: map

@@ -5,6 +5,7 @@ that was ready stays ready through gaps of some seconds that no client may notic
 """
 
 from context_operator.planning import wording
+from context_operator.planning.machine_status import LOST
 from context_operator.planning.observed import Desired, Observed
 from context_operator.planning.shortfall import LACKS, SILENCE, find_shortfall
 from context_operator.planning.steps import Diagnosis, ReconcileOutcome
@@ -51,7 +52,11 @@ def fault(cluster: Cluster, observed: Observed, outcome: ReconcileOutcome) -> Di
     lack = find_shortfall(observed)
     if lack is not None:
         was = find_condition(cluster, "Degraded")
-        is_recovering = was.get("status") == "True" and was.get("reason") in (*LACKS, RECOVERING)
+        is_recovering = was.get("status") == "True" and was.get("reason") in (
+            *LACKS,
+            LOST,
+            RECOVERING,
+        )
         is_expected = _is_expected(lack, observed, outcome)
         if is_recovering or not is_expected:
             # The loss first, then the reason why it is not repaired.

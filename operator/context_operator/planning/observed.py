@@ -15,6 +15,8 @@ from context_operator.resources.statefulset import restart_hash
 UNSCHEDULABLE = "Unschedulable"
 NORMAL_WAITS = ("ContainerCreating", "PodInitializing")
 ERROR_CHARS_MAX = 300
+VOLUME_ELSEWHERE = ("volume node affinity conflict", "PersistentVolume's node affinity")
+MACHINE_BUSY = ("were unschedulable", "Insufficient", "Too many pods")
 
 START_S = 300.0
 """Normal time for the start of a pod. A node with much data reads its log first."""
@@ -39,6 +41,10 @@ class Desired:
     paused: bool = False
     replace: int | None = None
     """The ordinal of a pod whose volume is to be given up; -1 if the wish names no pod."""
+    repair_after_s: float = 0.0
+    """Time after which the replicas of an unreachable node are replaced; 0: never."""
+    replaces_volumes: bool = False
+    """Whether a repair may give up the volume of a pod."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +65,12 @@ class Pod:
     """Whether it starts or stops, within the normal time for that."""
     is_tls: bool = False
     """Whether it serves clients with TLS."""
+    is_machine_lost: bool = False
+    """Whether its machine no longer reports to Kubernetes."""
+    is_volume_stranded: bool = False
+    """Whether it cannot be scheduled because no machine that reaches its volume is left."""
+    staying: str = ""
+    """Its annotation `names.STAYING`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +88,8 @@ class Observed:
     kept: int = 0
     """Number of pods that would use every existing volume and pod. Known only without a
     StatefulSet."""
+    has_free_machine: bool = False
+    """Whether `machine_probe.py` has found one."""
 
 
 def build_desired(cluster: Cluster, image: str, replace: int | None) -> Desired:
@@ -89,6 +103,8 @@ def build_desired(cluster: Cluster, image: str, replace: int | None) -> Desired:
         rolls=spec.update_strategy.type == "RollingUpdate",
         paused=spec.paused,
         replace=replace,
+        repair_after_s=spec.repair_after_s,
+        replaces_volumes=spec.repair.replace_volumes,
     )
 
 
@@ -151,6 +167,7 @@ def parse_pod(
     own = self_views.get(ordinal)
     conditions = {one["type"]: one for one in status.get("conditions") or []}
     error = _error(status, conditions)
+    is_restarting = _is_restarting(meta, status, conditions, now, error)
     return Pod(
         ordinal=ordinal,
         uid=meta["uid"],
@@ -161,7 +178,28 @@ def parse_pod(
         cluster_id="" if own is None else own.cluster_id,
         error=error,
         is_tls=has_tls(meta),
-        is_restarting=_is_restarting(meta, status, conditions, now, error),
+        is_restarting=is_restarting,
+        is_machine_lost=_is_machine_lost(meta, conditions, now),
+        is_volume_stranded=not is_restarting and _is_volume_stranded(conditions),
+        staying=(meta.get("annotations") or {}).get(names.STAYING, ""),
+    )
+
+
+def _is_machine_lost(meta: Object, conditions: Mapping[str, Object], now: str) -> bool:
+    is_ready, has_run = (
+        conditions.get(kind, {}).get("status") == "True" for kind in ("Ready", "ContainersReady")
+    )
+    # Kubernetes leaves the last report of the containers. `deletionTimestamp` is the end of the
+    # grace period.
+    is_overdue = age_s(meta.get("deletionTimestamp", now), now) >= STOP_LATE_S
+    return (has_run and not is_ready) or is_overdue
+
+
+def _is_volume_stranded(conditions: Mapping[str, Object]) -> bool:
+    """Only the scheduler's message says it. A cordoned or full machine is not lost."""
+    said = conditions.get("PodScheduled", {}).get("message", "")
+    return any(one in said for one in VOLUME_ELSEWHERE) and not any(
+        one in said for one in MACHINE_BUSY
     )
 
 
@@ -171,15 +209,11 @@ def _is_restarting(
     age = age_s(meta.get("creationTimestamp", now), now)
     if error:
         return error.startswith(UNSCHEDULABLE) and age < SCHEDULE_S
-    is_ready, has_run = (
-        conditions.get(kind, {}).get("status") == "True" for kind in ("Ready", "ContainersReady")
-    )
-    if has_run and not is_ready:
-        # Kubernetes lost the machine, and left the last report of its containers.
+    if _is_machine_lost(meta, conditions, now):
         return False
     if "deletionTimestamp" in meta:
-        # The time is the end of the grace period.
-        return age_s(meta["deletionTimestamp"], now) < STOP_LATE_S
+        return True
+    is_ready = conditions.get("Ready", {}).get("status") == "True"
     has_crashed = any(one.get("restartCount") for one in status.get("containerStatuses") or [])
     return (
         not is_ready
@@ -276,19 +310,47 @@ def members_by_ordinal(observed: Observed) -> dict[int, NodeView]:
     }
 
 
+def holds_replicas(view: ClusterView, number: int) -> bool:
+    """Whether a member has a replica of any shard, including the system group."""
+    return any(one.node == number for shard in view.shards for one in shard.replicas)
+
+
+def stranded_members(observed: Observed) -> dict[int, NodeView]:
+    """By ordinal: the members that do not respond because their machine is lost."""
+    members = members_by_ordinal(observed)
+    return {
+        pod.ordinal: node
+        for pod in observed.pods
+        if (pod.is_machine_lost or pod.is_volume_stranded)
+        and (node := members.get(pod.ordinal)) is not None
+        and not node.is_alive
+    }
+
+
+def vacated(observed: Observed) -> set[int]:
+    """The ordinals of stranded members without replicas. No step waits for their pods. A pod that
+    fails for another reason is never among them, so bad settings reach no further pod."""
+    view = observed.view
+    return {
+        ordinal
+        for ordinal, node in stranded_members(observed).items()
+        if view is not None and not holds_replicas(view, node.number)
+    }
+
+
 def is_complete(observed: Observed) -> bool:
-    """Whether a pod may be stopped: every pod is ready, every member responds, and every shard has
-    a leader and all its replicas."""
-    view, size = observed.view, observed.set_replicas
+    """Whether a pod may be stopped: every pod is ready and every member responds, unless it is
+    `vacated`, and every shard has a leader and all its replicas."""
+    view, size, excused = observed.view, observed.set_replicas, vacated(observed)
     pods = [pod for pod in observed.pods if pod.ordinal < (size or 0)]
     return (
         view is not None
         and len(pods) == size
-        and all(pod.is_ready and not pod.is_deleting for pod in pods)
+        and all(pod.ordinal in excused or (pod.is_ready and not pod.is_deleting) for pod in pods)
         and all(
             node.is_alive and node.is_ready
             for node in view.nodes
-            if node.number in observed.ordinals
+            if node.number in observed.ordinals and observed.ordinals[node.number] not in excused
         )
         and has_healthy_shards(view)
     )

@@ -8,6 +8,7 @@ stopped.
   volumes.
 - A running pod is restarted only while all other pods are ready and all shards are complete.
 - A pod or volume is removed only when the shards are complete without it.
+- A pod is deleted by force only if its machine is lost and its member is given up.
 - Missing responses count as unsafe: without a view of the cluster, no step is taken that could cost
   a replica.
 """

@@ -3,10 +3,16 @@
 from collections.abc import Iterable
 from dataclasses import replace
 
-from context_node.health.cluster_view import ClusterView, NodeView, ShardView
+from context_node.health.cluster_view import ClusterView, NodeView
 from context_node.placement.planner import largest_odd
-from context_operator.planning import wording
-from context_operator.planning.observed import Desired, Observed, is_complete, members_by_ordinal
+from context_operator.planning import machines, wording
+from context_operator.planning.observed import (
+    Desired,
+    Observed,
+    is_complete,
+    members_by_ordinal,
+    vacated,
+)
 from context_operator.planning.scaling import smallest_size
 from context_operator.planning.shortfall import find_shortfall
 from context_operator.planning.steps import (
@@ -54,6 +60,8 @@ class RunningCluster:
             self._superseded,
             self._undrain,
             self._replace,
+            lambda: machines.release_surplus(self._observed),
+            lambda: machines.repair(self._desired, self._observed, self._view),
             self._shrink,
             self._move_needed,
             self._roll,
@@ -72,7 +80,12 @@ class RunningCluster:
     def _with_rejection(decision: Decision, refused: Decision | None) -> Decision:
         if refused is None:
             return decision
-        return replace(decision, rejection=refused.rejection, refused_operation=refused.operation)
+        return replace(
+            decision,
+            rejection=refused.rejection,
+            refused_operation=refused.operation,
+            stall=decision.stall or refused.stall,
+        )
 
     def _grow(self) -> Decision | None:
         if self._desired.replicas <= self._size:
@@ -111,7 +124,7 @@ class RunningCluster:
             else [
                 shard.shard
                 for shard in self._view.shards
-                if not _is_safe_without(shard, member.number)
+                if not machines.is_safe_without(shard, member.number, is_alive=member.is_alive)
             ]
         )
         name = f"pod {ordinal}"
@@ -124,6 +137,13 @@ class RunningCluster:
             return Decision(
                 Wait(), "Replace", name, sentence, Diagnosis("UnderReplicated", sentence)
             )
+        is_lost = ordinal in self._pods and self._pods[ordinal].is_machine_lost
+        if is_lost and member is not None and member.is_alive:
+            sentence = (
+                f"The volume of {name} stays for now: machine {member.machine} does not report to"
+                " Kubernetes, but its node still runs. Repair the machine, or power it off."
+            )
+            return Decision(Wait(), "Replace", name, sentence, Diagnosis("StillRunning", sentence))
         if transfers := self._transfers(ordinal):
             return Decision(
                 TransferLeaders(ordinal, transfers),
@@ -131,7 +151,8 @@ class RunningCluster:
                 name,
                 _moving_leaders(name, transfers),
             )
-        return Decision(DeleteVolume(ordinal), "Replace", name, f"Deleting the volume of {name}.")
+        step = DeleteVolume(ordinal, is_forced=is_lost)
+        return Decision(step, "Replace", name, f"Deleting the volume of {name}.")
 
     def _superseded(self) -> Decision | None:
         """Replace members whose volume is gone: another member has their name, or their pod was
@@ -163,15 +184,19 @@ class RunningCluster:
         if newer.number != node.number:
             return newer.is_alive
         # While its pod exists, the member may return with its volume.
-        return ordinal >= self._size and ordinal not in self._pods
+        pod = self._pods.get(ordinal)
+        return ordinal >= self._size and (pod is None or pod.is_machine_lost)
 
     # --- scaling down -------------------------------------------------------------------------
 
     def _undrain(self) -> Decision | None:
+        moving = machines.pod_to_move(self._desired, self._observed)
         back = tuple(
             node.number
             for ordinal, node in self._current.items()
-            if ordinal < self._desired.replicas and node.draining
+            if ordinal < self._desired.replicas
+            and node.draining
+            and (moving is None or moving.ordinal != ordinal)
         )
         if not back:
             return None
@@ -204,6 +229,8 @@ class RunningCluster:
                 return Decision(
                     Wait(), "ScaleDown", target, sentence, Diagnosis("RebalanceDisabled", sentence)
                 )
+            if first := machines.spread(self._desired, self._observed, self._view):
+                return first
             return Decision(
                 MarkNodes(staying, True), "ScaleDown", target, f"Moving all replicas off {target}."
             )
@@ -276,12 +303,14 @@ class RunningCluster:
     # --- outdated pods ------------------------------------------------------------------------
 
     def _roll(self) -> Decision | None:
+        excused = vacated(self._observed)
+        pods = [pod for pod in self._observed.pods if pod.ordinal not in excused]
         outdated = [
             pod
-            for pod in self._observed.pods
+            for pod in pods
             if pod.restart_hash != self._desired.restart_hash and pod.ordinal < self._size
         ]
-        unavailable = [pod for pod in self._observed.pods if pod.is_deleting or not pod.is_ready]
+        unavailable = [pod for pod in pods if pod.is_deleting or not pod.is_ready]
         missing = [ordinal for ordinal in range(self._size) if ordinal not in self._pods]
         if not outdated:
             return None
@@ -378,17 +407,3 @@ class RunningCluster:
 
 def _moving_leaders(pod: str, transfers: tuple[tuple[int, int], ...]) -> str:
     return f"Moving {wording.count(len(transfers), 'leader')} off {pod}."
-
-
-def _is_safe_without(shard: ShardView, number: int) -> bool:
-    """Whether the shard does not need this member: it has a leader, and the other voters are a
-    majority and caught up."""
-    voters = [one for one in shard.replicas if one.is_voter]
-    if all(one.node != number for one in voters):
-        return True
-    others = [one for one in voters if one.node != number]
-    return (
-        shard.leader is not None
-        and all(one.is_caught_up for one in others)
-        and 2 * len(others) > len(voters)
-    )

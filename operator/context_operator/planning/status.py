@@ -10,7 +10,7 @@ from typing import Any
 
 from context_node.health.cluster_view import NodeView
 from context_node.health.conditions import ABSENT
-from context_operator.planning import archive_health, health, upgrade, wording
+from context_operator.planning import archive_health, health, machine_status, upgrade, wording
 from context_operator.planning.observed import Desired, Observed, offers_tls
 from context_operator.planning.scaling import KEEPS_FACTOR, smallest_size
 from context_operator.planning.shortfall import SILENCE, find_shortfall
@@ -27,6 +27,7 @@ def build_status(
     pods = [pod for pod in observed.pods if not pod.is_deleting]
     ready = sum(pod.is_ready for pod in pods)
     fault = health.fault(cluster, observed, outcome)
+    fault = machine_status.with_lost_machines(fault, cluster, desired, observed)
     stall = health.stall(outcome)
     pending = health.pending(cluster, desired, observed, outcome)
     operation = _operation(cluster, outcome, pending, now)
@@ -51,6 +52,7 @@ def build_status(
                 ("Progressing", *_progressing(outcome, operation)),
                 ("Degraded", fault is not None, *(fault or ("AsExpected", ""))),
                 ("Stalled", stall is not None, *(stall or ("AsExpected", ""))),
+                (machine_status.KIND, *machine_status.condition(cluster, observed)),
                 ("Rebalancing", *_rebalancing(outcome)),
                 ("ScaleAllowed", *_scale_allowed(desired, observed, outcome)),
                 (archive_health.KIND, *archive_health.condition(cluster, observed)),
@@ -97,6 +99,7 @@ def _member(node: NodeView) -> Object:
         "name": node.name,
         "number": node.number,
         "zone": node.zone,
+        "machine": node.machine,
         "state": ", ".join([state, *conditions, *(mark for mark, is_set in marks if is_set)]),
         "version": node.version,
         "replicas": node.replicas,

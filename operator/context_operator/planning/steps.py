@@ -72,11 +72,21 @@ class DeletePod:
 
     ordinal: int
     uid: str
+    is_forced: bool = False
+    """Whether Kubernetes does not wait until the pod's machine confirms its end."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeleteVolume:
-    """Delete the volume claim of a pod, then the pod."""
+    """Delete the volume claim of a pod, then the pod. `is_forced` as in `DeletePod`."""
+
+    ordinal: int
+    is_forced: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RequestReplace:
+    """Set the annotation that replaces the volume of a pod, as a user would."""
 
     ordinal: int
 
@@ -93,6 +103,7 @@ Step = (
     | TransferLeaders
     | DeletePod
     | DeleteVolume
+    | RequestReplace
 )
 
 

@@ -34,6 +34,8 @@ FILES = f"{GROUP}/files"
 at once, not after a minute."""
 WOKEN = f"{GROUP}/woken"
 """Annotation of a StatefulSet: the time at which it lacked a pod for too long."""
+STAYING = f"{GROUP}/staying"
+"""Annotation of a pod that was scheduled during a scale-down: the number of pods that stay."""
 REPLACE = f"{GROUP}/replace"
 """Annotation of a cluster: the ordinal of a pod whose volume should be replaced."""
 RESTARTED_AT = f"{GROUP}/restartedAt"
@@ -134,6 +136,11 @@ def pull_secret(cluster: str, original: str) -> str:
 
 def pod(cluster: str, ordinal: int) -> str:
     return f"{cluster}-{ordinal}"
+
+
+def probe(cluster: str) -> str:
+    """The pod that searches a free machine."""
+    return f"{cluster}-probe"
 
 
 def claim(cluster: str, ordinal: int) -> str:

@@ -100,6 +100,11 @@ class Rebalance(_SpecPart, frozen=True, rename="camel", kw_only=True):
     max_concurrent_moves: int = 4
 
 
+class Repair(_SpecPart, frozen=True, rename="camel", kw_only=True):
+    after: str = "10m"
+    replace_volumes: bool = True
+
+
 class ScaleDown(_SpecPart, frozen=True, rename="camel", kw_only=True):
     drain_timeout: str = "30m"
 
@@ -162,6 +167,7 @@ class ClusterSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     limits: Limits = Limits()
     config: dict[str, str] = {}
     rebalance: Rebalance = Rebalance()
+    repair: Repair = Repair()
     scale_down: ScaleDown = ScaleDown()
     update_strategy: UpdateStrategy = UpdateStrategy()
     paused: bool = False
@@ -180,6 +186,11 @@ class ClusterSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     @property
     def is_tls(self) -> bool:
         return self.tls.mode != "Disabled"
+
+    @property
+    def repair_after_s(self) -> int:
+        """Time after which the replicas of an unreachable node are replaced; 0: never."""
+        return 0 if self.rebalance.mode == "Disabled" else parse_duration_s(self.repair.after)
 
     @property
     def factor(self) -> int:

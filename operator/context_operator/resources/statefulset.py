@@ -36,6 +36,9 @@ def stateful_set(cluster: Cluster, chosen: Chosen) -> Object:
     }
     if spec.storage.storage_class_name is not None:
         claim["storageClassName"] = spec.storage.storage_class_name
+    template = pod_template(cluster, chosen.image, assigns_user=chosen.assigns_user)
+    if chosen.replicas > spec.replicas:
+        template = during_scale_down(cluster, template, chosen.replicas)
     return {
         "apiVersion": "apps/v1",
         "kind": "StatefulSet",
@@ -50,7 +53,7 @@ def stateful_set(cluster: Cluster, chosen: Chosen) -> Object:
                 "whenScaled": retention.when_scaled,
             },
             "selector": {"matchLabels": names.selector(meta.name)},
-            "template": pod_template(cluster, chosen.image, assigns_user=chosen.assigns_user),
+            "template": template,
             "volumeClaimTemplates": [
                 {
                     "metadata": {"name": names.DATA_VOLUME, "labels": names.selector(meta.name)},
@@ -150,8 +153,7 @@ def pod_template(cluster: Cluster, image: str, *, assigns_user: bool = False) ->
             *archive_volume(cluster),
             *template.volumes,
         ],
-        "topologySpreadConstraints": spec.topology_spread_constraints or spread(meta.name),
-        "affinity": spec.affinity or apart(meta.name),
+        **placement(cluster, {"matchLabels": names.selector(meta.name)}),
     }
     optional = {
         "imagePullSecrets": spec.image_pull_secrets,
@@ -224,6 +226,10 @@ def container(cluster: Cluster, image: str) -> Object:
             "value": f"{names.SECRET_DIR}/{names.SECRET_FILE}",
         },
         {"name": "CONTEXTSTORE_COMPACTOR_KEYS_DIR", "value": names.COMPACTOR_KEYS_DIR},
+        {
+            "name": "CONTEXTSTORE_MACHINE",
+            "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}},
+        },
         # The zone of the pod's machine, if the label was copied to the pod (Kubernetes 1.35 does
         # that).
         {
@@ -286,7 +292,32 @@ def container(cluster: Cluster, image: str) -> Object:
     }
 
 
-def spread(cluster: str) -> list[Object]:
+def during_scale_down(cluster: Cluster, template: Object, size: int) -> Object:
+    """The template while the set still has `size` pods. The scheduler ignores those that leave, so
+    a pod that restarts can take the machine of one."""
+    name, staying = cluster.metadata.name, cluster.spec.replicas
+    leaving = {
+        "key": "statefulset.kubernetes.io/pod-name",
+        "operator": "NotIn",
+        "values": [names.pod(name, ordinal) for ordinal in range(staying, size)],
+    }
+    selector = {"matchLabels": names.selector(name), "matchExpressions": [leaving]}
+    annotations = {**template["metadata"]["annotations"], names.STAYING: str(staying)}
+    return {
+        "metadata": {**template["metadata"], "annotations": annotations},
+        "spec": {**template["spec"], **placement(cluster, selector)},
+    }
+
+
+def placement(cluster: Cluster, selector: Object) -> Object:
+    """The user's rules for the scheduler. By default a pod avoids the pods of `selector`."""
+    return {
+        "topologySpreadConstraints": cluster.spec.topology_spread_constraints or spread(selector),
+        "affinity": cluster.spec.affinity or apart(selector),
+    }
+
+
+def spread(selector: Object) -> list[Object]:
     """Spread pods evenly over zones and machines if possible. It is only a preference, because a
     volume may bind a pod to its machine."""
     return [
@@ -294,18 +325,15 @@ def spread(cluster: str) -> list[Object]:
             "maxSkew": 1,
             "topologyKey": key,
             "whenUnsatisfiable": "ScheduleAnyway",
-            "labelSelector": {"matchLabels": names.selector(cluster)},
+            "labelSelector": selector,
         }
         for key in ("topology.kubernetes.io/zone", "kubernetes.io/hostname")
     ]
 
 
-def apart(cluster: str) -> Object:
+def apart(selector: Object) -> Object:
     """Prefer different machines for the pods."""
-    term = {
-        "topologyKey": "kubernetes.io/hostname",
-        "labelSelector": {"matchLabels": names.selector(cluster)},
-    }
+    term = {"topologyKey": "kubernetes.io/hostname", "labelSelector": selector}
     return {
         "podAntiAffinity": {
             "preferredDuringSchedulingIgnoredDuringExecution": [

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from context_node.admin.balancer import shards_in_need
+from context_node.admin.repair import with_repairs
 from context_node.health.cluster_view import (
     ArchiveView,
     ClusterView,
@@ -47,6 +48,7 @@ class World:
     shards: dict[int, tuple[int, dict[int, bool]]] = field(default_factory=dict)
     """By shard: the leader's member number, and for each member with a replica whether it votes."""
     factor: int = 3
+    repair_after_s: float = 0.0
     archives: dict[int, ArchiveView] = field(default_factory=dict)
     """The archive health that each ordinal's node reports."""
 
@@ -219,6 +221,7 @@ class World:
     def move(self, balances: bool, moves_max: int) -> None:
         view = self.view()
         assert view is not None
+        view = with_repairs(view, self.repair_after_s)
         needing = set(self.shards) if balances else shards_in_need(view)
         steps = [
             step

@@ -1,0 +1,44 @@
+"""Finds out whether a free machine could run a node, by letting Kubernetes schedule a pod.
+
+The scheduler knows taints, selectors and free resources, so the operator needs no right to read
+machines. A probe that stays pending also makes a cluster autoscaler add a machine.
+"""
+
+from context_operator.kube_client import KubeClient
+from context_operator.resources import names
+from context_operator.resources.probe import probe_pod
+from context_operator.resources.spec import Cluster, Object
+
+
+class MachineProbe:
+    """The probe of one cluster. Its pod exists only while an answer is wanted."""
+
+    def __init__(self, kube: KubeClient) -> None:
+        self._kube = kube
+        self._may_exist = True
+
+    async def look(self, cluster: Cluster, template: Object | None) -> bool:
+        """Whether a pod of this template has started on a machine without a pod of the cluster.
+        None ends the search. Raises `KubeError`."""
+        if template is None and not self._may_exist:
+            return False
+        meta = cluster.metadata
+        at = "Pod", meta.namespace, names.probe(meta.name)
+        found = await self._kube.get(*at)
+        wanted = None if template is None else probe_pod(cluster, template)
+        self._may_exist = wanted is not None or found is not None
+        if found is None:
+            if wanted is not None:
+                await self._kube.create(wanted)
+            return False
+        if meta.uid not in [one["uid"] for one in found["metadata"].get("ownerReferences") or []]:
+            return False
+        phase = (found.get("status") or {}).get("phase")
+        if wanted is None or phase == "Failed" or _settings(found) != _settings(wanted):
+            await self._kube.delete(*at, found["metadata"]["uid"])
+            return False
+        return phase in ("Running", "Succeeded")
+
+
+def _settings(pod: Object) -> str:
+    return str((pod["metadata"].get("annotations") or {}).get(names.RESTART_HASH))

@@ -1,0 +1,156 @@
+"""Decides what to do about lost machines, and about machines with too many pods.
+
+The replicas of a lost node are copied to live nodes if those can take them (`admin/repair.py`).
+Otherwise its pod starts again with an empty volume, but only when a free machine was found: until
+then the old volume is the best chance of a full set of replicas.
+"""
+
+from collections import Counter
+
+from context_node.admin.repair import lost_nodes, repaired_nodes
+from context_node.health.cluster_view import ClusterView, ShardView
+from context_node.placement.machines import TOLERANT_VOTERS_MIN, can_spread
+from context_operator.planning.observed import (
+    Desired,
+    Observed,
+    Pod,
+    holds_replicas,
+    is_complete,
+    members_by_ordinal,
+    stranded_members,
+)
+from context_operator.planning.steps import (
+    Decision,
+    DeletePod,
+    Diagnosis,
+    MarkNodes,
+    Move,
+    RequestReplace,
+    Wait,
+)
+from context_operator.resources.names import REPLACE
+
+
+def repair(desired: Desired, observed: Observed, view: ClusterView) -> Decision | None:
+    """The next step that restores the replicas of lost nodes."""
+    repaired = repaired_nodes(view, desired.repair_after_s)
+    if lost := [n for n in view.nodes if n.number in repaired and holds_replicas(view, n.number)]:
+        names = ", ".join(f"{n.name} on {n.machine}" if n.machine else n.name for n in lost)
+        sentence = f"Copying the replicas of {names} to other nodes."
+        return Decision(Move(balances=False), "Repair", names, sentence)
+    ordinal = needs_machine(desired, observed)
+    if ordinal is None or not observed.has_free_machine:
+        return None
+    machine = members_by_ordinal(observed)[ordinal].machine
+    sentence = f"Machine {machine} is lost; pod {ordinal} gets a new volume on a free machine."
+    return Decision(RequestReplace(ordinal), "Repair", f"pod {ordinal}", sentence)
+
+
+def needs_machine(desired: Desired, observed: Observed) -> int | None:
+    """The ordinal of a pod of a lost machine that should start on a free one, without its volume.
+
+    Only while nothing else is wrong or under way, and every shard has a leader.
+    """
+    view, after_s = observed.view, desired.repair_after_s
+    if view is None or not desired.replaces_volumes or desired.replace is not None:
+        return None
+    if repaired_nodes(view, after_s) or any(shard.leader is None for shard in view.shards):
+        return None
+    members, stranded = members_by_ordinal(observed), stranded_members(observed)
+    up = {ordinal for ordinal, node in members.items() if node.is_alive and node.is_ready}
+    if set(range(observed.set_replicas or 0)) - up - stranded.keys():
+        return None
+    lost = lost_nodes(view, after_s)
+    return min(
+        (
+            ordinal
+            for ordinal, node in stranded.items()
+            if ordinal < desired.replicas
+            and node.number in lost
+            and holds_replicas(view, node.number)
+            and all(is_safe_without(shard, node.number, is_alive=False) for shard in view.shards)
+        ),
+        default=None,
+    )
+
+
+def is_safe_without(shard: ShardView, number: int, *, is_alive: bool) -> bool:
+    """Whether the shard does not need this member: it has a leader, and a majority is caught up
+    without the member. A live member also waits for all other voters."""
+    voters = [one for one in shard.replicas if one.is_voter]
+    if all(one.node != number for one in voters):
+        # No voter is known if all are unreachable, so the member may be one.
+        return bool(voters)
+    caught_up = sum(one.is_caught_up for one in voters if one.node != number)
+    return (
+        shard.leader is not None
+        and 2 * caught_up > len(voters)
+        and (not is_alive or caught_up == len(voters) - 1)
+    )
+
+
+def release_surplus(observed: Observed) -> Decision | None:
+    """Delete a scaled-down pod whose lost machine cannot confirm its end. Its member was removed,
+    so the cluster refuses it if it still runs."""
+    members = members_by_ordinal(observed)
+    for pod in observed.pods:
+        is_surplus = pod.ordinal >= (observed.set_replicas or 0) and pod.ordinal not in members
+        if is_surplus and pod.is_machine_lost:
+            name = f"pod {pod.ordinal}"
+            step = DeletePod(pod.ordinal, pod.uid, is_forced=True)
+            return Decision(step, "ScaleDown", name, f"Deleting {name}, whose machine is lost.")
+    return None
+
+
+def crowded_pod(desired: Desired, observed: Observed) -> Pod | None:
+    """The highest pod of the machine that would get a majority by the scale-down to
+    `desired.replicas`. None if there is none, or if the pods that leave do not prevent it
+    either."""
+    machines = {
+        ordinal: node.machine or node.name
+        for ordinal, node in members_by_ordinal(observed).items()
+        if ordinal < desired.replicas or not node.draining
+    }
+    staying = {ordinal: at for ordinal, at in machines.items() if ordinal < desired.replicas}
+    if (
+        not TOLERANT_VOTERS_MIN <= desired.factor <= len(staying)
+        or can_spread(staying.values(), desired.factor)
+        or not can_spread(machines.values(), desired.factor)
+    ):
+        return None
+    ((fullest, _),) = Counter(staying.values()).most_common(1)
+    return next((pod for pod in observed.pods[::-1] if staying.get(pod.ordinal) == fullest), None)
+
+
+def pod_to_move(desired: Desired, observed: Observed) -> Pod | None:
+    """The `crowded_pod`, unless it has started during this scale-down already."""
+    pod = crowded_pod(desired, observed)
+    return pod if pod and desired.rolls and pod.staying != str(desired.replicas) else None
+
+
+def spread(desired: Desired, observed: Observed, view: ClusterView) -> Decision | None:
+    """The next step that lets a crowded pod take the machine of a pod that leaves. It is drained
+    first, because that machine has replicas of the same shards."""
+    pod = crowded_pod(desired, observed)
+    if pod is None:
+        return None
+    member, name = members_by_ordinal(observed)[pod.ordinal], f"pod {pod.ordinal}"
+    moves = f"Moving {name} off machine {member.machine}, which would hold a majority."
+    is_untried = pod_to_move(desired, observed) is not None
+    if is_untried and member.draining and holds_replicas(view, member.number):
+        return Decision(Move(balances=False), "ScaleDown", name, moves)
+    if not is_complete(observed):
+        waits = f"{moves} This waits until all pods are ready."
+        return Decision(Wait(), "ScaleDown", name, waits, Diagnosis("UnderReplicated", waits))
+    if not is_untried:
+        why = Diagnosis(
+            "MachineMajority",
+            f"After the scale-down, machine {member.machine} would hold a majority of every shard."
+            f" Move {name} to another machine: delete it, or if its volume cannot move, set the"
+            f" annotation {REPLACE}={pod.ordinal}. To accept the risk instead, run `contextstore"
+            " cluster drain` for the pods that leave.",
+        )
+        return Decision(Wait(), "ScaleDown", name, why.sentence, why, stall=why)
+    if not member.draining:
+        return Decision(MarkNodes((member.number,), True), "ScaleDown", name, moves)
+    return Decision(DeletePod(pod.ordinal, pod.uid), "ScaleDown", name, moves)

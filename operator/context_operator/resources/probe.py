@@ -1,0 +1,45 @@
+"""The pod of `machine_probe.py`. It needs what a node needs, has no volume, and ends at once."""
+
+from context_operator.resources import names
+from context_operator.resources.spec import Cluster, Object
+
+REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+CONTAINER_FIELDS = ("image", "imagePullPolicy", "resources", "securityContext")
+
+
+def probe_pod(cluster: Cluster, template: Object) -> Object:
+    """Pod NAME-probe, from the template of the nodes' pods. It fits only on a machine without
+    one of them, and no selector of the cluster matches it."""
+    name, pod = cluster.metadata.name, template["spec"]
+    node = pod["containers"][0]
+    container = {field: node[field] for field in CONTAINER_FIELDS if field in node}
+    affinity = pod.get("affinity") or {}
+    apart = affinity.get("podAntiAffinity") or {}
+    alone = {
+        "topologyKey": "kubernetes.io/hostname",
+        "labelSelector": {"matchLabels": names.selector(name)},
+    }
+    return {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {
+            **names.metadata(cluster, names.probe(name)),
+            "labels": {
+                **cluster.spec.pod_template.labels,
+                "app.kubernetes.io/name": "contextstore-probe",
+                "app.kubernetes.io/managed-by": names.MANAGER,
+            },
+            "annotations": template["metadata"]["annotations"],
+        },
+        "spec": {
+            **{
+                key: value for key, value in pod.items() if key not in ("volumes", "initContainers")
+            },
+            "containers": [{"name": "probe", "args": ["--version"], **container}],
+            "restartPolicy": "Never",
+            "affinity": {
+                **affinity,
+                "podAntiAffinity": {**apart, REQUIRED: [*apart.get(REQUIRED, []), alone]},
+            },
+        },
+    }
