@@ -29,6 +29,8 @@ IMAGE = f"contextstore:{VERSION}"
 """The chart's default, so that a local cluster needs no values."""
 NEXT_IMAGE, POSTGRES_IMAGE = "contextstore:next", "contextstore-postgres:dev"
 NEXT_VERSION = "0.1.1"
+MACHINES = int(os.environ.get("E2E_MACHINES", "3"))
+"""Number of machines that take pods."""
 PACKAGES = (
     "containerd", "runc", "containernetworking-plugins", "debootstrap", "buildah", "iptables",
     "nftables", "conntrack", "ethtool", "socat",
@@ -97,7 +99,8 @@ class Given:
 
 
 class Kind:
-    """kind (https://kind.sigs.k8s.io) with a control plane and three workers in separate zones."""
+    """kind (https://kind.sigs.k8s.io) with a control plane and `MACHINES` workers in separate
+    zones."""
 
     def __init__(self, name: str) -> None:
         self._name, self._kubeconfig = name, STATE / name / "kubeconfig"
@@ -130,7 +133,8 @@ class Kind:
 
     def _create(self) -> None:
         zones = [
-            {"role": "worker", "labels": {"topology.kubernetes.io/zone": zone}} for zone in "abc"
+            {"role": "worker", "labels": {"topology.kubernetes.io/zone": zone}}
+            for zone in "abcdefghij"[:MACHINES]
         ]
         config = {
             "kind": "Cluster",
@@ -163,7 +167,7 @@ class Localkube:
         if not succeeds(*self._command, "status"):
             self.down()
             try:
-                self._run("up", "--nodes", "3")
+                self._run("up", "--nodes", str(MACHINES))
             except Failed as error:
                 self.down()
                 raise Unavailable(f"the local Kubernetes does not start here: {error}") from error

@@ -5,9 +5,11 @@ import re
 import signal
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Protocol
+
+import pytest
 
 from drivers.kubernetes_cli import run
 
@@ -22,6 +24,10 @@ class Faults(Protocol):
     def heal_network(self, node: str) -> None: ...
     def hold_api_server(self, seconds: float) -> None:
         """Stop the API server's responses for this time."""
+        ...
+
+    def another_machine(self) -> AbstractContextManager[None]:
+        """Add a machine for the time of the block. Skips the test if that is not possible."""
         ...
 
 
@@ -42,6 +48,14 @@ class LocalkubeFaults:
 
     def heal_network(self, node: str) -> None:
         self._localkube("heal", node)
+
+    @contextmanager
+    def another_machine(self) -> Iterator[None]:
+        self._localkube("node-add")
+        try:
+            yield
+        finally:
+            self._localkube("node-remove")
 
     def hold_api_server(self, seconds: float) -> None:
         # The command exits with 1 if a machine is down.
@@ -92,6 +106,9 @@ class KindFaults:
     def hold_api_server(self, seconds: float) -> None:
         with self._stopped("kube-apiserver"):
             time.sleep(seconds)
+
+    def another_machine(self) -> AbstractContextManager[None]:
+        pytest.skip("kind cannot add a machine later: set E2E_MACHINES=4 to start with four")
 
     @contextmanager
     def _stopped(self, process: str) -> Iterator[None]:

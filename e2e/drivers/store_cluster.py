@@ -183,8 +183,8 @@ class Cluster:
 
     # --- an app -------------------------------------------------------------------------------
 
-    def start_app(self, run_name: str) -> None:
-        """Start an app pod that writes and reads until `stop_app`."""
+    def start_app(self, run_name: str, machine: str = "") -> None:
+        """Start an app pod that writes and reads until `stop_app`; by default on any machine."""
         is_tls = self.spec.get("tls", {}).get("mode", "Disabled") != "Disabled"
         ref = self.spec.get("auth", {}).get("apiKeysSecretRef", {}).get("name")
         key = {
@@ -214,6 +214,7 @@ class Cluster:
         }
         spec: dict[str, Any] = {
             "containers": [container],
+            "nodeName": machine,
             "restartPolicy": "Never",
             "securityContext": {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}},
             "enableServiceLinks": False,
