@@ -52,6 +52,7 @@ nav:
       - Kubernetes: operating/kubernetes.md
       - Keys on Kubernetes: operating/kubernetes-keys.md
       - Sizing: operating/sizing.md
+      - Backups: operating/backups.md
       - Archive: operating/archive.md
       - Monitoring: operating/monitoring.md
       - What to do when …: operating/troubleshooting.md
@@ -80,6 +81,7 @@ nav:
           - Windows: design/windows.md
           - Formats: design/formats.md
           - Tokens: design/tokens.md
+          - Backups: design/backups.md
           - Archive: design/archive.md
           - Kubernetes: design/kubernetes.md
           - Command line: design/command-line.md

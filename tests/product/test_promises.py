@@ -32,12 +32,14 @@ NUMBERS = [
     "S4",
     "S5",
     "S6",
+    "B1",
+    "B2",
 ]
 
 
 def promises() -> list[tuple[str, list[str]]]:
     """The number of each promise with its tests, in the order of the page."""
-    _, *sections = re.split(r"^\*\*([HWS]\d)\*\*$", PAGE.split("## Tests")[1], flags=re.MULTILINE)
+    _, *sections = re.split(r"^\*\*([HWSB]\d)\*\*$", PAGE.split("## Tests")[1], flags=re.MULTILINE)
     numbers, texts = sections[::2], sections[1::2]
     return [
         (number, re.findall(r"^- `(tests/[^`]+)`$", text, re.MULTILINE))
@@ -46,7 +48,7 @@ def promises() -> list[tuple[str, list[str]]]:
 
 
 def test_every_promise_is_on_the_page_with_a_test() -> None:
-    assert re.findall(r"^- \*\*([HWS]\d)\*\* ", PAGE, re.MULTILINE) == NUMBERS
+    assert re.findall(r"^- \*\*([HWSB]\d)\*\* ", PAGE, re.MULTILINE) == NUMBERS
     assert [number for number, tests in promises() if tests] == NUMBERS
 
 
