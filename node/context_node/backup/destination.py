@@ -26,6 +26,9 @@ if TYPE_CHECKING:
 RETRY_S: Final = 60.0
 """How long a request is repeated while the store is unreachable or fails."""
 
+FIRST_RETRY_S: Final = 3.0
+"""The same until it has responded once. A wrong endpoint or certificate is so reported soon."""
+
 _SCHEMES: Final = ("s3", "gs", "az")
 _ENDPOINTS: Final = (
     "AWS_ENDPOINT_URL_S3",
@@ -51,10 +54,17 @@ class Destination:
     """The files below one URL. Methods raise `BackupFailed`, and `BackupRefused` if the store
     rejects the credentials."""
 
-    def __init__(self, store: "ObjectStore", url: str, secrets: tuple[str, ...] = ()) -> None:
-        """`secrets` are removed from all messages."""
+    def __init__(
+        self,
+        store: "ObjectStore",
+        url: str,
+        secrets: tuple[str, ...] = (),
+        first: "ObjectStore | None" = None,
+    ) -> None:
+        """`secrets` are removed from all messages. `first` is used until a request succeeds."""
         self.url = url
-        self._store = store
+        self._store = store if first is None else first
+        self._later_store = store
         self._secrets = secrets
 
     async def put(self, path: str, data: bytes) -> None:
@@ -98,6 +108,7 @@ class Destination:
             yield
         except (exceptions.BaseError, OSError) as error:
             raise self._translated(error, f"Cannot {action} {self.url}") from None
+        self._store = self._later_store
 
     def _translated(self, error: Exception, what: str) -> BackupError:
         reason = _reason(error, self._secrets)
@@ -112,6 +123,11 @@ class Destination:
             return BackupRefused(
                 f"{what}: its certificate is not trusted; set AWS_CA_BUNDLE or SSL_CERT_FILE to"
                 " the file of its CA."
+            )
+        if re.search(r"169\.254\.169\.254|metadata\.google\.internal", reason):
+            return BackupFailed(
+                f"{what}: the environment has no credentials, and the cloud's metadata service gave"
+                f" none. {reason}"
             )
         return BackupFailed(f"{what}: {reason}")
 
@@ -145,7 +161,7 @@ class Folder(Destination):
 
 
 def open_destination(
-    url: str, environment: Mapping[str, str], *, create: bool = False, retry_s: float = RETRY_S
+    url: str, environment: Mapping[str, str], *, create: bool = False
 ) -> Destination:
     """Open a folder, or an `s3://`, `gs://` or `az://` URL. `create` makes a missing folder.
 
@@ -165,21 +181,15 @@ def open_destination(
         for name, value in environment.items()
         if _SECRET_NAME.fullmatch(name) and len(value) >= 8
     )
-    retries: RetryConfig = {
-        "max_retries": 100,
-        "retry_timeout": timedelta(seconds=retry_s),
-        "backoff": {
-            "init_backoff": timedelta(seconds=0.1),
-            "max_backoff": timedelta(seconds=3),
-            "base": 2,
-        },
-    }
     try:
         options = _client_options(environment)
-        store = from_url(url.rstrip("/"), client_options=options, retry_config=retries)
+        store, first = (
+            from_url(url.rstrip("/"), client_options=options, retry_config=_retries(seconds))
+            for seconds in (RETRY_S, FIRST_RETRY_S)
+        )
     except (exceptions.BaseError, OSError, ValueError) as error:
         raise BackupRefused(f"Cannot use {url}: {_reason(error, secrets)}") from None
-    return Destination(store, url, secrets)
+    return Destination(store, url, secrets, first)
 
 
 def _info(meta: "ObjectMeta") -> FileInfo:
@@ -204,6 +214,18 @@ def _client_options(environment: Mapping[str, str]) -> "ClientConfig":
     if bundle := environment.get("AWS_CA_BUNDLE") or environment.get("SSL_CERT_FILE"):
         options["root_certificate"] = Path(bundle).read_bytes()
     return options
+
+
+def _retries(retry_s: float) -> "RetryConfig":
+    return {
+        "max_retries": 100,
+        "retry_timeout": timedelta(seconds=retry_s),
+        "backoff": {
+            "init_backoff": timedelta(seconds=0.1),
+            "max_backoff": timedelta(seconds=3),
+            "base": 2,
+        },
+    }
 
 
 def _reason(error: Exception, secrets: tuple[str, ...]) -> str:
