@@ -174,7 +174,7 @@ spec:
                       generation: {type: integer, format: int64}
                       message: {type: string}
                 conditions:
-                  description: "Accepted: the nodes accept the policy. Ready: all nodes have loaded it. Working: its model, webhook or plugin does not fail."
+                  description: "Accepted: the nodes accept the policy. Ready: all nodes have loaded it. Working: its model, webhook or plugin does not fail. Stalled: it is invalid, or its Secret has been missing for a minute."
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]

@@ -194,15 +194,14 @@ def test_impossible_changes_delay_nothing_else(another: Callable[..., Cluster]) 
     it, and everything else works."""
     cluster = another("limited")
     cluster.wait_ready(3)
+    storage = cluster.spec["storage"]
     monitoring = {"podMonitor": True, "prometheusRule": True, "grafanaDashboard": True}
-    cluster.apply(
-        storage={"size": "2Gi", "retentionPolicy": {"whenDeleted": "Delete"}}, monitoring=monitoring
-    )
-    resized = cluster.wait_condition("StorageResized", "False")
-    assert "keeps its size" in resized["message"]
+    cluster.apply(storage={**storage, "size": "2Gi"}, monitoring=monitoring)
+    assert "keeps its size" in cluster.wait_stalled("ResizeRefused")
     cluster.scale(4)
-    cluster.wait_ready(4)
+    until("the new pod is ready", lambda: cluster.get()["status"]["nodes"] == "4/4")
     cluster.scale(3)
+    cluster.apply(storage=storage)
     cluster.wait_ready(3)
     assert (
         get("cm", f"{cluster.name}-dashboard", cluster.namespace)["metadata"]["labels"][
@@ -229,7 +228,7 @@ def test_a_lost_identity_is_restored_from_the_nodes_but_never_guessed(
 
     kubectl(*words)
     whole = {"clusterId": known, "bootstrapped": "true"}
-    until("it is restored", lambda: identity() == whole, 60)
+    until("it is restored", lambda: identity() == {**whole, "defaultImage": cluster.image}, 60)
 
     cluster.delete()
     kubectl(*words)

@@ -97,6 +97,31 @@ class Cluster:
         reached: dict[str, Any] = until(f"{kind} of {self.name} is {status}", found, deadline_s)
         return reached
 
+    def wait_stalled(self, reason: str, deadline_s: float = 150.0) -> str:
+        """Wait until the present spec has stalled for this reason. Returns the message."""
+        seen: list[str] = []
+
+        def found() -> str:
+            value = self.get()
+            one = condition(value, "Stalled")
+            if (ready := f"{self.name}: {condition(value, 'Ready').get('message')}") not in seen:
+                seen.append(ready)
+                print(ready, flush=True)
+            is_current = one.get("observedGeneration") == value["metadata"]["generation"]
+            return one["message"] if is_current and one["reason"] == reason else ""
+
+        message: str = until(f"{self.name} has stalled with {reason}", found, deadline_s)
+        assert condition(self.get(), "Ready")["status"] == "False"
+        return message
+
+    def warnings(self) -> str:
+        """Reason and message of its warning events."""
+        selector = (
+            f"--field-selector=type=Warning,involvedObject.uid={self.get()['metadata']['uid']}"
+        )
+        columns = "-o=custom-columns=:.reason,:.message"
+        return kubectl("-n", self.namespace, "get", "events", selector, columns)
+
     def delete(self) -> None:
         kubectl("-n", self.namespace, "delete", "ctxc", self.name, "--timeout=60s")
         until(f"the pods of {self.name} are gone", lambda: not self.pods())

@@ -11,12 +11,13 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
-from context_operator.kube_client import KubeClient, KubeError, same_quantity
+from context_operator.kube_client import KubeClient, KubeError
 from context_operator.planning.observed import Observed
 from context_operator.planning.plan import may_lose
 from context_operator.pull_secrets import read_copy
 from context_operator.resources import access, dashboard, monitors, names, services, statefulset
 from context_operator.resources.spec import Cluster, Object
+from context_operator.stalls import Passing
 
 APPLY_AGAIN_S = 60.0
 """Time after which an object is applied again, in case someone has changed it."""
@@ -111,9 +112,10 @@ class Applier:
                 if problem.status == 0:
                     raise
                 if problem.status != 404 or body["kind"] not in MONITORS:
-                    rejections.append(
+                    said = (
                         f"Kubernetes refused {body['kind']} {body['metadata']['name']}: {problem}"
                     )
+                    rejections.append(said if problem.is_refusal else Passing(said))
         return rejections
 
     async def stateful_set(
@@ -121,6 +123,8 @@ class Applier:
     ) -> None:
         """Apply the StatefulSet with this number of pods. `found` is the existing one. Raises
         `KubeError`, `Foreign`."""
+        if found is None:
+            self._applied.pop(("StatefulSet", self._name), None)
         await self.apply(self._stateful_set(cluster, replicas, image, found))
 
     def _stateful_set(
@@ -129,25 +133,19 @@ class Applier:
         chosen = statefulset.Chosen(replicas, image, self._assigns_user)
         body = statefulset.stateful_set(cluster, chosen)
         if found is not None:
-            # The claim templates of a StatefulSet cannot be changed. `grow_volumes` changes the
-            # claims themselves.
+            # Claim templates cannot be changed; `volumes.keep_template` replaces the StatefulSet.
             body["spec"]["volumeClaimTemplates"] = [
                 {
                     "metadata": {
-                        "name": one["metadata"]["name"],
-                        "labels": one["metadata"].get("labels", {}),
+                        name: one["metadata"][name]
+                        for name in ("name", "labels", "annotations")
+                        if name in one["metadata"]
                     },
                     "spec": _claim_spec(one["spec"]),
                 }
                 for one in found["spec"]["volumeClaimTemplates"]
             ]
         return body
-
-    async def wake(self, now: str) -> None:
-        """Write to the StatefulSet, which lacks a pod. Kubernetes 1.35 forgets a pod whose previous
-        volume claim was still being deleted, until the set changes."""
-        body = {"metadata": {"annotations": {names.WOKEN: now}}}
-        await self._kube.patch("StatefulSet", self._namespace, self._name, body)
 
     async def update_files(self, pods: list[Object], files: str) -> None:
         """Make kubelet update the mounted credentials of pods that have others."""
@@ -157,30 +155,6 @@ class Applier:
             if (meta.get("annotations") or {}).get(names.FILES) != files:
                 with suppress_missing():
                     await self._kube.patch("Pod", self._namespace, meta["name"], body)
-
-    async def grow_volumes(self, cluster: Cluster, stateful_set: Object | None) -> str:
-        """Request the size of the volumes at the claims. Returns why the storage class cannot grow
-        them, or an empty string."""
-        wanted = cluster.spec.storage.size
-        if stateful_set is None or all(
-            same_quantity(one["spec"]["resources"]["requests"]["storage"], wanted)
-            for one in stateful_set["spec"]["volumeClaimTemplates"]
-        ):
-            return ""
-        for claim in await self._kube.list(
-            "PersistentVolumeClaim", self._namespace, names.selector(self._name)
-        ):
-            if not same_quantity(claim["spec"]["resources"]["requests"]["storage"], wanted):
-                body = {"spec": {"resources": {"requests": {"storage": wanted}}}}
-                try:
-                    await self._kube.patch(
-                        "PersistentVolumeClaim", self._namespace, claim["metadata"]["name"], body
-                    )
-                except KubeError as problem:
-                    if problem.status == 0:
-                        raise
-                    return f"Volume {claim['metadata']['name']} keeps its size: {problem}"
-        return ""
 
     async def apply(self, body: Object) -> None:
         """Apply an object, unless an equal one was applied a moment ago. Raises `Foreign`,

@@ -14,7 +14,6 @@ from typing import Any
 
 from kubernetes import client, config
 from kubernetes.client.exceptions import ApiException
-from kubernetes.utils.quantity import parse_quantity
 from urllib3.exceptions import HTTPError
 
 from context_operator.resources.spec import GROUP, VERSION, Object
@@ -56,6 +55,13 @@ class KubeError(Exception):
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
         self.status = status
+
+    @property
+    def is_refusal(self) -> bool:
+        """Whether validation, a permission, a quota or a policy has refused the request. Repeating
+        it does not help."""
+        # The API server responds with 500 to a field of the wrong type.
+        return self.status in (400, 403, 422) or "failed to create typed patch" in str(self)
 
 
 class KubeClient:
@@ -116,10 +122,20 @@ class KubeClient:
         items: list[Object] = response["items"]
         return items
 
-    async def create(self, body: Object) -> bool:
-        """Create an object. Returns False if one with its name exists."""
+    async def events(self, namespace: str, uid: str) -> builtins.list[Object]:
+        """The events of an object, oldest first."""
+        query = [("fieldSelector", f"involvedObject.uid={uid}")]
+        response = await self._call("GET", _path("Event", namespace), query=query)
+        return sorted(response["items"], key=_event_order)
+
+    async def create(self, body: Object, *, is_dry_run: bool = False) -> bool:
+        """Create an object. Returns False if one with its name exists. A dry run passes validation
+        and admission, but stores nothing."""
+        path = _path(body["kind"], body["metadata"]["namespace"])
         try:
-            await self._call("POST", _path(body["kind"], body["metadata"]["namespace"]), body=body)
+            await self._call(
+                "POST", path, query=[("dryRun", "All")] if is_dry_run else [], body=body
+            )
         except KubeError as error:
             if error.status == 409:
                 return False
@@ -148,23 +164,33 @@ class KubeClient:
         )
 
     async def delete(
-        self, kind: str, namespace: str, name: str, uid: str = "", *, is_forced: bool = False
+        self,
+        kind: str,
+        namespace: str,
+        name: str,
+        uid: str = "",
+        *,
+        version: str = "",
+        keeps_dependents: bool = False,
+        is_forced: bool = False,
     ) -> None:
-        """Delete an object, if it exists and has the given uid (if any). With `is_forced` a pod is
-        gone at once, even if it still runs."""
+        """Delete an object, if it exists and has the given uid and resource version (if any). With
+        `is_forced` a pod is gone at once, even if it still runs."""
         body: Object = {
             "kind": "DeleteOptions",
             "apiVersion": "v1",
-            "propagationPolicy": "Background",
+            "propagationPolicy": "Orphan" if keeps_dependents else "Background",
         }
         if is_forced:
             body["gracePeriodSeconds"] = 0
         if uid:
             body["preconditions"] = {"uid": uid}
+            if version:
+                body["preconditions"]["resourceVersion"] = version
         try:
             await self._call("DELETE", _path(kind, namespace, name), body=body)
         except KubeError as error:
-            # 409: the name now belongs to another object.
+            # 409: the name now belongs to another object or version.
             if error.status not in (404, 409):
                 raise
 
@@ -212,12 +238,11 @@ class KubeClient:
         return json.loads(data)
 
 
-def same_quantity(one: str, other: str) -> bool:
-    """Whether two quantities are equal, such as `1Gi` and `1024Mi`."""
-    try:
-        return bool(parse_quantity(one) == parse_quantity(other))  # type: ignore[no-untyped-call]
-    except ValueError:
-        return one == other
+def _event_order(event: Object) -> tuple[str, str]:
+    """The last time of an event, in whole seconds. Its name has the first time, more exactly."""
+    series = event.get("series") or {}
+    last = series.get("lastObservedTime") or event.get("lastTimestamp") or event.get("eventTime")
+    return (last or "")[:19], event["metadata"]["name"]
 
 
 def _path(kind: str, namespace: str | None, name: str = "") -> str:

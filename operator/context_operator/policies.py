@@ -15,9 +15,12 @@ from context_node.admin.client import AdminError
 from context_node.health.cluster_view import NodePolicies
 from context_operator.kube_client import KubeClient, KubeError
 from context_operator.node_client import OperatorAdmin
+from context_operator.planning.observed import age_s
 from context_operator.planning.status import merged
+from context_operator.planning.steps import STALL_S
 from context_operator.resources import identity, names
 from context_operator.resources.spec import Cluster, ContextPolicy, Object, parse_policy
+from context_operator.stalls import Passing
 
 logger = logging.getLogger("contextstore.operator")
 
@@ -127,12 +130,12 @@ class PolicyKeeper:
             found = await self._kube.get("Secret", self._namespace, ref.name) or {}
             labels = (found.get("metadata") or {}).get("labels") or {}
             if labels.get(names.FOR_POLICIES) != "true":
-                missing[name] = (
+                missing[name] = Passing(
                     f"Secret {ref.name} does not exist or lacks the label"
                     f' {names.FOR_POLICIES}: "true", which allows policies to use it.'
                 )
             elif (value := (found.get("data") or {}).get(ref.key)) is None:
-                missing[name] = f"Secret {ref.name} has no entry {ref.key}."
+                missing[name] = Passing(f"Secret {ref.name} has no entry {ref.key}.")
             else:
                 keys[name] = value
         held = await self._kube.get("Secret", self._namespace, names.compactor_keys(self._cluster))
@@ -294,6 +297,8 @@ def policy_status(
             f"{rejection}{kept}" or f"{loaded} of {len(nodes)} nodes have loaded it.{remark}",
         ),
     ]
+    if rejection and (not isinstance(response, Passing) or _refused_s(policy, now) >= STALL_S):
+        found.append(("Stalled", True, "Invalid", rejection))
     if policy.spec.strategy in OUTSIDE:
         errors = [one.errors[meta.name] for one in follows if meta.name in one.errors]
         found.append(
@@ -312,3 +317,9 @@ def policy_status(
         "nodes": nodes,
         "conditions": merged(policy.status.get("conditions") or [], found, meta.generation, now),
     }
+
+
+def _refused_s(policy: ContextPolicy, now: str) -> float:
+    """For how long the status has said that the policy is not accepted."""
+    accepted = (policy.status.get("conditions") or [{}])[0]
+    return age_s(accepted["lastTransitionTime"], now) if accepted.get("status") == "False" else 0.0

@@ -11,17 +11,17 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 
 from context_node.admin.client import AdminError
-from context_node.backoff import Backoff
-from context_operator import pull_secrets
+from context_operator import pull_secrets, volumes
 from context_operator.applier import Applier, Foreign, keep_owner
 from context_operator.credentials.context_keys import Delivery, report_delay
 from context_operator.credentials.entries import Unusable
 from context_operator.credentials.keeper import CredentialKeeper, Kept, Known
 from context_operator.executor import Executor
+from context_operator.investigator import Investigator
 from context_operator.kube_client import KubeClient, KubeError
 from context_operator.machine_probe import MachineProbe
 from context_operator.node_client import NodeClient, OperatorAdmin
-from context_operator.planning import health, machines, plan, steps, upgrade, wording
+from context_operator.planning import health, machines, plan, steps, storage, upgrade, wording
 from context_operator.planning.observed import (
     Desired,
     Observed,
@@ -38,32 +38,19 @@ from context_operator.planning.observed import (
 from context_operator.planning.scaling import keep_factor
 from context_operator.planning.shortfall import SILENCE, find_shortfall
 from context_operator.planning.steps import Decision, ReconcileOutcome
+from context_operator.planning.storage import Claim
 from context_operator.policies import PolicyKeeper
 from context_operator.reporter import Reporter
 from context_operator.resources import identity, names
 from context_operator.resources.spec import Cluster, Object, parse_cluster
+from context_operator.stalls import Passing, StallTimer
+from context_operator.stopwatch import Stopwatch
 
 logger = logging.getLogger("contextstore.operator")
 
 AGAIN_S, BUSY_S, IDLE_S = 0.3, 1.5, 15.0
 """Pause until the next reconcile: after a step, while something is pending, and with nothing to do.
 Events end the pause."""
-
-POD_CREATION = Backoff(first_s=5.0, max_s=300.0)
-"""Time in which Kubernetes should have created a missing pod, after each attempt to help."""
-
-
-class Stopwatch:
-    """Measures for how long something has been the same. `clock` is monotonic."""
-
-    def __init__(self, clock: Callable[[], float]) -> None:
-        self._clock, self._what, self._since = clock, "", clock()
-
-    def read(self, what: str) -> float:
-        """Seconds since `what` became the value; 0 for an empty one."""
-        if what != self._what:
-            self._what, self._since = what, self._clock()
-        return self._clock() - self._since if what else 0.0
 
 
 @dataclass(slots=True)
@@ -123,8 +110,9 @@ class ClusterReconciler:
         self._has_looked = False
         """Whether the epoch of the last administrator was read. The steps of this operator need a
         higher one."""
-        self._lacking, self._failing, self._pod_missing = (Stopwatch(clock) for _ in range(3))
-        self._wakes = 0
+        self._lacking, self._failing = Stopwatch(clock), Stopwatch(clock)
+        self._investigator = Investigator(self._kube, clock, now)
+        self._stalls = StallTimer(clock)
 
     async def close(self) -> None:
         """Close the connections."""
@@ -142,14 +130,18 @@ class ClusterReconciler:
         cluster = with_restart(parse_cluster(found), stateful_set)
         inherited = () if cluster.spec.image_pull_secrets else self._environment.pull_secrets
         cluster = pull_secrets.with_pull_secrets(cluster, inherited)
-        image = choose_image(cluster, stateful_set, self._environment.default_image)
         pods = await self._kube.list("Pod", self._namespace, names.selector(self._name))
         known, kept, errors = await self._prepare(cluster, stateful_set, pods)
         if kept is not None and kept.lacks_certificate:
             cluster = without_tls(cluster)
+        pinned = identity.default_image(cluster, known)
+        image = choose_image(cluster, pinned, self._environment.default_image)
         desired = build_desired(cluster, image, self._replace(cluster))
-        observed, admin = await self._observe(known, stateful_set, pods)
-        desired, kept_nodes = keep_factor(cluster, desired, observed)
+        claims = await self._claims()
+        observed, admin = await self._observe(known, stateful_set, pods, claims)
+        # The kept volumes of removed pods are resized when their pods return.
+        claims = [claim for claim in claims if claim.ordinal < (observed.set_replicas or 0)]
+        cluster, desired, kept_nodes = keep_factor(cluster, desired, observed)
         if kept is not None and stateful_set is not None:
             try:
                 observed = await self._with_free_machine(cluster, desired, observed, stateful_set)
@@ -159,7 +151,8 @@ class ClusterReconciler:
             decision = plan.plan(desired, observed)
         else:
             decision = Decision(steps.Wait(), sentence=errors[0])
-        outcome = ReconcileOutcome(decision, image)
+        outcome = ReconcileOutcome(decision, image, default_image=pinned)
+        refusal = ""
         if kept_nodes is not None:
             outcome = outcome.with_stall(*kept_nodes)
         if stateful_set is not None:
@@ -176,16 +169,14 @@ class ClusterReconciler:
             try:
                 errors += await self._applier.pull_secrets(cluster, inherited)
                 errors += await self._applier.everything(cluster, observed, stateful_set, image)
-                await self._wake_stateful_set(observed)
+                refusal = await self._keep_volumes(cluster, stateful_set, claims, image)
+                await self._investigator.wake(cluster, observed, claims)
                 await self._rotate_secret(cluster, observed)
                 outcome = await self._executor.take(cluster, observed, self._nodes, admin, outcome)
                 level = upgrade.level_due(cluster, desired, observed, self._environment.now())
                 if level is not None and admin is not None:
                     await admin.raise_level(level)
                 await self._policies.keep(cluster, admin)
-                outcome = replace(
-                    outcome, small_volume=await self._applier.grow_volumes(cluster, stateful_set)
-                )
             except AdminError as problem:
                 logger.info(
                     "%s/%s: not done: %s",
@@ -195,7 +186,7 @@ class ClusterReconciler:
                     extra={"event": "step_failed"},
                 )
                 # While nodes are missing, their rejections add nothing to the status.
-                errors += [str(problem)] if is_complete(observed) else []
+                errors += [Passing(problem)] if is_complete(observed) else []
             except (Unusable, Foreign) as problem:
                 errors.append(str(problem))
             except KubeError as problem:
@@ -207,7 +198,12 @@ class ClusterReconciler:
             error=" ".join(errors),
             error_s=self._failing.read("error" if errors else ""),
             lacking_s=self._lacking.read(lacking),
+            volumes=storage.assess(claims, cluster.spec.storage, refusal, self._environment.now()),
         )
+        cause = await self._investigator.find_cause(
+            cluster, desired, observed, stateful_set, pods, claims
+        )
+        outcome = self._stalls.judge(cluster, outcome, cause, errors, lack)
         await self._reporter.report(cluster, desired, observed, outcome)
         return Result(_pause(outcome, is_lacking=lack is not None))
 
@@ -225,6 +221,7 @@ class ClusterReconciler:
                 await self._connect(await self._credentials.read(cluster))
                 return found or known, None, []
             known = await self._identity(cluster, stateful_set, pods)
+            await self._pin_image(cluster, known)
             has_begun = (known.get("data") or {}).get(names.BOOTSTRAPPED) == "true"
             kept = await self._credentials.keep(
                 cluster, has_begun=has_begun, is_plain=serves_plain(stateful_set, pods)
@@ -246,12 +243,13 @@ class ClusterReconciler:
         """A rejection as a sentence. Raises `problem` if the API server did not respond."""
         if problem.status == 0:
             raise problem
-        return f"Kubernetes refused: {problem}"
+        said = f"Kubernetes refused: {problem}"
+        return said if problem.is_refusal else Passing(said)
 
     # --- observe ------------------------------------------------------------------------------
 
     async def _observe(
-        self, known: Object, stateful_set: Object | None, pods: list[Object]
+        self, known: Object, stateful_set: Object | None, pods: list[Object], claims: list[Claim]
     ) -> tuple[Observed, OperatorAdmin | None]:
         addresses = pod_addresses(self._name, pods)
         has_begun = (known.get("data") or {}).get(names.BOOTSTRAPPED) == "true"
@@ -265,7 +263,7 @@ class ClusterReconciler:
                     self._nodes.raise_epoch_above(view.epoch)
             else:
                 self_views = await self._nodes.self_views(addresses)
-        kept = await self._kept(pods) if has_begun and stateful_set is None else 0
+        kept = self._kept(pods, claims) if has_begun and stateful_set is None else 0
         return (
             replace(
                 build_observed(
@@ -283,17 +281,18 @@ class ClusterReconciler:
         template = stateful_set["spec"]["template"] if is_needed else None
         return replace(observed, has_free_machine=await self._probe.look(cluster, template))
 
-    async def _kept(self, pods: list[Object]) -> int:
+    def _kept(self, pods: list[Object], claims: list[Claim]) -> int:
         """The number of pods that a StatefulSet needs to include all existing volumes and pods."""
-        claims = await self._kube.list(
-            "PersistentVolumeClaim", self._namespace, names.selector(self._name)
-        )
-        held = [one["metadata"]["name"].removeprefix(f"{names.DATA_VOLUME}-") for one in claims]
         ordinals = [
-            names.parse_ordinal(self._name, name)
-            for name in [*held, *(pod["metadata"]["name"] for pod in pods)]
+            *(claim.ordinal for claim in claims if not claim.is_blank),
+            *(names.parse_ordinal(self._name, pod["metadata"]["name"]) for pod in pods),
         ]
         return 1 + max((one for one in ordinals if one is not None), default=-1)
+
+    async def _claims(self) -> list[Claim]:
+        labels = names.selector(self._name)
+        found = await self._kube.list("PersistentVolumeClaim", self._namespace, labels)
+        return storage.parse_claims(self._name, found)
 
     def _replace(self, cluster: Cluster) -> int | None:
         """The number of the pod whose volume is to be replaced; -1 if the annotation names none."""
@@ -321,16 +320,12 @@ class ClusterReconciler:
                 )
             await keep_owner(kube, cluster, known, is_owned=identity.is_owned(cluster))
             return known
-        claims = await kube.list(
-            "PersistentVolumeClaim", self._namespace, names.selector(self._name)
-        )
+        claims = await self._claims()
         held_id: str | None = ""
-        if claims or stateful_set is not None:
+        if any(not claim.is_blank for claim in claims) or (stateful_set is not None and not claims):
             held_id = await self._held_id(cluster, stateful_set, pods)
         if held_id is None:
-            held = (
-                ", ".join(sorted(claim["metadata"]["name"] for claim in claims)) or "a StatefulSet"
-            )
+            held = ", ".join(claim.name for claim in claims) or "a StatefulSet"
             raise Unusable(
                 f"ConfigMap {name} is missing, but there may be data ({held}). Restore the"
                 ' ConfigMap with the cluster\'s id (`clusterId`, `bootstrapped: "true"`), or'
@@ -344,6 +339,18 @@ class ClusterReconciler:
         if found is None:
             raise Unusable(f"ConfigMap {name} was deleted while the cluster was being created.")
         return found
+
+    async def _pin_image(self, cluster: Cluster, known: Object) -> None:
+        """Record the default image in the identity `known`, before a pod first runs it."""
+        data = known.setdefault("data", {})
+        is_needed = cluster.spec.image is None and cluster.spec.version is None
+        image = identity.default_image(cluster, known) or (
+            self._environment.default_image if is_needed else ""
+        )
+        if image and names.DEFAULT_IMAGE not in data:
+            body = {"data": {names.DEFAULT_IMAGE: image}}
+            await self._kube.patch("ConfigMap", self._namespace, names.identity(self._name), body)
+            data[names.DEFAULT_IMAGE] = image
 
     async def _held_id(
         self, cluster: Cluster, stateful_set: Object | None, pods: list[Object]
@@ -398,15 +405,15 @@ class ClusterReconciler:
             return f"The API keys have not reached {wording.pods(late)} yet."
         return ""
 
-    async def _wake_stateful_set(self, observed: Observed) -> None:
-        ordinals = {pod.ordinal for pod in observed.pods}
-        missing = set(range(observed.set_replicas or 0)) - ordinals
-        waited_s = self._pod_missing.read(f"after {self._wakes} wakes" if missing else "")
-        if not missing:
-            self._wakes = 0
-        elif waited_s > POD_CREATION.pause_s(self._wakes):
-            self._wakes += 1
-            await self._applier.wake(self._environment.now())
+    async def _keep_volumes(
+        self, cluster: Cluster, stateful_set: Object | None, claims: list[Claim], image: str
+    ) -> str:
+        """Returns why Kubernetes refuses a new size."""
+        if stateful_set is None:
+            return ""
+        if await volumes.keep_template(self._kube, self._applier, cluster, stateful_set, image):
+            await volumes.discard_claims(self._kube, cluster, claims)
+        return await volumes.request_size(self._kube, cluster, claims)
 
     async def _rotate_secret(self, cluster: Cluster, observed: Observed) -> None:
         accepted = (

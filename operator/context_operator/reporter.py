@@ -10,7 +10,7 @@ from context_node.config.settings import Settings
 from context_node.config.sources import specs
 from context_operator.kube_client import KubeClient, KubeError
 from context_operator.planning import archive_health, machine_status, upgrade
-from context_operator.planning.health import ENDING, RECOVERING
+from context_operator.planning.health import RECOVERING, STALLING
 from context_operator.planning.observed import Desired, Observed
 from context_operator.planning.status import build_status
 from context_operator.planning.steps import (
@@ -124,8 +124,8 @@ class Reporter:
 
     async def _report_rejection(self, cluster: Cluster, decision: Decision) -> None:
         reason, sentence = decision.rejection or ("", "")
-        if reason in ENDING:
-            return  # the condition Degraded has it
+        if reason in STALLING:
+            return  # the condition Stalled has it
         if reason != self._rejection[0]:
             self._rejection = reason, self._clock()
         elif reason and self._clock() >= self._rejection[1] + REFUSED_S:

@@ -92,7 +92,7 @@ def test_the_condition_follows_the_nodes_reports_and_changes_are_events(run: Run
         archives[1] = ill("login", "Postgres: password authentication failed", 3_000, 5 << 20, 70.0)
         await operator.reconcile()
         assert reported(operator) == ("False", "LoginRefused")
-        # A pod thstablearts counts neither as healthy nor as unhealthy.
+        # A pod that restarts counts neither as healthy nor as unhealthy.
         archives[1] = ill("connecting", "It has not been connected yet.")
         await operator.reconcile()
         archives[1] = healthy()

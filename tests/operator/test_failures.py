@@ -415,29 +415,6 @@ def test_a_move_that_rebalance_mode_disabled_prevents_is_reported(run: Run) -> N
     run(check)
 
 
-def test_a_cluster_stays_ready_if_its_volumes_cannot_grow(run: Run) -> None:
-    async def check(operator: Operator) -> None:
-        def fails(method: str, path: str) -> None:
-            if method == "PATCH" and "/persistentvolumeclaims/" in path:
-                raise ApiError(403, "only dynamically provisioned pvc can be resized")
-
-        operator.wish(replicas=1, storage={"size": "1Gi"})
-        await operator.rest(1)
-        operator.kubernetes.fails = fails
-        operator.wish(replicas=1, storage={"size": "1024Mi"})
-        await operator.rest(1)
-        assert operator.condition("StorageResized")["status"] == "True", "the size is equal"
-        operator.wish(replicas=1, storage={"size": "2Gi"})
-        await operator.until(
-            lambda: operator.condition("StorageResized")["status"] == "False",
-            "the status reports it",
-        )
-        assert "can be resized" in operator.condition("StorageResized")["message"]
-        await operator.rest(1)
-
-    run(check)
-
-
 def test_a_policy_that_the_nodes_cannot_take_now_delays_nothing_else(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=1)

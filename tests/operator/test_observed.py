@@ -28,12 +28,11 @@ def pod(name: str, *, ready: bool = True, ip: str = "10.0.0.1", **status: Any) -
 
 
 def test_the_image_changes_only_when_the_user_sets_another() -> None:
-    present = {"spec": {"template": {"spec": {"containers": [{"image": "r/c:1"}]}}}}
-    assert choose_image(cluster({}), None, "r/c:2") == "r/c:2"
-    assert choose_image(cluster({}), present, "r/c:2") == "r/c:1"
-    assert choose_image(cluster({"image": "other:3"}), present, "r/c:2") == "other:3"
-    assert choose_image(cluster({"version": "4"}), present, "host:5000/r/c:2") == "host:5000/r/c:4"
-    assert choose_image(cluster({"version": "4"}), present, "r/c@sha256:00") == "r/c:4"
+    assert choose_image(cluster({}), "", "r/c:2") == "r/c:2"
+    assert choose_image(cluster({}), "r/c:1", "r/c:2") == "r/c:1"
+    assert choose_image(cluster({"image": "other:3"}), "r/c:1", "r/c:2") == "other:3"
+    assert choose_image(cluster({"version": "4"}), "r/c:1", "host:5000/r/c:2") == "host:5000/r/c:4"
+    assert choose_image(cluster({"version": "4"}), "r/c:1", "r/c@sha256:00") == "r/c:4"
 
 
 def test_only_a_pod_that_cannot_run_has_a_problem() -> None:
@@ -131,6 +130,8 @@ def test_the_status_of_a_policy_counts_the_nodes_that_loaded_it() -> None:
         "limit must be at least 1",
     )
     assert refused["loaded"] == "0/4"
+    assert [one["status"] for one in refused["conditions"] if one["type"] == "Stalled"] == ["True"]
+    assert "Stalled" not in [one["type"] for one in whole["conditions"]]
 
 
 def test_the_status_of_a_policy_says_that_its_endpoint_fails() -> None:

@@ -295,6 +295,7 @@ def test_a_deleted_identity_is_restored_from_the_nodes(run: Run) -> None:
         await operator.rest(3)
         known = operator.status["clusterId"]
         operator.cluster.silent = {2}
+        operator.environment.default_image = "image:2"
         operator.kubernetes.delete("ConfigMap", "apps", "demo-identity")
         await operator.until(
             lambda: operator.condition("Degraded")["status"] == "True", "one node may know better"
@@ -302,7 +303,11 @@ def test_a_deleted_identity_is_restored_from_the_nodes(run: Run) -> None:
         operator.cluster.silent = set()
         await operator.rest(3)
         found = operator.kubernetes.get("ConfigMap", "apps", "demo-identity")
-        assert found["data"] == {"clusterId": known, "bootstrapped": "true"}
+        assert found["data"] == {
+            "clusterId": known,
+            "bootstrapped": "true",
+            "defaultImage": "image:1",
+        }
         assert operator.cluster.begun == 1
 
     run(check)
@@ -319,37 +324,6 @@ def test_a_deleted_cluster_is_forgotten_and_a_paused_one_not_changed(run: Run) -
         assert len(operator.kubernetes.all("Pod")) == 1
         operator.kubernetes.delete("ContextCluster", "apps", "demo")
         assert (await operator.reconciler.reconcile()).is_gone
-
-    run(check)
-
-
-def test_volumes_grow_by_their_claims_without_a_restart(run: Run) -> None:
-    async def check(operator: Operator) -> None:
-        operator.wish(replicas=3, storage={"size": "1Gi"})
-        await operator.rest(3)
-        before = {one["metadata"]["uid"] for one in operator.kubernetes.all("Pod")}
-        template = operator.kubernetes.get("StatefulSet", "apps", "demo")["spec"][
-            "volumeClaimTemplates"
-        ]
-        operator.wish(replicas=3, storage={"size": "2Gi"})
-        await operator.rest(3)
-        assert {
-            one["spec"]["resources"]["requests"]["storage"]
-            for one in operator.kubernetes.all("PersistentVolumeClaim")
-        } == {"2Gi"}
-        assert {one["metadata"]["uid"] for one in operator.kubernetes.all("Pod")} == before
-        # Kubernetes does not allow to change the template. A new pod starts with the old size, and
-        # its volume is resized at once.
-        assert (
-            operator.kubernetes.get("StatefulSet", "apps", "demo")["spec"]["volumeClaimTemplates"]
-            == template
-        )
-        operator.wish(replicas=4, storage={"size": "2Gi"})
-        await operator.rest(4)
-        assert {
-            one["spec"]["resources"]["requests"]["storage"]
-            for one in operator.kubernetes.all("PersistentVolumeClaim")
-        } == {"2Gi"}
 
     run(check)
 

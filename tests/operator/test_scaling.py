@@ -2,6 +2,7 @@
 
 import pytest
 
+from context_operator.resources import names
 from support.kubernetes.operated_cluster import SYSTEM
 from support.kubernetes.operator_runner import Operator, Run
 
@@ -26,6 +27,8 @@ def test_a_cluster_keeps_the_nodes_that_its_factor_needs(run: Run, sizes: tuple[
             await operator.reconcile_for(10)
             assert (operator.cluster.world.size, voters(operator)) == (3, {3})
             assert "set shards.replicationFactor to 1" in operator.stall()
+        template = operator.kubernetes.get("StatefulSet", "apps", "demo")["spec"]["template"]
+        assert template["metadata"]["annotations"].get(names.STAYING, "3") == "3"
         assert operator.condition("ScaleAllowed")["status"] == "False"
         assert [reason for reason, _ in operator.events("Warning")] == ["ReplicationFactor"]
         operator.wish(shards={"replicationFactor": 1})

@@ -43,6 +43,16 @@ spec:
               message: metadata.name must begin with a letter and contain only a-z, 0-9 and -, because Services are named after it
             - rule: "!self.metadata.name.endsWith('-peers')"
               message: metadata.name must not end in -peers, because the internal Service of another cluster could have this name
+            - rule: >-
+                quantity(self.spec.storage.size).compareTo(quantity(oldSelf.spec.storage.size)) >= 0
+                || !has(oldSelf.status.storage) || oldSelf.status.storage.bound == 0
+                || quantity(self.spec.storage.size).compareTo(quantity(oldSelf.status.storage.size)) >= 0
+              message: storage.size cannot shrink below the size that the volumes have (status.storage.size), because Kubernetes does not support it
+            - rule: >-
+                (has(self.spec.storage.storageClassName) ? self.spec.storage.storageClassName : '')
+                == (has(oldSelf.spec.storage.storageClassName) ? oldSelf.spec.storage.storageClassName : '')
+                || !has(oldSelf.status.storage) || oldSelf.status.storage.bound < oldSelf.spec.replicas
+              message: storage.storageClassName cannot be changed once every pod has a volume; restore a backup into a new cluster
           properties:
             apiVersion: {type: string}
             kind: {type: string}
@@ -88,7 +98,7 @@ spec:
                         - rule: self % 2 == 1
                           message: "shards.replicationFactor must be odd: an even number needs one more replica and survives no more failures"
                 image:
-                  description: Image of the nodes. By default the operator's image at the creation of the cluster; newer operators do not change it.
+                  description: Image of the nodes. By default `status.defaultImage`.
                   type: string
                   minLength: 1
                   maxLength: 512
@@ -113,12 +123,9 @@ spec:
                   description: Volumes of the nodes, one for each.
                   type: object
                   default: {}
-                  x-kubernetes-validations:
-                    - rule: has(self.storageClassName) == has(oldSelf.storageClassName) && (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)
-                      message: storage.storageClassName cannot be changed; create a new cluster, then export and import
                   properties:
                     size:
-                      description: Size of each volume. It can grow if the storage class allows it, but not shrink.
+                      description: Size of each volume. It can grow if the storage class allows it. It can go back until the volumes have grown, but they cannot shrink.
                       type: string
                       default: 10Gi
                       maxLength: 32
@@ -126,12 +133,10 @@ spec:
                       x-kubernetes-validations:
                         - rule: isQuantity(self) && quantity(self).isGreaterThan(quantity('64M'))
                           message: storage.size must be a quantity above 64M, such as 10Gi
-                        - rule: quantity(self).compareTo(quantity(oldSelf)) >= 0
-                          message: storage.size cannot shrink, because Kubernetes does not support it
                     storageClassName:
-                      description: Storage class of the volumes; by default that of the Kubernetes cluster. Cannot be changed.
+                      description: Storage class of the volumes; by default that of the Kubernetes cluster. It can be corrected while a pod has no volume. Existing volumes keep their class.
                       type: string
-                      minLength: 1
+                      pattern: '^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$'
                       maxLength: 253
                     retentionPolicy:
                       description: Whether unused volumes are kept.
@@ -552,6 +557,14 @@ spec:
                 selector: {type: string, description: Labels of the pods.}
                 version: {type: string, description: Version of the nodes; several during an update.}
                 image: {type: string, description: Image that the nodes should run.}
+                defaultImage: {type: string, description: "Image for a spec without `image` and `version`: the operator's, when it was first needed. Newer operators do not change it."}
+                storage:
+                  description: Volumes of the pods.
+                  type: object
+                  required: [bound, size]
+                  properties:
+                    bound: {type: integer, format: int32, description: Number of pods with a volume.}
+                    size: {type: string, maxLength: 64, description: Size that every volume has.}
                 clusterId: {type: string, description: Id of the cluster. Every node stores it on its volume.}
                 members:
                   description: Members of the cluster.

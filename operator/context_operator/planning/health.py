@@ -24,6 +24,9 @@ RECOVERING = "Recovering"
 ENDING = ("ForeignVolumes", "DataMissing")
 """Rejections after which the cluster cannot serve before the user acts."""
 
+STALLING = (*ENDING, "RebalanceDisabled")
+"""Rejections that last until the user acts."""
+
 
 def is_settled(cluster: Cluster) -> bool:
     """Whether the cluster already was ready with its present specification."""
@@ -41,14 +44,31 @@ def was_available(cluster: Cluster) -> bool:
 
 def stall(outcome: ReconcileOutcome) -> Diagnosis | None:
     """What only a person can solve: the first reason, with the sentences of all."""
-    found = [one for one in (outcome.decision.stall, *outcome.stalls) if one is not None]
+    rejection, volumes = outcome.decision.rejection, outcome.volumes
+    declared = (
+        rejection if rejection is not None and rejection.reason in STALLING else None,
+        outcome.decision.stall,
+        *outcome.stalls,
+        volumes.lack if volumes.is_stalled else None,
+    )
+    found = [one for one in declared if one is not None]
     if not found:
         return None
     return Diagnosis(found[0].reason, " ".join(dict.fromkeys(one.sentence for one in found)))
 
 
 def fault(cluster: Cluster, observed: Observed, outcome: ReconcileOutcome) -> Diagnosis | None:
-    """What is wrong; None if everything is as planned."""
+    """What is wrong, with its cause if that is known; None if everything is as planned."""
+    found, cause = _symptom(cluster, observed, outcome), outcome.cause
+    if cause is None:
+        return found
+    if found is None or found.reason == RECOVERING:
+        return Diagnosis(cause.reason, cause.sentence)
+    more = cause.advice if cause.said in found.sentence else cause.sentence
+    return Diagnosis(found.reason, f"{found.sentence.rstrip('.')}. {more}")
+
+
+def _symptom(cluster: Cluster, observed: Observed, outcome: ReconcileOutcome) -> Diagnosis | None:
     lack = find_shortfall(observed)
     if lack is not None:
         was = find_condition(cluster, "Degraded")
@@ -104,6 +124,8 @@ def pending(
         settled and lack.reason not in ("DiskFull", "PodsNotReady") and outcome.lacking_s < GRACE_S
     ):
         return lack
+    if outcome.volumes.lack is not None:
+        return outcome.volumes.lack
     if outcome.credentials and not settled:
         return Diagnosis("Credentials", outcome.credentials)
     if settled or desired.paused or desired.mode != "Auto" or outcome.moves_left == 0:

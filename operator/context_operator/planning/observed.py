@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from context_node.health.cluster_view import ClusterView, NodeView, SelfView, ShardView
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object, TlsSpec
-from context_operator.resources.statefulset import restart_hash
+from context_operator.resources.statefulset import restart_hash, template_hash
 
 UNSCHEDULABLE = "Unschedulable"
 NORMAL_WAITS = ("ContainerCreating", "PodInitializing")
@@ -90,6 +90,8 @@ class Observed:
     StatefulSet."""
     has_free_machine: bool = False
     """Whether `machine_probe.py` has found one."""
+    set_hash: str = ""
+    """The restart hash that the StatefulSet gives new pods."""
 
 
 def build_desired(cluster: Cluster, image: str, replace: int | None) -> Desired:
@@ -152,6 +154,7 @@ def build_observed(
             )
         ),
         view=view,
+        set_hash="" if stateful_set is None else template_hash(stateful_set),
         ordinals={number: ordinal for number, ordinal in members if ordinal is not None},
     )
 
@@ -232,7 +235,8 @@ def age_s(since: str, now: str) -> float:
 
 def _error(status: Object, conditions: Mapping[str, Object]) -> str:
     """Kubernetes' reason why a pod does not run; empty while it may only be starting."""
-    for container in status.get("containerStatuses") or []:
+    kinds = ("initContainerStatuses", "containerStatuses")
+    for container in (one for kind in kinds for one in status.get(kind) or []):
         waiting = (container.get("state") or {}).get("waiting") or {}
         ended = (
             (container.get("lastState") or {}).get("terminated")
@@ -240,8 +244,11 @@ def _error(status: Object, conditions: Mapping[str, Object]) -> str:
             or {}
         )
         if waiting.get("reason") and waiting["reason"] not in NORMAL_WAITS:
-            said = (ended.get("message") or waiting.get("message") or "").strip()
-            return f"{waiting['reason']}: {said[-ERROR_CHARS_MAX:]}" if said else waiting["reason"]
+            last = ended.get("message") if waiting["reason"] == "CrashLoopBackOff" else ""
+            # A log ends with the cause; a message of Kubernetes begins with it.
+            said = (last or "").strip()[-ERROR_CHARS_MAX:]
+            said = said or waiting.get("message", "")[: 2 * ERROR_CHARS_MAX]
+            return f"{waiting['reason']}: {said}" if said else waiting["reason"]
     scheduled = conditions.get("PodScheduled", {})
     if scheduled.get("status") == "False" and scheduled.get("reason") == UNSCHEDULABLE:
         return f"{UNSCHEDULABLE}: {scheduled.get('message', '')[:ERROR_CHARS_MAX]}"
@@ -285,19 +292,16 @@ def without_tls(cluster: Cluster) -> Cluster:
     return replace(cluster, spec=replace(cluster.spec, tls=TlsSpec()))
 
 
-def choose_image(cluster: Cluster, stateful_set: Object | None, default_image: str) -> str:
-    """The image that the nodes should run. Without a setting they keep their present one, so a
-    newer operator changes nothing."""
+def choose_image(cluster: Cluster, pinned: str, operator_image: str) -> str:
+    """The image that the nodes should run. `pinned` is that for a spec without one: the operator's
+    image when it was first needed. So neither a newer operator nor an earlier spec changes it."""
     if cluster.spec.image is not None:
         return cluster.spec.image
     if cluster.spec.version is not None:
-        repository = default_image.partition("@")[0]
+        repository = operator_image.partition("@")[0]
         registry, slash, last = repository.rpartition("/")
         return f"{registry}{slash}{last.partition(':')[0]}:{cluster.spec.version}"
-    if stateful_set is not None:
-        image: str = stateful_set["spec"]["template"]["spec"]["containers"][0]["image"]
-        return image
-    return default_image
+    return pinned or operator_image
 
 
 def members_by_ordinal(observed: Observed) -> dict[int, NodeView]:

@@ -14,6 +14,7 @@ stopped.
 """
 
 from collections.abc import Mapping
+from dataclasses import replace
 
 from context_operator.planning import wording
 from context_operator.planning.observed import Desired, Observed, Pod, is_complete
@@ -31,6 +32,19 @@ from context_operator.planning.steps import (
 
 def plan(desired: Desired, observed: Observed) -> Decision:
     """The next step."""
+    decision = _decide(desired, observed)
+    if decision.operation == "RollingUpdate" and observed.set_hash not in (
+        "",
+        desired.restart_hash,
+    ):
+        # The pod would return as it was. If Kubernetes refuses the template, it would do so for
+        # ever.
+        sentence = "Waiting for the StatefulSet to have the new settings."
+        return replace(decision, step=Wait(), sentence=sentence)
+    return decision
+
+
+def _decide(desired: Desired, observed: Observed) -> Decision:
     if desired.paused:
         return Decision(Wait(), sentence="The cluster is paused; nothing is changed.")
     if observed.set_replicas is None:
@@ -69,9 +83,8 @@ def _broken(desired: Desired, observed: Observed) -> Decision | None:
         if node.is_alive and node.number in observed.ordinals
     }
     for pod in sorted(observed.pods, key=lambda pod: -pod.ordinal):
-        is_down = not pod.is_ready and (
-            pod.error or (observed.view is not None and pod.ordinal not in up)
-        )
+        responds = pod.ordinal in up if observed.view is not None else pod.state
+        is_down = not pod.is_ready and (pod.error or not responds)
         if (
             desired.rolls
             and is_down

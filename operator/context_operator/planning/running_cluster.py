@@ -9,6 +9,7 @@ from context_operator.planning import machines, wording
 from context_operator.planning.observed import (
     Desired,
     Observed,
+    Pod,
     is_complete,
     members_by_ordinal,
     vacated,
@@ -322,6 +323,9 @@ class RunningCluster:
                 " ones (updateStrategy OnDelete)."
             )
             return None
+        if not missing and len(unavailable) == 1 and self._is_stuck(stuck := unavailable[0]):
+            sentence = f"Pod {stuck.ordinal} is not ready; restarting it with the current settings."
+            return Decision(DeletePod(stuck.ordinal, stuck.uid), "RollingUpdate", left, sentence)
         if missing or unavailable:
             waiting = wording.pods([*missing, *(pod.ordinal for pod in unavailable)])
             error = next((pod.error for pod in unavailable if pod.error), "")
@@ -342,6 +346,24 @@ class RunningCluster:
             )
         return Decision(
             DeletePod(pod.ordinal, pod.uid), "RollingUpdate", left, f"Restarting {name}."
+        )
+
+    def _is_stuck(self, pod: Pod) -> bool:
+        """Whether a pod has outdated settings with which no pod is ready, and no shard needs it.
+        The update would wait for it for ever, for example if only a sidecar fails."""
+        member = self._current.get(pod.ordinal)
+        return (
+            pod.restart_hash != self._desired.restart_hash
+            and not pod.is_deleting
+            and not any(
+                one.is_ready and one.restart_hash == pod.restart_hash for one in self._pods.values()
+            )
+            and all(
+                one.is_caught_up
+                for shard in self._view.shards
+                for one in shard.replicas
+                if one.is_voter and (member is None or one.node != member.number)
+            )
         )
 
     def _leads(self, ordinal: int) -> int:

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+from msgspec import structs
+
 from context_node.health.cluster_view import ClusterView
 from context_operator.planning.health import find_condition
 from context_operator.planning.observed import Desired, Observed, members_by_ordinal
@@ -14,28 +16,29 @@ KEEPS_FACTOR = "ReplicationFactor"
 
 def keep_factor(
     cluster: Cluster, desired: Desired, observed: Observed
-) -> tuple[Desired, Diagnosis | None]:
-    """The wanted state with the nodes that the present replication factor needs, and the reason if
-    these are more than `replicas`.
+) -> tuple[Cluster, Desired, Diagnosis | None]:
+    """The cluster and its wanted state with the nodes that the present replication factor needs,
+    and the reason if these are more than `replicas`.
 
     Only `shards.replicationFactor` lowers the factor. The shards show which one they have, so a
     scale-up whose pods never ran can be undone.
     """
     factor = FACTOR_DEFAULT_MAX
     if cluster.spec.shards.replication_factor is not None or desired.replicas >= factor:
-        return desired, None
+        return cluster, desired, None
     if observed.view is None:
         is_kept = find_condition(cluster, "ScaleAllowed").get("reason") == KEEPS_FACTOR
     else:
         is_kept = _is_replicated(observed.view)
     if not is_kept:
-        return desired, None
+        return cluster, desired, None
     sentence = (
         f"spec.replicas is {desired.replicas}, but the cluster keeps {factor} nodes, because each"
         f" shard has {factor} replicas. Set replicas, or an autoscaler's minReplicas, to {factor}"
         " or more. To keep only one copy of the data, set shards.replicationFactor to 1."
     )
-    return replace(desired, replicas=factor, factor=factor), Diagnosis(KEEPS_FACTOR, sentence)
+    kept = structs.replace(cluster, spec=structs.replace(cluster.spec, replicas=factor))
+    return kept, replace(desired, replicas=factor, factor=factor), Diagnosis(KEEPS_FACTOR, sentence)
 
 
 def smallest_size(desired: Desired, observed: Observed) -> int:

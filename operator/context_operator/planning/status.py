@@ -40,6 +40,8 @@ def build_status(
             f"{name}={value}" for name, value in names.selector(meta.name).items()
         ),
         "image": outcome.image,
+        names.DEFAULT_IMAGE: outcome.default_image,
+        "storage": {"bound": outcome.volumes.bound, "size": outcome.volumes.size},
         "clusterId": observed.cluster_id or cluster.status.get("clusterId", ""),
         "endpoints": _endpoints(cluster, offers_tls(cluster, observed)),
         "operation": operation,
@@ -47,7 +49,7 @@ def build_status(
         "conditions": merged(
             cluster.status.get("conditions") or [],
             [
-                ("Ready", *_ready(desired, stall or fault, pending, operation)),
+                ("Ready", *_ready(desired, _worse(stall, fault), pending, operation)),
                 ("Available", *_available(cluster, observed, outcome)),
                 ("Progressing", *_progressing(outcome, operation)),
                 ("Degraded", fault is not None, *(fault or ("AsExpected", ""))),
@@ -157,6 +159,11 @@ def merged(
     return conditions
 
 
+def _worse(stall: Diagnosis | None, fault: Diagnosis | None) -> Diagnosis | None:
+    """A stall says what to do, but must not hide an outage."""
+    return fault if fault is not None and fault.reason == "QuorumLost" else stall or fault
+
+
 def _ready(
     desired: Desired, fault: Diagnosis | None, pending: Diagnosis | None, operation: Object | None
 ) -> tuple[bool, str, str]:
@@ -193,12 +200,13 @@ def _progressing(outcome: ReconcileOutcome, operation: Object | None) -> tuple[b
     return True, operation["type"], operation["step"]
 
 
-def _storage_resized(outcome: ReconcileOutcome) -> tuple[bool, str, str]:
-    return (
-        not outcome.small_volume,
-        "TooSmall" if outcome.small_volume else "AsRequested",
-        outcome.small_volume,
-    )
+def _storage_resized(outcome: ReconcileOutcome) -> tuple[bool | None, str, str]:
+    volumes = outcome.volumes
+    if not volumes.bound:
+        return None, "NoVolumes", "No claim has a volume yet."
+    if volumes.lack is not None:
+        return False, *volumes.lack
+    return True, "AsRequested", volumes.remark
 
 
 def _paused(desired: Desired) -> tuple[bool, str, str]:

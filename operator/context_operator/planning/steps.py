@@ -6,6 +6,10 @@ Steps describe the goal. `reconciler.py` carries them out; `planning/plan.py` ch
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
+STALL_S = 60.0
+"""Time after which a problem that Kubernetes keeps reporting needs a person. Before that, another
+object of the same deployment may still arrive, such as a Secret."""
+
 
 @dataclass(frozen=True, slots=True)
 class Wait:
@@ -116,6 +120,37 @@ class Diagnosis(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
+class Cause:
+    """Why a pod does not run. `said` are Kubernetes' words, `advice` is a sentence."""
+
+    reason: str
+    subject: str
+    said: str
+    advice: str
+    report_s: float = 10.0
+    """Time after which the status has it."""
+    stall_s: float = STALL_S
+    """Time after which only a person can help."""
+
+    @property
+    def sentence(self) -> str:
+        return f"{self.subject}: {self.said.rstrip('.')}. {self.advice}"
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeReport:
+    """The volumes of the present pods."""
+
+    bound: int = 0
+    size: str = ""
+    """The size that all of them have."""
+    lack: Diagnosis | None = None
+    """Why one is smaller than `storage.size`."""
+    is_stalled: bool = False
+    remark: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Decision:
     """The decision of one reconcile."""
 
@@ -148,8 +183,10 @@ class ReconcileOutcome:
     """Time for which the cluster has lacked the same kind of thing (`shortfall.py`)."""
     credentials: str = ""
     """Why some nodes do not use the newest credentials yet, as a sentence."""
-    small_volume: str = ""
-    """Why a volume does not get its new size."""
+    volumes: VolumeReport = VolumeReport()
+    cause: Cause | None = None
+    default_image: str = ""
+    """The image for a spec that names none; empty if none was needed yet."""
     moves_left: int | None = None
     """Number of replicas that the planner still has to move for balance; None if it was not
     asked."""

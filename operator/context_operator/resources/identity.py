@@ -43,6 +43,13 @@ def identity(cluster: Cluster, cluster_id: str, is_bootstrapped: bool) -> Object
     }
 
 
+def default_image(cluster: Cluster, known: Object) -> str:
+    """The image for a spec that names none; empty if none was needed yet. The status has a copy, in
+    case the identity `known` was lost."""
+    data = known.get("data") or {}
+    return str(data.get(names.DEFAULT_IMAGE) or cluster.status.get(names.DEFAULT_IMAGE, ""))
+
+
 def secrets(cluster: Cluster, cluster_secret: str, operator_secret: str) -> Object:
     """Secret NAME-cluster: the secret with which nodes authenticate each other, and the operator's
     key."""

@@ -33,7 +33,10 @@ FILES = f"{GROUP}/files"
 """Annotation of a pod: a hash of its mounted credentials. A change makes kubelet update the files
 at once, not after a minute."""
 WOKEN = f"{GROUP}/woken"
-"""Annotation of a StatefulSet: the time at which it lacked a pod for too long."""
+"""Annotation of a StatefulSet: the time at which it lacked a pod or claim for too long."""
+STORAGE_CLASS = f"{GROUP}/storage-class"
+"""Annotation of a claim that the StatefulSet created: `storage.storageClassName` at that time.
+Kubernetes fills in the default class, so the claim's own field does not show it."""
 STAYING = f"{GROUP}/staying"
 """Annotation of a pod that was scheduled during a scale-down: the number of pods that stay."""
 REPLACE = f"{GROUP}/replace"
@@ -46,6 +49,8 @@ ROTATE_SECRET = f"{GROUP}/rotateSecret"
 """Annotation of a cluster: a new value changes the secret with which its nodes authenticate each
 other. On the Secret: the last value that was handled."""
 BOOTSTRAPPED = "bootstrapped"
+DEFAULT_IMAGE = "defaultImage"
+"""Entry of the identity, and field of the status: the image for a spec that names none."""
 
 
 def peers(cluster: str) -> str:

@@ -4,7 +4,9 @@ The API server has already validated them and set the defaults. Unknown fields a
 an operator can read resources of a newer CRD.
 """
 
+import math
 import re
+from decimal import Decimal
 from typing import Any
 
 import msgspec
@@ -208,6 +210,7 @@ class Meta(_SpecPart, frozen=True, rename="camel", kw_only=True):
     namespace: str
     uid: str = ""
     generation: int = 0
+    creation_timestamp: str = ""
     annotations: dict[str, str] = {}
 
 
@@ -312,6 +315,14 @@ def parse_cluster(value: Object) -> Cluster:
 def parse_policy(value: Object) -> ContextPolicy:
     """Parse a ContextPolicy. Raises `msgspec.ValidationError`, like `parse_cluster`."""
     return msgspec.convert(value, ContextPolicy)
+
+
+def parse_bytes(quantity: str) -> int:
+    """Convert a valid quantity such as `1.5Gi`, `500M` or `1e9` to bytes, rounded up."""
+    number = quantity.rstrip("mkKMGTPEi")
+    unit = quantity.removeprefix(number)
+    power = -1 if unit == "m" else " KMGTPE".index(unit[:1].upper() or " ")
+    return math.ceil(Decimal(number) * Decimal(1024 if unit.endswith("i") else 1000) ** power)
 
 
 def parse_duration_s(duration: str) -> int:

@@ -56,12 +56,50 @@ def stateful_set(cluster: Cluster, chosen: Chosen) -> Object:
             "template": template,
             "volumeClaimTemplates": [
                 {
-                    "metadata": {"name": names.DATA_VOLUME, "labels": names.selector(meta.name)},
+                    "metadata": {
+                        "name": names.DATA_VOLUME,
+                        "labels": names.selector(meta.name),
+                        "annotations": {names.STORAGE_CLASS: spec.storage.storage_class_name or ""},
+                    },
                     "spec": claim,
                 }
             ],
         },
     }
+
+
+def claim_of(found: Object, ordinal: int) -> Object:
+    """The claim that Kubernetes creates for a pod of an existing StatefulSet."""
+    meta, template = found["metadata"], found["spec"]["volumeClaimTemplates"][0]
+    at = {"name": names.claim(meta["name"], ordinal), "namespace": meta["namespace"]}
+    return {
+        "apiVersion": "v1",
+        "kind": "PersistentVolumeClaim",
+        "metadata": {**template["metadata"], **at},
+        "spec": template["spec"],
+    }
+
+
+def pod_of(found: Object, ordinal: int) -> Object:
+    """The pod that Kubernetes creates for an existing StatefulSet, as far as admission cares."""
+    meta, template = found["metadata"], found["spec"]["template"]
+    at = {"name": names.pod(meta["name"], ordinal), "namespace": meta["namespace"]}
+    owner = {"apiVersion": "apps/v1", "kind": "StatefulSet", "controller": True}
+    owner |= {"name": meta["name"], "uid": meta["uid"]}
+    claim = {"claimName": names.claim(meta["name"], ordinal)}
+    data = {"name": names.DATA_VOLUME, "persistentVolumeClaim": claim}
+    return {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {**template["metadata"], **at, "ownerReferences": [owner]},
+        "spec": {**template["spec"], "volumes": [data, *template["spec"]["volumes"]]},
+    }
+
+
+def template_hash(found: Object) -> str:
+    """The restart hash that an existing StatefulSet gives new pods."""
+    meta = (found["spec"].get("template") or {}).get("metadata") or {}
+    return str((meta.get("annotations") or {}).get(names.RESTART_HASH, ""))
 
 
 def restart_hash(cluster: Cluster, image: str) -> str:

@@ -24,7 +24,7 @@ from aiohttp import web
 
 from context_node.placement.model import AddLearner, Promote, Remove, TransferLeader
 from context_operator.credentials.entries import entries
-from context_operator.resources import names
+from context_operator.resources import names, statefulset
 from support.kubernetes.operated_cluster import World
 
 Object = dict[str, Any]
@@ -53,6 +53,19 @@ PATH = re.compile(
 LIST_ALL = re.compile(r"/apis?/[a-z0-9./]*?v[a-z0-9]+/([a-z]+)")
 
 
+UNBOUND = {
+    "phase": "Pending",
+    "conditions": [
+        {
+            "type": "PodScheduled",
+            "status": "False",
+            "reason": "Unschedulable",
+            "message": "pod has unbound immediate PersistentVolumeClaims",
+        }
+    ],
+}
+
+
 class ApiError(Exception):
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
@@ -67,6 +80,8 @@ class EmulatedKubernetes:
         self.objects: dict[Key, Object] = {}
         self.requests = 0
         self.fails: Callable[[str, str], None] = lambda _method, _path: None
+        self.refuses: Callable[[Object], str] = lambda _body: ""
+        """Admission of a new pod or claim: why it is refused, or an empty string."""
         self.now: Callable[[], str] = lambda: "2030-01-01T00:00:00Z"
         self._applied: dict[Key, set[str]] = {}
         self._numbers = itertools.count(1)
@@ -108,7 +123,27 @@ class EmulatedKubernetes:
         for gone in self._applied.get(key, set()) - entries:
             self.objects.get(key, {}).get("data", {}).pop(gone, None)
         self._applied[key] = entries
+        if key[0] == "StatefulSet" and key in self.objects:
+            old = self.objects[key]["spec"]
+            if old["volumeClaimTemplates"] != body["spec"]["volumeClaimTemplates"]:
+                raise ApiError(422, "updates to statefulset spec are forbidden")
+            old["template"]["spec"] = {}  # fields that are no longer applied go
         return self.put(body)
+
+    def record(self, about: Object, kind: str, reason: str, message: str) -> None:
+        """Add an event of an object, as a controller does."""
+        meta = about["metadata"]
+        self.put(
+            {
+                "kind": "Event",
+                "metadata": {"name": f"e.{next(self._numbers):06}", "namespace": meta["namespace"]},
+                "involvedObject": {"kind": about["kind"], "uid": meta["uid"]},
+                "lastTimestamp": self.now(),
+                "type": kind,
+                "reason": reason,
+                "message": message,
+            }
+        )
 
     @staticmethod
     def _check_version(found: Object, change: Object) -> None:
@@ -160,10 +195,16 @@ class EmulatedKubernetes:
                         one
                         for one in self.all(kind)
                         if is_selected(one, namespace, request.query.get("labelSelector", ""))
+                        and request.query.get("fieldSelector")
+                        in (None, f"involvedObject.uid={one.get('involvedObject', {}).get('uid')}")
                     ]
                 }
             case "GET", _:
                 return self.get(kind, namespace, name)
+            case "POST", _ if "dryRun" in request.query:
+                if said := self.refuses(body):
+                    raise ApiError(403, said)
+                return body
             case "POST", _:
                 if (kind, namespace, body["metadata"]["name"]) in self.objects:
                     raise ApiError(409, "already exists")
@@ -229,6 +270,8 @@ class EmulatedCluster:
         self.policies: dict[str, Object] = {}
         self.refused_policies: set[str] = set()
         """Names of policies that the nodes refuse with 503."""
+        self.classes = {None, "standard"}
+        """Storage classes whose claims get a volume."""
         self.forgets_pods = False
         """Whether the StatefulSet controller creates no pod until the StatefulSet changes."""
         self._set_seen = self._cluster_id = ""
@@ -278,12 +321,14 @@ class EmulatedCluster:
             ) not in kube.objects:
                 world.stores.pop(ordinal, None)
         set_seen, self._set_seen = self._set_seen, json.dumps(stateful_set)
-        is_asleep = self.forgets_pods and set_seen == self._set_seen
+        is_changed = set_seen != self._set_seen
+        is_asleep = self.forgets_pods and not is_changed
         for ordinal in range(world.size):
             if ordinal not in there and not is_asleep:
-                await self._start(
-                    ordinal, template, stateful_set["spec"]["volumeClaimTemplates"][0]
-                )
+                await self._start(ordinal, stateful_set)
+            elif is_changed and self._lacks_claim(ordinal) and there[ordinal]["status"] == UNBOUND:
+                # Kubernetes creates the claim of a pending pod only when the set changes.
+                kube.delete("Pod", self._namespace, names.pod(self._name, ordinal))
         world.settle(wanted_hash)
         for pod in kube.all("Pod"):
             self._update_files(pod)
@@ -306,27 +351,37 @@ class EmulatedCluster:
             file = base64.b64decode(secret["data"][names.KEYS_FILE]).decode()
             self._key_files[ordinal] = version, file
 
-    async def _start(self, ordinal: int, template: Object, claim: Object) -> None:
-        kube, meta = self._kubernetes, template["metadata"]
-        if (
-            "PersistentVolumeClaim",
-            self._namespace,
-            names.claim(self._name, ordinal),
-        ) not in kube.objects:
-            labels = claim["metadata"]["labels"]
-            body = {
-                "name": names.claim(self._name, ordinal),
-                "namespace": self._namespace,
-                "labels": labels,
-            }
-            kube.put({"kind": "PersistentVolumeClaim", "metadata": body, "spec": claim["spec"]})
+    def _lacks_claim(self, ordinal: int) -> bool:
+        key = "PersistentVolumeClaim", self._namespace, names.claim(self._name, ordinal)
+        return key not in self._kubernetes.objects
+
+    def _create_claim(self, claim: Object) -> None:
+        kube, spec = self._kubernetes, claim["spec"]
+        if (wanted := spec.get("storageClassName")) in self.classes:
+            status = {"phase": "Bound", "capacity": spec["resources"]["requests"]}
+            kube.put(
+                {**claim, "spec": {**spec, "volumeName": "pv"}, "status": copy.deepcopy(status)}
+            )
+        else:
+            said = f'storageclass.storage.k8s.io "{wanted}" not found'
+            kube.record(kube.put(claim), "Warning", "ProvisioningFailed", said)
+
+    async def _start(self, ordinal: int, stateful_set: Object) -> None:
+        kube, template = self._kubernetes, stateful_set["spec"]["template"]
+        meta, claim = template["metadata"], statefulset.claim_of(stateful_set, ordinal)
+        if self._lacks_claim(ordinal) and not kube.refuses(claim):
+            self._create_claim(claim)
+        if self._lacks_claim(ordinal) or kube.refuses(statefulset.pod_of(stateful_set, ordinal)):
+            self.world.broken.add(ordinal)
+            return
+        claim = kube.get("PersistentVolumeClaim", self._namespace, claim["metadata"]["name"])
         await self._listen(ordinal, meta["annotations"][names.SCHEME] == "https")
         about = {
             **copy.deepcopy(meta),
             "name": names.pod(self._name, ordinal),
             "namespace": self._namespace,
         }
-        error = self.fails(ordinal, template["spec"])
+        error = self.fails(ordinal, template["spec"]) if "status" in claim else UNBOUND
         status = error or {
             "podIP": self._addresses[ordinal],
             "conditions": [{"type": "Ready", "status": "True"}],

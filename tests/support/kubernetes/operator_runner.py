@@ -140,7 +140,7 @@ class Operator:
         return [
             (one["reason"], one["message"])
             for (what, _, _), one in self.kubernetes.objects.items()
-            if what == "Event" and kind in ("", one["type"])
+            if what == "Event" and kind in ("", one["type"]) and "source" in one
         ]
 
 

@@ -1,0 +1,115 @@
+"""Asks Kubernetes why pods are missing or do not run, and makes it create forgotten ones.
+
+A missing pod is tried as a dry run. The StatefulSet's event `FailedCreate` has the same words, but
+it stays after its cause is gone, and Kubernetes drops an object's events after the first 25.
+"""
+
+from collections.abc import Callable, Sequence
+
+from context_node.backoff import Backoff
+from context_operator.kube_client import KubeClient, KubeError
+from context_operator.planning.causes import Causes, Evidence, suspects
+from context_operator.planning.health import find_condition
+from context_operator.planning.observed import Desired, Observed
+from context_operator.planning.steps import Cause
+from context_operator.planning.storage import Claim
+from context_operator.resources import names, statefulset
+from context_operator.resources.spec import Cluster, Object
+from context_operator.stopwatch import Stopwatch
+
+LOOK_S = 5.0
+"""Time before the first look at a pod that does not run, and between two looks."""
+
+PODS_MAX = 3
+"""Maximum number of pods in one look. More usually have the same cause."""
+
+POD_CREATION = Backoff(first_s=5.0, max_s=300.0)
+"""Time in which Kubernetes should have created a missing pod or claim, after each attempt to
+help."""
+
+
+class Investigator:
+    """Investigates the pods of one cluster. `clock` is monotonic; `now` returns RFC 3339."""
+
+    def __init__(
+        self, kube: KubeClient, clock: Callable[[], float], now: Callable[[], str]
+    ) -> None:
+        self._kube, self._now = kube, now
+        self._evidence = Evidence()
+        self._since_look, self._missing = Stopwatch(clock), Stopwatch(clock)
+        self._wakes = 0
+        self._has_looked = False
+
+    async def find_cause(
+        self,
+        cluster: Cluster,
+        desired: Desired,
+        observed: Observed,
+        stateful_set: Object | None,
+        pods: Sequence[Object],
+        claims: Sequence[Claim],
+    ) -> Cause | None:
+        """Why a pod does not run, if Kubernetes says so. Changes nothing."""
+        ordinals = suspects(desired, observed)
+        if stateful_set is None or not ordinals:
+            self._evidence = Evidence()
+            self._since_look.read("")
+            return None
+        # A new operator must not drop a stall for lack of evidence.
+        is_due = not self._has_looked and find_condition(cluster, "Stalled").get("status") == "True"
+        if self._since_look.read("suspects") >= LOOK_S or is_due:
+            self._has_looked = True
+            self._since_look.read("")
+            # Pods that wait for the start of the cluster run, so they come last.
+            running = {pod.ordinal for pod in observed.pods if pod.state}
+            first = sorted(ordinals, key=running.__contains__)[:PODS_MAX]
+            self._evidence = await self._look(stateful_set, observed, claims, first)
+        return Causes(cluster, pods, claims, self._evidence, self._now()).find(desired, observed)
+
+    async def wake(self, cluster: Cluster, observed: Observed, claims: Sequence[Claim]) -> None:
+        """Write to a StatefulSet that lacks a pod or claim which it could create. Kubernetes waits
+        for up to 17 minutes after refusals, and does not notice that a claim is gone. Raises
+        `KubeError`."""
+        there = {pod.ordinal for pod in observed.pods} & {claim.ordinal for claim in claims}
+        missing = set(range(observed.set_replicas or 0)) - there
+        is_due = bool(missing) and not self._evidence.refusals
+        waited_s = self._missing.read(f"after {self._wakes} wakes" if is_due else "")
+        if not is_due:
+            self._wakes = 0
+        elif waited_s > POD_CREATION.pause_s(self._wakes):
+            self._wakes += 1
+            meta, body = cluster.metadata, {"metadata": {"annotations": {names.WOKEN: self._now()}}}
+            await self._kube.patch("StatefulSet", meta.namespace, meta.name, body)
+
+    async def _look(
+        self, stateful_set: Object, observed: Observed, claims: Sequence[Claim], ordinals: list[int]
+    ) -> Evidence:
+        pods = {pod.ordinal: pod.uid for pod in observed.pods}
+        held = {claim.ordinal: claim for claim in claims}
+        namespace = stateful_set["metadata"]["namespace"]
+        refusals: dict[int, str] = {}
+        events: dict[str, list[Object]] = {}
+        try:
+            for ordinal in ordinals:
+                claim = held.get(ordinal)
+                if claim is None:
+                    refusals[ordinal] = await self._try(statefulset.claim_of(stateful_set, ordinal))
+                elif not claim.capacity:
+                    events[claim.uid] = await self._kube.events(namespace, claim.uid)
+                if ordinal in pods:
+                    events[pods[ordinal]] = await self._kube.events(namespace, pods[ordinal])
+                elif not refusals.get(ordinal):
+                    refusals[ordinal] = await self._try(statefulset.pod_of(stateful_set, ordinal))
+        except KubeError:
+            return self._evidence  # the status is still worth writing
+        return Evidence({ordinal: said for ordinal, said in refusals.items() if said}, events)
+
+    async def _try(self, body: Object) -> str:
+        """Why the API server would refuse an object; empty if it would not."""
+        try:
+            await self._kube.create(body, is_dry_run=True)
+        except KubeError as problem:
+            if not problem.is_refusal and "webhook" not in str(problem):
+                raise
+            return str(problem)
+        return ""

@@ -1,0 +1,56 @@
+"""Decides when a problem has lasted so long that only a person can solve it.
+
+Times start again with each change of the spec, so a rollback never inherits a stall.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from context_operator.planning.health import find_condition
+from context_operator.planning.steps import STALL_S, Cause, Diagnosis, ReconcileOutcome
+from context_operator.resources.spec import Cluster
+from context_operator.stopwatch import Stopwatch
+
+
+class Passing(str):
+    """A problem, as a sentence, that may pass by itself, such as a timeout."""
+
+    __slots__ = ()
+
+
+class StallTimer:
+    """Times the problems of one cluster. `clock` is monotonic."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._cause, self._errors, self._full = (Stopwatch(clock) for _ in range(3))
+
+    def judge(
+        self,
+        cluster: Cluster,
+        outcome: ReconcileOutcome,
+        cause: Cause | None,
+        errors: Sequence[str],
+        lack: Diagnosis | None,
+    ) -> ReconcileOutcome:
+        """The outcome with the cause once it is worth a report, and with stalls."""
+        lasted_s = _lasted_s(self._cause, cluster, cause.reason if cause else "")
+        if cause is not None and lasted_s >= cause.report_s:
+            outcome = replace(outcome, cause=cause)
+            if lasted_s >= cause.stall_s:
+                outcome = outcome.with_stall(cause.reason, cause.sentence)
+        lasting = " ".join(one for one in errors if not isinstance(one, Passing))
+        if _lasted_s(self._errors, cluster, "NotReconciled" if lasting else "") >= STALL_S:
+            outcome = outcome.with_stall("NotReconciled", lasting)
+        is_full = lack is not None and lack.reason == "DiskFull" and outcome.volumes.lack is None
+        if _lasted_s(self._full, cluster, "DiskFull" if is_full else "") >= STALL_S and lack:
+            outcome = outcome.with_stall(*lack)
+        return outcome
+
+
+def _lasted_s(stopwatch: Stopwatch, cluster: Cluster, reason: str) -> float:
+    """For how long the present spec has had a problem; very long if the status has it as a stall,
+    because a new operator has not seen its start."""
+    generation, stalled = cluster.metadata.generation, find_condition(cluster, "Stalled")
+    lasted_s = stopwatch.read(reason and f"{reason} {generation}")
+    is_known = (stalled.get("reason"), stalled.get("observedGeneration")) == (reason, generation)
+    return 1e9 if is_known else lasted_s
