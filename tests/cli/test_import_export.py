@@ -318,6 +318,35 @@ def test_export_and_import_reproduce_the_contexts(node: RunningNode, tmp_path: P
 
 
 @pytest.mark.slow
+def test_an_import_creates_the_named_policies_of_an_export(
+    node: RunningNode, tmp_path: Path
+) -> None:
+    policies = {
+        "short": {"strategy": "last_n", "config": {"limit": 2}, "instructions": "Be brief."},
+        "hook": {"strategy": "webhook", "config": {"url": "http://127.0.0.1:9/compact"}},
+        "gone": {"strategy": "last_n"},
+    }
+    for name, settings in policies.items():
+        send(node, "PUT", f"/v1/policies/{name}", settings)
+    lines = [conversation(0) | {"id": name, "policy": {"ref": name}} for name in policies]
+    assert imported(node, write_lines(tmp_path / "chats.jsonl", lines)).returncode == 0
+    send(node, "DELETE", "/v1/policies/gone")
+    exported = run_command("export", "--url", node.url)
+    assert b"gone is deleted" in exported.stderr
+
+    with running_node(tmp_path / "other", "--shards", "2") as other:
+        careful = imported(other, "-", stdin=exported.stdout)
+        assert careful.returncode == 1 and b"--trust-policies" in careful.stderr
+        assert [one["name"] for one in get(other, "/v1/policies")["policies"]] == ["short"]
+        assert imported(other, "-", "--trust-policies", stdin=exported.stdout).returncode == 0
+
+        path = "/v1/contexts/short/context?format=openai"
+        assert get(other, path)["messages"] == get(node, path)["messages"]
+        assert get(other, "/v1/contexts/hook")["policy"]["ref"] == "hook"
+        assert get(other, "/v1/contexts/gone")["metadata"] == {}
+
+
+@pytest.mark.slow
 def test_an_interrupted_export_continues_after_the_last_complete_line(
     node: RunningNode, tmp_path: Path
 ) -> None:

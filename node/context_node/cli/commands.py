@@ -134,6 +134,11 @@ def run_node(
     show_default=True,
     help="Maximum number of messages in one append.",
 )
+@click.option(
+    "--trust-policies",
+    is_flag=True,
+    help="Also create the file's policies that call a model, a webhook, a worker or a plugin.",
+)
 @click.option("--quiet", is_flag=True, help="Show no progress.")
 def import_command(
     file: str,
@@ -143,6 +148,7 @@ def import_command(
     token_budget: int | None,
     concurrency: int,
     batch: int,
+    trust_policies: bool,
     quiet: bool,
 ) -> None:
     """Import conversations from FILE; `-` is standard input. The content decides how it is read:
@@ -154,7 +160,8 @@ def import_command(
 
     FILE may be compressed with gzip. Without an id, a conversation gets one from its content. It
     may have the settings of a context, as written by `export`; other fields become metadata. Of a
-    chat with edited or regenerated messages, the branch that the app shows is imported.
+    chat with edited or regenerated messages, the branch that the app shows is imported. Named
+    policies of an export are created if the cluster lacks them, which needs a key of scope admin.
 
     The command is safe to repeat: it skips messages that already exist. After an interruption, or
     after you corrected failed conversations, run the same command again. These are reported with
@@ -180,6 +187,7 @@ def import_command(
             config=config,
             concurrency=concurrency,
             batch=batch,
+            trusts_policies=trust_policies,
             quiet=quiet,
         ),
         "Stopped. Run the same command again to continue.",
@@ -211,16 +219,17 @@ def export_command(
     """Export contexts with their whole histories as JSON Lines, ordered by id. Without FILE, or
     with `-`, the output is standard output.
 
-    Each line has the id, configuration, metadata and all messages of one context, in the format of
-    `import`. An import ignores the seq and inserted_at of the messages; the new store assigns its
-    own. Deleted contexts are omitted. Each line is a consistent snapshot of its context, but the
-    file as a whole is not a snapshot of the store.
+    Each line has the id, configuration, metadata, named policy and all messages of one context, in
+    the format of `import`. Each line is a consistent snapshot of its context.
+
+    An export is no backup: after an import, pins, summaries, past windows, times and deleted
+    contexts are gone. `contextstore backup` keeps them.
 
     Examples:
 
     \b
-        contextstore export backup.jsonl
-        contextstore export backup.jsonl --resume
+        contextstore export chats.jsonl
+        contextstore export chats.jsonl --resume
         contextstore export --prefix user-42: | gzip > user-42.jsonl.gz
         contextstore export | contextstore import - --url http://other:4000
     """

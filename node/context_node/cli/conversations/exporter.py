@@ -16,6 +16,7 @@ from typing import IO, Any
 
 import msgspec
 
+from context_node.cli.conversations.named_policies import ExportedPolicies
 from context_node.cli.conversations.records import CONFIG_FIELDS, PREAMBLE_FIELDS
 from context_node.cli.remote.client import Client, ResponseError, RetriesExhausted, context_path
 from context_node.cli.remote.progress import ProgressBar
@@ -53,6 +54,7 @@ class Exporter:
         self._out = out
         self._progress = progress
         self._concurrency = concurrency
+        self._policies = ExportedPolicies(client, progress.say)
 
     async def run(self, prefix: str, after: str = "") -> ExportReport:
         """Export all active contexts whose id starts with `prefix`, ordered by id.
@@ -116,7 +118,11 @@ class Exporter:
         # A list has neither instructions nor tools. Empty ones hide those of a named policy.
         if view.keys() & {"instructions_tokens", "tools_tokens"} or "ref" in view["policy"]:
             view = (await self._client.call("GET", context_path(view["id"]))).body
-        spool.write(msgspec.json.encode(context_fields(view))[:-1] + b',"messages":[')
+        fields = context_fields(view)
+        if "ref" in view["policy"]:
+            name = fields.pop("policy")["ref"]
+            fields |= await self._policies.fields(name)
+        spool.write(msgspec.json.encode(fields)[:-1] + b',"messages":[')
         count, rest = 0, b""
         async with self._client.stream(context_path(view["id"]) + "/export") as content:
             async for chunk in content.iter_any():

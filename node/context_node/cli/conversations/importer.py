@@ -18,6 +18,7 @@ from typing import Any
 import msgspec
 
 from context_node.cli.conversations.files import ConversationFile, Entry
+from context_node.cli.conversations.named_policies import ImportedPolicies, PolicyMissing
 from context_node.cli.conversations.records import Conversation
 from context_node.cli.remote.client import Client, ResponseError, RetriesExhausted, context_path
 from context_node.cli.remote.progress import ProgressBar
@@ -38,6 +39,8 @@ class ImportOptions:
     config: tuple[tuple[str, Any], ...] = ()
     concurrency: int = 8
     batch: int = 100
+    trusts_policies: bool = False
+    """See `ImportedPolicies`."""
 
 
 @dataclass(slots=True)
@@ -65,6 +68,7 @@ class Importer:
         self._options = options
         self._progress = progress
         self._locked: dict[str, asyncio.Event] = {}
+        self._policies = ImportedPolicies(client, progress.say, is_trusted=options.trusts_policies)
 
     async def run(self, file: ConversationFile) -> ImportReport:
         """Import every conversation. Raises `WorkFailed` if the node rejects the API key, and
@@ -97,7 +101,7 @@ class Importer:
             async with self._lock(conversation.id):
                 await self._conversation(conversation)
             self.report.contexts += 1
-        except (ImportFailed, ResponseError, RetriesExhausted) as failure:
+        except (ImportFailed, PolicyMissing, ResponseError, RetriesExhausted) as failure:
             self._failed(entry, str(failure))
         finally:
             free.release()
@@ -144,6 +148,8 @@ class Importer:
                 for name, value in config["policy"].items()
                 if name in ("strategy", "config", "ref")
             }
+            if isinstance(ref := config["policy"].get("ref"), str):
+                await self._policies.ensure(ref, conversation.named_policy)
         found = await self._client.call("GET", path, missing_ok=True)
         if found.status == 404:
             found = await self._client.call("PUT", path, body=msgspec.json.encode(config))

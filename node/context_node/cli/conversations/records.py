@@ -51,6 +51,8 @@ class Conversation:
     """What the file has and the context will not, counted by a plural noun."""
     has_own_id: bool = True
     """If not, the id is derived from the content, so equal conversations have the same."""
+    named_policy: dict[str, Any] | None = None
+    """The settings of the policy that `config` refers to."""
 
 
 def parse_record(record: Any) -> Conversation:
@@ -116,11 +118,12 @@ def _from_messages(record: dict[str, Any]) -> Conversation:
         with suppress(KeyError, msgspec.ValidationError, InvalidRequest, TooLarge):
             check(msgspec.convert(others[key], _PREAMBLE_TYPES[key]), _LIMITS)
             config[key] = others.pop(key)
+    named = others.pop("named_policy") if isinstance(others.get("named_policy"), dict) else None
     context_id = _context_id(given, record)
     if given is not None and context_id != str(given):
         others = {"id": given, **others}
     left_out = _keep_in_metadata(others, config)
-    return Conversation(context_id, messages, config, left_out, given is not None)
+    return Conversation(context_id, messages, config, left_out, given is not None, named)
 
 
 def _context_id(given: Any, record: dict[str, Any]) -> str:

@@ -27,12 +27,13 @@ async def run_import(
     config: Mapping[str, Any],
     concurrency: int,
     batch: int,
+    trusts_policies: bool,
     quiet: bool,
 ) -> None:
     """Import a file and print the summary. Raises `WorkFailed` if a conversation failed,
     `CannotStart` if the file or the node is unavailable."""
     started = time.monotonic()
-    options = ImportOptions(prefix, tuple(config.items()), concurrency, batch)
+    options = ImportOptions(prefix, tuple(config.items()), concurrency, batch, trusts_policies)
     with open_conversations(file) as conversations:
         async with connected(url, key, concurrency) as client:
             with ProgressBar(

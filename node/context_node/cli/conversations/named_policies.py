@@ -1,0 +1,112 @@
+"""Carries named policies from an export to an import.
+
+The line of a context has the settings of its named policy in `named_policy`, so that any selection
+of lines can be imported. An import creates a missing policy, and never changes an existing one.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import quote
+
+import msgspec
+
+from context_node.cli.remote.client import Client, ResponseError
+from context_node.contexts.api.errors import InvalidPolicy
+from context_node.contexts.compaction.strategies import parse_strategy
+from context_node.http.handlers.policies import REDACTED
+from context_node.server.exits import WorkFailed
+
+FIELDS = (
+    *("strategy", "config", "token_budget", "trigger_ratio", "target_ratio", "tokenizer"),
+    *("instructions", "tools"),
+)
+"""Without `default`, which would change the other contexts of the importing cluster."""
+
+
+class PolicyMissing(Exception):
+    """An import cannot create a policy. The message says what to do."""
+
+
+class ExportedPolicies:
+    """Reads each policy once. `say` gets a sentence for each that the export lacks."""
+
+    def __init__(self, client: Client, say: Callable[[str], None]) -> None:
+        self._client = client
+        self._say = say
+        self._lock = asyncio.Lock()
+        self._fields: dict[str, dict[str, Any]] = {}
+
+    async def fields(self, name: str) -> dict[str, Any]:
+        """The fields of a line whose context refers to this policy."""
+        async with self._lock:
+            if name not in self._fields:
+                self._fields[name] = await self._read(name)
+        return self._fields[name]
+
+    async def _read(self, name: str) -> dict[str, Any]:
+        policy = await _find(self._client, name)
+        if policy is None:
+            self._say(f"The policy {name} is deleted, so its contexts are exported without one.")
+            return {}
+        if REDACTED.encode() in msgspec.json.encode(policy["config"]):
+            self._say(f"Only a key with scope admin exports the settings of the policy {name}.")
+            return {"policy": {"ref": name}}
+        settings = {field: policy[field] for field in FIELDS if policy.get(field) is not None}
+        return {"policy": {"ref": name}, "named_policy": settings}
+
+
+class ImportedPolicies:
+    """Creates the policies that the cluster lacks. With `is_trusted`, also those that make nodes
+    call an endpoint or run a plugin. `say` gets a sentence for each."""
+
+    def __init__(self, client: Client, say: Callable[[str], None], *, is_trusted: bool) -> None:
+        self._client = client
+        self._say = say
+        self._is_trusted = is_trusted
+        self._lock = asyncio.Lock()
+        self._present: set[str] = set()
+
+    async def ensure(self, name: str, settings: dict[str, Any] | None) -> None:
+        """Raises `PolicyMissing`, and the errors of `Client.call`."""
+        async with self._lock:
+            if name not in self._present and await _find(self._client, name) is None:
+                await self._create(name, settings)
+            self._present.add(name)
+
+    async def _create(self, name: str, settings: dict[str, Any] | None) -> None:
+        missing = f"The cluster lacks the policy {name}"
+        if settings is None:
+            raise PolicyMissing(f"{missing}, and the file lacks its settings. Create it first.")
+        try:
+            strategy = parse_strategy(str(settings.get("strategy")), settings.get("config") or {})
+        except (InvalidPolicy, AttributeError, TypeError) as error:
+            raise PolicyMissing(f"{missing}, and its settings are invalid: {error}") from error
+        if strategy.compactor is not None and not self._is_trusted:
+            raise PolicyMissing(
+                f"{missing}, which gives messages to another program. Check `named_policy` in the"
+                " file and add --trust-policies, or create the policy first."
+            )
+        body = msgspec.json.encode(
+            {field: settings[field] for field in FIELDS if field in settings}
+        )
+        try:
+            await self._client.call("PUT", _path(name), body=body)
+        except WorkFailed as error:
+            raise PolicyMissing(
+                f"{missing}. Create it first, or import with a key of scope admin."
+            ) from error
+        self._say(f"Created the policy {name}.")
+
+
+async def _find(client: Client, name: str) -> dict[str, Any] | None:
+    try:
+        return dict((await client.call("GET", _path(name))).body)
+    except ResponseError as error:
+        if error.code != "policy_not_found":
+            raise
+        return None
+
+
+def _path(name: str) -> str:
+    return f"/v1/policies/{quote(name, safe='')}"
