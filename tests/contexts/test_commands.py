@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from context_node.contexts.api.backup_parts import Piece, PieceEnd
 from context_node.contexts.api.requests import NewMessage, RestoredMessage, RestoreEnd
 from context_node.contexts.shard.cluster_state import (
     AdvanceEpoch,
@@ -45,6 +46,7 @@ from context_node.contexts.shard.commands import (
     Recount,
     ReportUsage,
     RestoreContext,
+    RestorePolicies,
     RewriteWindow,
     Rules,
     StoredMessage,
@@ -54,6 +56,7 @@ from context_node.contexts.shard.commands import (
     encode_command,
 )
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
+from context_node.contexts.shard.restore_state import BeginRestore, EndRestore, RestoreRows
 from context_node.contexts.window.extents import Unchanged
 from context_node.contexts.window.items import Info, info_decoder, info_encoder
 from context_node.contexts.window.parts import CALL, TEXT, Mark
@@ -206,6 +209,29 @@ GOLDEN: list[tuple[Command, str]] = [
         NoteBackup(1, BackupRecord("n", 2, 3, 4, 5, 6)),
         "93ad6261636b75702d6e6f74652f310196a16e0203040506",
     ),
+    (BeginRestore(1, "b", 2), "94ae6261636b75702d626567696e2f3101a16202"),
+    (
+        RestoreRows(
+            1,
+            "b",
+            2,
+            3,
+            [
+                Piece(
+                    4,
+                    [b"m"],
+                    [(b"i", 5, 6, 7, b"d")],
+                    [(b"k", 8, 9, b"d", b"r")],
+                    [(1, b"w")],
+                    PieceEnd("c", b"r", b"p", (2,), 3),
+                )
+            ],
+        ),
+        "96ad6261636b75702d726f77732f3101a162020391960491c4016d9195c40169050607c401649195c401"
+        "6b0809c40164c40172919201c4017795a163c40172c40170910203",
+    ),
+    (EndRestore(1, "b", 2, True), "95ac6261636b75702d656e642f3101a16202c3"),
+    (RestorePolicies(1, "b", []), "94b16261636b75702d706f6c69636965732f3101a16290"),
     (Compare(1, "m"), "93a9636f6d706172652f3101a16d"),
     (MarkNode(1, 2, 3, True, False, True), "97ab6e6f64652d6d61726b2f31010203c3c2c3"),
     (SetReplication(1, 2, 3), "94b17265706c69636174696f6e2d7365742f31010203"),

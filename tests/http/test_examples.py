@@ -19,7 +19,7 @@ from support.nodes.http_api import Api, http_api
 from support.nodes.running_nodes import life
 
 ROUTES = {route.name: route for route in all_routes()}
-BINARY = {"readBackupPage", "restoreContext"}
+BINARY = {"beginRestore", "readBackupPage", "restoreContext", "restorePart"}
 """Only the commands of `contextstore` can write their bodies."""
 LONG = {"getMetrics", "getOpenapi", "getDocs", "getConsole", "getRunbook"}
 NOW_MS = 1_777_800_600_000

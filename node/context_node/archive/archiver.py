@@ -124,6 +124,8 @@ class Archiver:
             return
         if event.kind == "purged":
             led.forget(event.context_id)
+        elif event.kind == "restored":
+            led.is_outdated = True
         else:
             led.add(event.context_id, event.bodies, event.grown)
 

@@ -153,6 +153,8 @@ class Copier:
                 return TurnResult(has_more=True)
             if replica.shard == SYSTEM_SHARD:
                 return await self._copy_policies(replica, led)
+            if replica.machine.restore.is_running:
+                return TurnResult()
             copied = await self._copy(replica, led)
             has_erased = await self._erase(replica, led)
         except Fenced as error:

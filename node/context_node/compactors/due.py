@@ -68,6 +68,8 @@ class DueContexts:
         if context is None:
             # After a purge, the next context with this id must not wait for the old one's run.
             self.drop((replica.shard, event.context_id))
+            if event.kind == "restored":
+                self._terms.pop(replica.shard, None)  # examine the shard again
             return
         if event.compacted and (due := self._due.get((replica.shard, context.id))) is not None:
             due.at_ms = 0  # a run may have ended

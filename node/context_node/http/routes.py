@@ -5,6 +5,7 @@ from typing import Any
 
 from context_node.backup.sources import Origin
 from context_node.cluster.shard_map import ShardMap
+from context_node.contexts.api.backup_parts import ClusterRestore
 from context_node.health.cluster_view import ClusterView, SelfView, ShardComparison
 from context_node.http.handlers import (
     backups,
@@ -16,6 +17,7 @@ from context_node.http.handlers import (
     keys,
     messages,
     policies,
+    restores,
     streams,
     window,
 )
@@ -42,6 +44,7 @@ def all_routes() -> tuple[Route, ...]:
         *key_routes(),
         *(replace(route, is_exempt=True) for route in cluster_routes()),
         *backup_routes(),
+        *restore_routes(),
         *health_routes(),
     )
 
@@ -118,7 +121,7 @@ def context_routes() -> tuple[Route, ...]:
             summary="Restore part of an archived context (only for `contextstore restore`)",
             description="The binary format of the body changes with the command. Parts may be "
             "repeated. The context accepts no other writes until it is complete.",
-            handler=contexts.restore, body=dict, request_content_types=(contexts.MSGPACK,),
+            handler=contexts.restore, body=dict, request_content_types=(restores.MSGPACK,),
             responses={200: responses.RestoreResponse},
             errors=(400, 401, 403, 409, 413, 415, 422, 503),
         ),
@@ -446,6 +449,38 @@ def backup_routes() -> tuple[Route, ...]:
             description="`GET /v1/cluster` and the metrics show the one that began last.",
             handler=backups.note, body=cluster_bodies.BackupBody, responses={204: None},
             errors=errors, **backup,
+        ),
+    )  # fmt: skip
+
+
+def restore_routes() -> tuple[Route, ...]:
+    restore: dict[str, Any] = {
+        "path": "/v1/cluster/restore",
+        "tag": "Cluster",
+        "scope": Scope.ADMIN,
+    }
+    step: dict[str, Any] = {
+        "description": "The binary format of the body changes with the command. May be repeated.",
+        "is_write": True,
+        "body": dict,
+        "request_content_types": (restores.MSGPACK,),
+        "errors": (400, 401, 403, 413, 415, 422, 503),
+    }
+    return (
+        Route(
+            method="GET", name="getRestore", summary="Show how far a backup is restored",
+            handler=restores.get, responses={200: ClusterRestore}, errors=(400, 401, 403, 503),
+            **restore,
+        ),
+        Route(
+            method="PUT", name="beginRestore",
+            summary="Begin to restore a backup (only for `contextstore backup restore`)",
+            handler=restores.begin, responses={200: ClusterRestore}, **restore, **step,
+        ),
+        Route(
+            method="POST", name="restorePart",
+            summary="Restore part of a backup (only for `contextstore backup restore`)",
+            handler=restores.add_part, responses={204: None}, **restore, **step,
         ),
     )  # fmt: skip
 

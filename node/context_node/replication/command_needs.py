@@ -26,6 +26,7 @@ from context_node.contexts.shard.commands import (
 )
 from context_node.contexts.shard.context import Context, IdRow
 from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found, find_form, known_rows
+from context_node.contexts.shard.restore_state import RestoreCommand
 from context_node.contexts.shard.shard_state import ShardState
 from context_node.storage.state.mapping import key_row
 from context_node.storage.state.state_store import StateStore
@@ -42,7 +43,7 @@ MakesRoom = (
 )
 """Commands that a full disk still takes: they let data go, or need almost no space."""
 
-WithoutContext = PolicyCommand | ClusterCommand | Compare | UseArchive
+WithoutContext = PolicyCommand | ClusterCommand | RestoreCommand | Compare | UseArchive
 """Commands that name no context."""
 
 WithoutKey = (

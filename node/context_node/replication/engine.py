@@ -250,6 +250,8 @@ class Engine:
             if persisted is not None:
                 group.persisted(persisted)
                 self._address(replica.shard, replica.held.release(persisted))
+            if replica.deferred:
+                replica.apply((), self._loop.time())
             replica.reads.ask(self._boot, replica.ticks)
             while (ready := group.ready()) is not None:
                 if ready.soft_state is not None:

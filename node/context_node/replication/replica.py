@@ -32,6 +32,7 @@ from context_node.contexts.shard.commands import (
     encode_command,
 )
 from context_node.contexts.shard.context import BodyInfoRow, Context, Rows, RowsGone, read_context
+from context_node.contexts.shard.restore_state import EndRestore
 from context_node.contexts.shard.shard_state import Event
 from context_node.contexts.shard.sources import Source
 from context_node.contexts.window.ranges import Range
@@ -59,6 +60,9 @@ DISK_FULL = (
 )
 FULL_RETRY_S = 5
 """Delay before the retry of a write that a full disk refused. Space comes back only slowly."""
+
+DEFER_S = 0.01
+"""Delay before a replica tries again to apply an entry that needs a flush."""
 
 
 class Replica:
@@ -148,6 +152,9 @@ class Replica:
         self.reads = PendingReads(group)
         self._compared: str | None = None
         """The mark of the `Compare` that was just applied."""
+        self.deferred: Sequence[CommittedEntry] = ()
+        """Committed entries that wait, because the first needs a flush and a worker uses the
+        database."""
         self.ticks = 0
         """Ticks that this replica has received."""
         self.announced = SnapshotAnnouncements(group)
@@ -297,13 +304,17 @@ class Replica:
 
     def apply(self, committed: Sequence[CommittedEntry], now: float) -> None:
         """Apply committed entries in order and complete the writes that this replica proposed."""
-        for index, term, kind, data in committed:
+        if self.deferred:
+            committed, self.deferred = [*self.deferred, *committed], ()
+        for position, (index, term, kind, data) in enumerate(committed):
             proposal = self._proposals.at(index)
             if kind != EntryKind.NORMAL:
                 self._take_members(self.group.apply_conf_change(index))
                 self.members_index = index
-            elif data:
-                self._apply_command(index, term, data, proposal)
+            elif data and not self._apply_command(index, term, data, proposal):
+                self.deferred = committed[position:]
+                self._loop.call_later(DEFER_S, self._on_work, self)
+                break
             self.applied_index, self.applied_term = index, term
             if self._compared is not None:
                 mark, self._compared = self._compared, None
@@ -316,9 +327,14 @@ class Replica:
             if self.dirty_since is None:
                 self.dirty_since = now
 
-    def _apply_command(self, index: int, term: int, data: bytes, proposal: Proposal | None) -> None:
+    def _apply_command(self, index: int, term: int, data: bytes, proposal: Proposal | None) -> bool:
+        """Returns False, with nothing changed, if the command must wait."""
         is_own = proposal is not None and proposal.term == term
         command = proposal.command if proposal is not None and is_own else self._decode(data)
+        if type(command) is EndRestore and self.machine.changes.restored:
+            if self.storing.locked():
+                return False
+            self.flush()
         found = found_for(command, self.context, self.store)
         result, event = self.machine.apply(index, command, found)
         if event is not None:
@@ -329,6 +345,7 @@ class Replica:
             self._compared = command.mark
         if proposal is not None and is_own and not proposal.result.done():
             proposal.result.set_result(result)
+        return True
 
     def _decode(self, data: bytes) -> Command:
         """Decode the command of an entry. Raises `NewerRevision` for one that this version does not
@@ -421,7 +438,7 @@ class Replica:
     @property
     def is_idle(self) -> bool:
         """Whether the replica works and has no pending requests, messages or snapshots."""
-        is_waiting = self._proposals or self.reads or self.announced or self.held
+        is_waiting = self._proposals or self.reads or self.announced or self.held or self.deferred
         return not (is_waiting or self.is_installing or self.failure is not None)
 
     @property

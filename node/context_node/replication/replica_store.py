@@ -14,10 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from context_node.contexts.api.errors import Unavailable
-from context_node.contexts.apply.machine import Machine
-from context_node.contexts.shard.cluster_state import ClusterState
 from context_node.contexts.shard.commands import NEWEST
-from context_node.contexts.shard.policies import parse_policy, policy_decoder
 from context_node.contexts.shard.shard_state import Event
 from context_node.raft import ConfState, Group, HardState
 from context_node.replication.disk_space import DiskSpace
@@ -30,7 +27,7 @@ from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError, 
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.records import LogIdentity, RecoveredShard
 from context_node.storage.state import snapshots
-from context_node.storage.state.mapping import machine_record
+from context_node.storage.state.mapping import read_machine
 from context_node.storage.state.snapshots import (
     IncomingSnapshot,
     Manifest,
@@ -275,18 +272,7 @@ class ReplicaStore:
     ) -> Replica:
         """Create a replica from its database and the later entries of the log."""
         applied = store.applied()
-        kept = machine_record(applied.machine)
-        machine = Machine(clock_ms=applied.clock_ms, next_ordinal=kept.next_ordinal)
-        machine.cluster = ClusterState.decode(kept.cluster)
-        machine.erasures = dict.fromkeys(kept.erasures)
-        machine.archive_id, machine.archive_epoch, machine.has_trimmed = (
-            kept.archive_id,
-            kept.archive_epoch,
-            kept.has_trimmed,
-        )
-        for row in store.policies():
-            stored = policy_decoder.decode(row.record)
-            machine.policies[row.name] = parse_policy(stored.record, stored.users, stored.sizes)
+        machine = read_machine(applied, store.policies())
         term, vote, commit = found.hard_state
         group = Group(
             group_id=shard,

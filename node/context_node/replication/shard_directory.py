@@ -25,8 +25,11 @@ class ShardDirectory:
         self.closed_reason = reason
 
     def replica_for(self, context_id: str) -> Replica:
-        """The replica that holds a context. Raises `Unavailable` like `replica`."""
-        return self.replica(shard_for(context_id, self.count))
+        """The replica that holds a context. Raises `Unavailable` like `replica`, and while a
+        backup is being restored."""
+        replica = self.replica(shard_for(context_id, self.count))
+        replica.machine.check_serves()
+        return replica
 
     def replica(self, shard: int) -> Replica:
         """The replica of a shard. Raises `Unavailable` if this node has none or is not serving."""

@@ -56,6 +56,7 @@ class Backups(Operations):
             await replica.stored()
             if replica.stored_index < (index_min or 0):
                 raise Unprocessable("The cluster has lost data since the backup began.")
+        replica.machine.check_serves()
         if isinstance(query, pages.ArchivedQuery):
             return await self._archived(replica, query)
         try:

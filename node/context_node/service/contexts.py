@@ -43,6 +43,7 @@ async def find_context(
         await take_turn()
     elif replica.failure is not None:
         raise Unavailable(replica.failure)
+    replica.machine.check_serves()
     context = replica.context(context_id)
     if local:
         loop = asyncio.get_running_loop()

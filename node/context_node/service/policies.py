@@ -158,6 +158,13 @@ class PolicyCopier:
             )
             raise OutcomeUnknown(text, retry_after_s=1) from None
 
+    async def copy_all(self, replica: Replica, records: list[PolicyRecord]) -> bool:
+        """Copy policies to one shard. Returns whether it has them; if not, it has a new leader."""
+        for record in records:
+            if _lacks(replica, record):
+                await self._copy_to(replica, record)
+        return not any(_lacks(replica, record) for record in records)
+
     async def _copy(self, record: PolicyRecord) -> None:
         copies = [
             self._copy_to(replica, record)

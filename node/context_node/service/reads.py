@@ -150,6 +150,7 @@ class Reads(Operations):
         replica = self._shards.replica(shard)
         await replica.read_barrier()
         await replica.stored()
+        replica.machine.check_serves()
         rows = replica.store.list_contexts(
             prefix=request.prefix,
             status=None if request.status == "any" else STATUSES.index(request.status),

@@ -20,6 +20,7 @@ from context_node.contexts.apply.restore_checks import (
 from context_node.contexts.apply.restores import check_goes_on, is_restored
 from context_node.contexts.shard.commands import RestoreContext
 from context_node.contexts.shard.context import Config
+from context_node.contexts.window.preambles import Preamble
 from context_node.service.operations import Operations
 from context_node.service.preambles import count_policy, count_preamble
 from context_node.service.routing import On, write
@@ -58,12 +59,15 @@ class Restores(Operations):
 async def _checked_config(end: RestoreEnd) -> Config:
     """The configuration of an archived context, if this version can follow it."""
     config = parse_record(end.record).meta.config
-    if config.tokenizer not in tokens.TOKENIZERS:
-        raise Unprocessable(
-            f"This version has no tokenizer {config.tokenizer!r}.", field="tokenizer"
-        )
-    try:
-        await count_preamble(parse_preamble(end.preamble), config.tokenizer)
-    except MALFORMED as error:
-        raise Unprocessable("The archived instructions or tools cannot be read.") from error
+    await check_countable(parse_preamble(end.preamble), config.tokenizer)
     return config
+
+
+async def check_countable(preamble: Preamble, tokenizer: str) -> None:
+    """Raises `Unprocessable` unless this version has the tokenizer and can count the preamble."""
+    if tokenizer not in tokens.TOKENIZERS:
+        raise Unprocessable(f"This version has no tokenizer {tokenizer!r}.", field="tokenizer")
+    try:
+        await count_preamble(preamble, tokenizer)
+    except MALFORMED as error:
+        raise Unprocessable("The restored instructions or tools cannot be read.") from error

@@ -2,6 +2,7 @@
 
 from context_node.cluster.shard_map import ShardMap
 from context_node.health.conditions import Readiness
+from context_node.service.backup_restores import BackupRestores
 from context_node.service.backups import Backups
 from context_node.service.deltas import Deltas
 from context_node.service.forks import Forks
@@ -43,6 +44,7 @@ class Service(
     Previews,
     Forks,
     Restores,
+    BackupRestores,
     Reads,
     StreamReads,
     NamedPolicies,

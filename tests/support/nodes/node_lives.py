@@ -15,7 +15,7 @@ No threads and no real time are involved, so a seed repeats a run exactly.
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -309,10 +309,12 @@ async def present(service: Service, context_id: str) -> dict[str, list[int]]:
     return found
 
 
-async def random_write(service: Service, rng: random.Random) -> Any:
-    """Send a random change to one of a few contexts. Returns the result, or the error code if the
+async def random_write(
+    service: Service, rng: random.Random, ids: Sequence[str] = RANDOM_IDS
+) -> Any:
+    """Send a random change to one of these contexts. Returns the result, or the error code if the
     context's state does not allow the change. Raises other errors."""
-    context_id = rng.choice(RANDOM_IDS)
+    context_id = rng.choice(ids)
     seq = rng.randint(1, 6)
     prompt = rng.choice((b"", b'"Be brief."', b'"Be kind."'))
     short = message("short", "assistant")

@@ -34,7 +34,7 @@ def archive_options(command: Callable[..., Any]) -> Callable[..., Any]:
     "--from-postgres",
     is_flag=True,
     required=True,
-    help="Restore from the archive in Postgres, the only source at present.",
+    help="Restore from the archive in Postgres. For backups, see `contextstore backup`.",
 )
 @archive_options
 @node_options

@@ -80,6 +80,37 @@ def create_command(
     )
 
 
+@backup.command("restore")
+@destination_argument
+@click.option("--name", metavar="NAME", help="Name of the backup. Default: the newest.")
+@node_options
+@json_option
+@quiet_option
+def restore_command(
+    destination: str, name: str | None, url: str, key: str | None, as_json: bool, quiet: bool
+) -> None:
+    """Restore a backup into a running cluster without contexts. Needs a key with scope admin.
+
+    The cluster may have any number of nodes and shards. The whole backup is verified before
+    anything is written. Until the restore is complete, requests for contexts get 503.
+
+    After a failure, run the command again: it continues with the same backup. After a success, a
+    repeat changes nothing.
+
+    Examples:
+
+    \b
+        contextstore backup restore s3://backups/chat --url http://new:4000
+        contextstore backup restore /var/backups/contextstore --name before-upgrade
+    """
+    from context_node.cli.backup.restorer import run_restore
+
+    interruptible(
+        lambda: run_restore(destination, url, key, name=name, as_json=as_json, quiet=quiet),
+        "Stopped. Run the same command to continue.",
+    )
+
+
 @backup.command("list")
 @destination_argument
 @json_option

@@ -15,6 +15,12 @@ from context_node.contexts.api.results import CommandResult, Done, Put, Rewritte
 from context_node.contexts.apply import pins
 from context_node.contexts.apply.appends import append
 from context_node.contexts.apply.archive_marks import bring_back, note_archived, use_archive
+from context_node.contexts.apply.backup_restores import (
+    begin_restore,
+    end_restore,
+    restore_policies,
+    restore_rows,
+)
 from context_node.contexts.apply.checks import check_active, check_whole
 from context_node.contexts.apply.compaction import (
     begin_run,
@@ -40,6 +46,7 @@ from context_node.contexts.shard.commands import (
     BeginRun,
     Command,
     Compare,
+    ContextCommand,
     CopyPolicy,
     CountCuts,
     DeletePolicyCommand,
@@ -58,6 +65,7 @@ from context_node.contexts.shard.commands import (
     Recount,
     ReportUsage,
     RestoreContext,
+    RestorePolicies,
     RewriteWindow,
     Tombstone,
     UseArchive,
@@ -74,6 +82,7 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found
 from context_node.contexts.shard.policies import copy_policy, deleted_policy, numbered_policy
+from context_node.contexts.shard.restore_state import BeginRestore, EndRestore, RestoreRows
 from context_node.contexts.shard.shard_state import Event, ShardState
 from context_node.contexts.window.items import LIVE, SUMMARY, Item, edited, recounted_summary
 from context_node.contexts.window.preambles import NO_PREAMBLE, changed_preamble
@@ -97,6 +106,8 @@ class Machine(ShardState):
         if command.at_ms > self.clock_ms:
             self.clock_ms = command.at_ms
         try:
+            if self.restore.is_running and isinstance(command, ContextCommand | NoteArchived):
+                self.check_serves()
             if type(command) is AppendMessages:
                 return CommandOutcome(*append(self, index, command, found))
             return CommandOutcome(*self._apply_other(index, command, found))
@@ -139,6 +150,14 @@ class Machine(ShardState):
                 return fail_run(self, command), None
             case RestoreContext():
                 return restore(self, index, command)
+            case BeginRestore():
+                return begin_restore(self, index, command), None
+            case RestoreRows():
+                return restore_rows(self, command), None
+            case EndRestore():
+                return end_restore(self, command)
+            case RestorePolicies():
+                return restore_policies(self, command), None
             case ForkContext():
                 return fork(self, index, command, found)
             case KeepMessages():
@@ -203,7 +222,7 @@ class Machine(ShardState):
             old = meta.config
             meta.config, meta.metadata = config, metadata
             meta.status, meta.tombstoned_at_ms = ACTIVE, None
-            self.follow(context, old.policy.ref, config.policy.ref)
+            self.follow(config.tokenizer, old.policy.ref, config.policy.ref)
             self.set_preamble(context, own)
             adopt_preamble(meta, preamble)
             is_bound = _limits(config) != _limits(old) or messages_budget(meta) != before
@@ -297,7 +316,7 @@ class Machine(ShardState):
         context = self.existing(command)
         if type(command) is PurgeEverywhere:
             self.erasures[context.id, context.meta.incarnation] = None
-        self.follow(context, context.meta.config.policy.ref, None)
+        self.follow(context.meta.config.tokenizer, context.meta.config.policy.ref, None)
         del self.contexts[context.id]
         self.changes.purge(context)
         return Done(), Event("purged", context.id)

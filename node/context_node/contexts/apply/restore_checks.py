@@ -1,10 +1,10 @@
-"""Validates messages and records from an archive before a restore uses them.
+"""Validates messages and records from an archive or a backup before a restore uses them.
 
-An archive is a database that people can change, so its contents are not trusted (S1). Data that
-passes these checks can be stored, read back and rendered by every replica.
+People can change both, so their contents are not trusted (S1). Data that passes these checks can be
+stored, read back and rendered by every replica.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final
 
@@ -12,7 +12,9 @@ import msgspec
 
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.api.requests import TOKEN_BUDGET_MAX, RestoredMessage
+from context_node.contexts.compaction.run_state import Run
 from context_node.contexts.shard.changes import SEQ_MASK
+from context_node.contexts.shard.commands import PolicyRecord
 from context_node.contexts.shard.context import (
     ACTIVE,
     TOMBSTONED,
@@ -22,10 +24,24 @@ from context_node.contexts.shard.context import (
     WindowRecord,
     read_record,
 )
-from context_node.contexts.shard.idempotency import DIGESTS_BYTES_MAX
-from context_node.contexts.window.extents import Edited, Marker, Summary, Unchanged
-from context_node.contexts.window.items import Info, info_decoder
-from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, decode_preamble
+from context_node.contexts.shard.idempotency import is_id_digest
+from context_node.contexts.shard.past_windows import read_rewrite
+from context_node.contexts.window.extents import (
+    BodyWithInfo,
+    Edited,
+    Extent,
+    Marker,
+    Summary,
+    Unchanged,
+    restore_items,
+)
+from context_node.contexts.window.items import Item, info_decoder
+from context_node.contexts.window.preambles import (
+    NO_PREAMBLE,
+    Preamble,
+    decode_preamble,
+    encode_preamble,
+)
 
 NUMBER_MAX: Final = 2**53 - 1
 """Maximum of versions, token counts and other numbers: every JSON reader and every database stores
@@ -83,9 +99,7 @@ def check_messages(first_seq: int, messages: Sequence[RestoredMessage]) -> None:
         raise Unprocessable(f"first_seq {first_seq} is out of range.", field="first_seq")
     for seq, message in enumerate(messages, first_seq):
         try:
-            body, info = _bodies.decode(message.body), info_decoder.decode(message.info)
-            _check_depth(message.body)
-            is_sound = _is_sound(seq, message, body, info)
+            is_sound = _has_id(message, read_message(seq, message.body, message.info))
         except MALFORMED:
             is_sound = False
         if not is_sound:
@@ -95,27 +109,73 @@ def check_messages(first_seq: int, messages: Sequence[RestoredMessage]) -> None:
             )
 
 
-def _is_sound(seq: int, message: RestoredMessage, body: _Body, info: Info) -> bool:
-    if (body.seq, body.role, body.token_count, len(body.parts)) != (
-        seq,
-        info.role,
-        info.tokens,
-        len(info.marks),
-    ):
-        return False
-    tokens = [
-        info.tokens,
-        *(number for mark in info.marks for number in (mark.tokens, mark.output_tokens)),
-    ]
-    if not all(0 <= number <= MESSAGE_TOKENS_MAX for number in tokens):
-        return False
-    numbers = [info.version, info.bytes_before]
-    if message.id is not None:
-        name, version, estimate, digest = message.id
-        if name != body.id or len(digest) > DIGESTS_BYTES_MAX:
-            return False
-        numbers += [version, estimate]
-    return all(0 <= number <= NUMBER_MAX for number in numbers)
+def read_message(seq: int, body_json: bytes, packed_info: bytes) -> str | None:
+    """Validate message `seq`. Returns its id. Raises one of `MALFORMED`."""
+    body, info = _bodies.decode(body_json), info_decoder.decode(packed_info)
+    _check_depth(body_json)
+    is_sound = (
+        body.seq == seq
+        and body.role == info.role
+        and len(body.parts) == len(info.marks)
+        and 0 <= body.token_count == info.tokens <= MESSAGE_TOKENS_MAX
+        and 0 <= info.version <= NUMBER_MAX
+        and 0 <= info.bytes_before <= NUMBER_MAX
+    )
+    for mark in info.marks:
+        is_sound &= (
+            0 <= mark.tokens <= MESSAGE_TOKENS_MAX and 0 <= mark.output_tokens <= MESSAGE_TOKENS_MAX
+        )
+    if not is_sound:
+        raise ValueError(f"message {seq} does not match its counts")
+    return body.id
+
+
+def message_id(body: bytes) -> str | None:
+    """The id of a valid message."""
+    return _bodies.decode(body).id
+
+
+def _has_id(message: RestoredMessage, name: str | None) -> bool:
+    if message.id is None:
+        return True
+    given, version, estimate, digest = message.id
+    return given == name and is_id_digest(digest) and _are_numbers(version, estimate)
+
+
+def checked_items(extents: Sequence[Extent], messages: Mapping[int, BodyWithInfo]) -> list[Item]:
+    """The items of a window. Raises one of `MALFORMED` if its edits do not fit the messages."""
+    items = restore_items(extents, messages)
+    for item in items:
+        if any(at >= len(item.marks) for at in (*item.skipped, *item.cleared, *item.shortened)):
+            raise LookupError(f"message {item.seq} lacks an edited part")
+    return items
+
+
+def check_rewrite(version: int, record: bytes) -> None:
+    """Validate the record of a past window. Raises one of `MALFORMED`."""
+    rewrite = read_rewrite(record)
+    # The record of a restore from an archive has no last seq.
+    last_seq = SEQ_MASK if rewrite.last_seq == -1 else rewrite.last_seq
+    numbers = version, last_seq, rewrite.stable_seq, rewrite.stable_count
+    if not _are_numbers(*numbers) or _extents_problem(rewrite.extents, last_seq):
+        raise ValueError(f"the window at version {version} is invalid")
+
+
+def check_policy(record: PolicyRecord) -> None:
+    """Raises `Unprocessable` for a policy that no node can have stored."""
+    try:
+        _check_object(record.config)
+        parse_preamble(encode_preamble(record.preamble))
+        ratios = record.trigger_ratio, record.target_ratio
+        if (
+            1 <= record.generation <= NUMBER_MAX
+            and all(0 <= at <= TIME_MAX_MS for at in (record.created_at_ms, record.updated_at_ms))
+            and all(ratio is None or 0 < ratio <= 1 for ratio in ratios)
+        ):
+            return
+    except MALFORMED:
+        pass
+    raise Unprocessable(f"The policy {record.name!r} is damaged or from another version.")
 
 
 def parse_record(record: bytes) -> DecodedRecord:
@@ -155,6 +215,10 @@ def _are_counts(*numbers: int) -> bool:
     return all(0 <= number <= MESSAGE_TOKENS_MAX for number in numbers)
 
 
+def _are_numbers(*numbers: int) -> bool:
+    return not numbers or 0 <= min(numbers) <= max(numbers) <= NUMBER_MAX
+
+
 def _meta_problem(meta: ContextMeta) -> str:
     if meta.status not in (ACTIVE, TOMBSTONED):
         return "it was archived during a restore"
@@ -163,12 +227,13 @@ def _meta_problem(meta: ContextMeta) -> str:
         for at_ms in (meta.created_at_ms, meta.updated_at_ms, meta.tombstoned_at_ms or 0)
     ):
         return "a time is out of range"
-    if not (
-        0 <= meta.version <= NUMBER_MAX
-        and 1 <= meta.revision <= NUMBER_MAX
-        and 0 <= meta.policy_generation <= NUMBER_MAX
-        and 0 <= meta.newest_bytes <= meta.history_bytes <= NUMBER_MAX
-        and abs(meta.history_tokens) <= NUMBER_MAX
+    run = meta.run or Run(0, (0, 0), 0, 0, 0)
+    if not _are_numbers(
+        *(meta.version, meta.revision - 1, meta.policy_generation, meta.used_tokens),
+        *(meta.key_number, meta.keys_from, meta.keys_since_ms, meta.config.opening_tokens),
+        *(meta.open_revision or 0, meta.grown_seq, run.number, run.count, run.failures),
+        *(meta.history_bytes, meta.newest_bytes, meta.history_bytes - meta.newest_bytes),
+        abs(meta.history_tokens),
     ):
         return "a counter is out of range"
     if any(abs(extra) > NUMBER_MAX for extra in meta.extras):
@@ -197,26 +262,37 @@ def _config_problem(config: Config) -> str:
 
 
 def _window_problem(meta: ContextMeta, window: WindowRecord) -> str:
-    last_seq = meta.last_seq
-    numbers = [
-        window.rewritten_floor,
-        *(number for rewritten in window.rewritten for number in rewritten),
-    ]
-    count = 0
-    for extent in window.extents:
+    if problem := _extents_problem(window.extents, meta.last_seq):
+        return problem
+    if any(isinstance(extent, Summary) and extent.body is None for extent in window.extents):
+        return "a summary has no text"
+    count = _item_count(window.extents)
+    if not (0 <= window.stable_count <= count and 0 <= window.stable_seq <= meta.last_seq):
+        return "the stable part of the window is out of range"
+    # Clients chose the ranges in `rewritten`: they may begin at 0, and last_seq is their last end.
+    numbers = [number for rewritten in window.rewritten for number in rewritten]
+    is_in_range = _are_numbers(window.rewritten_floor, window.rewritten_version, *numbers)
+    return "" if is_in_range else "a number in the window is out of range"
+
+
+def _item_count(extents: Sequence[Extent]) -> int:
+    return sum([one.last - one.first + 1 if type(one) is Unchanged else 1 for one in extents])
+
+
+def _extents_problem(extents: Sequence[Extent], last_seq: int) -> str:
+    numbers: list[int] = []
+    for extent in extents:
         if isinstance(extent, Unchanged):
             if not 1 <= extent.first <= extent.last <= last_seq:
                 return "the window refers to missing messages"
-            count += extent.last - extent.first
         elif isinstance(extent, Summary):
             if not (
                 0 <= extent.first <= extent.last <= last_seq
                 and 0 <= extent.tokens <= MESSAGE_TOKENS_MAX
             ):
                 return "a summary is out of range"
-            if extent.body is None:
-                return "a summary has no text"
-            _check_object(extent.body)
+            if extent.body is not None:
+                _check_object(extent.body)
             numbers += [
                 *extent.origin,
                 *(number for mark in extent.marks for number in (mark.tokens, mark.output_tokens)),
@@ -227,17 +303,9 @@ def _window_problem(meta: ContextMeta, window: WindowRecord) -> str:
         elif isinstance(extent, Edited):
             numbers += [*extent.skipped, *extent.cleared, *extent.shortened, *(extent.counts or ())]
             numbers += [number for each in (*extent.cuts, *extent.cut_tokens) for number in each]
-        count += 1
-    if count > WINDOW_ITEMS_MAX:
+    if _item_count(extents) > WINDOW_ITEMS_MAX:
         return "the window has too many items"
-    if not (0 <= window.stable_count <= count and 0 <= window.stable_seq <= last_seq):
-        return "the stable part of the window is out of range"
-    # Clients chose the ranges in `rewritten`: they may begin at 0, and last_seq is their last end.
-    return (
-        ""
-        if all(0 <= number <= NUMBER_MAX for number in numbers)
-        else "a number in the window is out of range"
-    )
+    return "" if _are_numbers(*numbers) else "a number in the window is out of range"
 
 
 def _check_object(data: bytes) -> None:

@@ -17,7 +17,12 @@ from context_node.contexts.api.errors import Unavailable, Unprocessable, Version
 from context_node.contexts.api.requests import RestoredMessage, RestoreEnd
 from context_node.contexts.api.results import CommandResult, RestoredUpTo
 from context_node.contexts.apply import rewrites
-from context_node.contexts.apply.restore_checks import MALFORMED, parse_preamble, parse_record
+from context_node.contexts.apply.restore_checks import (
+    MALFORMED,
+    checked_items,
+    parse_preamble,
+    parse_record,
+)
 from context_node.contexts.compaction.plan import NOTHING
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import PolicySpec, RestoreContext, StoredMessage
@@ -31,7 +36,7 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.shard.past_windows import restored_record, rewrite_record
 from context_node.contexts.shard.shard_state import Event, ShardState
-from context_node.contexts.window.extents import Extent, Summary, Unchanged, restore_items
+from context_node.contexts.window.extents import Extent, Summary, Unchanged
 from context_node.contexts.window.items import Info, Item, info_decoder, info_encoder, live_item
 from context_node.contexts.window.parts import encode_json
 from context_node.contexts.window.window import Window
@@ -170,16 +175,9 @@ def _window_items(
         for item in known
     }
     try:
-        items = restore_items(extents, messages)
-        if any(
-            position >= len(item.marks)
-            for item in items
-            for position in (*item.skipped, *item.cleared, *item.shortened)
-        ):
-            raise LookupError
+        return checked_items(extents, messages)
     except MALFORMED as error:
         raise Unprocessable("The archived window does not match the restored messages.") from error
-    return items
 
 
 def _extents_upto(extents: Sequence[Extent], last_seq: int) -> list[Extent]:
@@ -272,7 +270,7 @@ def _finish(
     context.window.replace_items(items)
     context.rewritten, context.rewritten_floor = window.rewritten, window.rewritten_floor
     context.plan = context.fitted = None
-    state.follow(context, None, ref)
+    state.follow(context.meta.config.tokenizer, None, ref)
     context.preamble = parse_preamble(end.preamble)
     if context.meta.preamble_revision or context.preamble:
         context.meta.preamble_revision = context.meta.preamble_revision or context.meta.revision

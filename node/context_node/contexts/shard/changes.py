@@ -7,9 +7,10 @@ moment neither loses nor repeats any.
 from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
-from context_node.contexts.shard.context import Context, IdRow, MessageRow
+from context_node.contexts.api.backup_parts import Piece
+from context_node.contexts.shard.context import Context, ContextMeta, IdRow, MessageRow
 
 Row = TypeVar("Row")
 
@@ -20,6 +21,14 @@ SEQ_MASK = (1 << SEQ_BITS) - 1
 def rowid(ordinal: int, seq: int) -> int:
     """The key of a message in its shard. It keeps the messages of a context together."""
     return ordinal << SEQ_BITS | seq
+
+
+class RestoredPiece(NamedTuple):
+    """Rows of a backup for the context `ordinal`. `meta` is that of the record at their end."""
+
+    ordinal: int
+    piece: Piece
+    meta: ContextMeta | None
 
 
 @dataclass(slots=True)
@@ -47,6 +56,7 @@ class Changes:
     policies: set[str] = field(default_factory=set)
     preambles: set[int] = field(default_factory=set)
     """Ordinals of those `contexts` whose own preamble has changed."""
+    restored: list[RestoredPiece] = field(default_factory=list)
     pending_bytes: int = 0
 
     def touch(self, context: Context) -> None:
@@ -58,6 +68,11 @@ class Changes:
         self.messages.append(row)
         self.pending_bytes += len(row[1]) + len(row[2])
         context.tail.append(row)
+
+    def add_restored(self, restored: RestoredPiece) -> None:
+        """Store rows of a backup."""
+        self.restored.append(restored)
+        self.pending_bytes += restored.piece.size_bytes()
 
     def drop_form(self, context: Context) -> None:
         """Drop the pending row of the context's newest message, which gets another one. So a flush

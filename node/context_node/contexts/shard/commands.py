@@ -19,6 +19,7 @@ import msgspec
 from context_node.contexts.api.requests import RestoredMessage, RestoreEnd
 from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.prepared_messages import PreparedMessage
+from context_node.contexts.shard.restore_state import RestoreCommand
 from context_node.contexts.shard.splices import Splice
 from context_node.contexts.window.extents import Extent
 from context_node.contexts.window.parts import Mark
@@ -393,6 +394,14 @@ class CopyPolicy(msgspec.Struct, frozen=True, array_like=True, tag="policy-copy/
     sizes: dict[str, Sizes] = {}
 
 
+class RestorePolicies(msgspec.Struct, frozen=True, array_like=True, tag="backup-policies/1"):
+    """In the system group: add the policies of a backup, unless they were added before."""
+
+    at_ms: int
+    backup: str
+    records: list[PolicyRecord]
+
+
 class Compare(msgspec.Struct, frozen=True, array_like=True, tag="compare/1"):
     """Make every replica hash its state directly after this entry and keep the digest under `mark`.
     The state does not change."""
@@ -420,8 +429,16 @@ ContextCommand = (
     | ForkContext
     | KeepMessages
 )
-PolicyCommand = PutPolicyCommand | DeletePolicyCommand | CopyPolicy
-Command = ContextCommand | PolicyCommand | ClusterCommand | Compare | NoteArchived | UseArchive
+PolicyCommand = PutPolicyCommand | DeletePolicyCommand | CopyPolicy | RestorePolicies
+Command = (
+    ContextCommand
+    | PolicyCommand
+    | ClusterCommand
+    | RestoreCommand
+    | Compare
+    | NoteArchived
+    | UseArchive
+)
 
 encode_command = msgspec.msgpack.Encoder().encode
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)

@@ -415,7 +415,14 @@ class Context:
             window.closed_totals(self.meta.open_seq),
             window.prefix_hash(),
         )
-        return _encode(Record(self.meta, msgspec.Raw(_encode(stored)), opened))
+        return encode_record(self.meta, stored, opened)
+
+
+def encode_record(
+    meta: ContextMeta, window: WindowRecord, opened: OpenMessage | None = None
+) -> bytes:
+    """The inverse of `read_record`."""
+    return _encode(Record(meta, msgspec.Raw(_encode(window)), opened))
 
 
 def saved_tokens(meta: ContextMeta) -> int:

@@ -122,6 +122,11 @@ _FORMER = Struct(f">{DIGEST_BYTES}sQQ")
 DIGESTS_BYTES_MAX = DIGEST_BYTES + FORMER_MAX * _FORMER.size
 
 
+def is_id_digest(digest: bytes) -> bool:
+    """Whether `find_form` can read the digest of an `IdRow`."""
+    return len(digest) <= DIGESTS_BYTES_MAX and len(digest[DIGEST_BYTES:]) % _FORMER.size == 0
+
+
 def with_former(digest: bytes, former: IdRow) -> bytes:
     """The digest of a message that replaces `former`, followed by the newest former digests with
     their versions and estimates. A late retry of a former content must not bring it back."""

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from context_node.contexts.api.errors import ContextNotFound
+from context_node.contexts.api.errors import ContextNotFound, Unavailable
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.compaction.explanations import UNCHANGED, Why, diff_extents
 from context_node.contexts.compaction.plan import NOTHING, Outcome, Plan, compact, resolve_ratios
@@ -27,6 +27,7 @@ from context_node.contexts.shard.context import (
 from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.past_windows import rewrite_record
 from context_node.contexts.shard.policies import Policy, policy_preamble, strategy_for
+from context_node.contexts.shard.restore_state import RestoreProgress
 from context_node.contexts.window.items import timestamp
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, Sizes, check_room
 from context_node.contexts.window.window import Window
@@ -34,7 +35,8 @@ from context_node.contexts.window.window import Window
 
 class Event(msgspec.Struct, frozen=True, gc=False):
     """A notice for the subscribers of a context. `kind` is `message`, `compaction`, `configured`,
-    `tombstoned`, `purged`, or `erased` (without an id) when the archive has erased contexts."""
+    `tombstoned`, `purged`, `erased` (without an id) when the archive has erased contexts, or
+    `restored` (without an id) when the shard has the contexts of a backup."""
 
     kind: str
     context_id: str
@@ -79,6 +81,7 @@ class ShardState:
         """The number of archives so far. Marks of earlier epochs are void."""
         self.has_trimmed = False
         """Whether messages have left the hot store. The present archive is then their only copy."""
+        self.restore = RestoreProgress()
         self.changes = Changes()
         self._stamp = (-1, b"")
 
@@ -87,6 +90,16 @@ class ShardState:
         if self._stamp[0] != self.clock_ms:
             self._stamp = (self.clock_ms, timestamp(self.clock_ms).encode())
         return self._stamp[1]
+
+    def check_serves(self) -> None:
+        """Raises `Unavailable` while a backup is being restored."""
+        if self.restore.is_running:
+            raise Unavailable(
+                "A backup is being restored; retry when `contextstore backup restore` has ended."
+                " If it was interrupted, run it again.",
+                retry_after_s=5,
+                why="restoring",
+            )
 
     def known_key(
         self, context: Context, use: KeyUse | None, rules: Rules, found: Found
@@ -109,10 +122,9 @@ class ShardState:
         if meta.key_number % idempotency.KEYS_PER_SWEEP == 0:
             self.changes.keys_below[context.ordinal] = (meta.keys_from, meta.keys_since_ms)
 
-    def follow(self, context: Context, old: str | None, new: str | None) -> None:
+    def follow(self, tokenizer: str, old: str | None, new: str | None) -> None:
         """Update the number of contexts that refer to each named policy, and note the context's
         tokenizer in the new one."""
-        tokenizer = context.meta.config.tokenizer
         if new is not None and new in self.policies and tokenizer not in self.policies[new].sizes:
             self.policies[new].sizes[tokenizer] = Sizes()  # it has no preamble: `checked_preamble`
             self.changes.policies.add(new)
@@ -191,10 +203,10 @@ class ShardState:
         self, index: int, context_id: str, config: Config, own: Preamble = NO_PREAMBLE
     ) -> Context:
         """Create an empty context with its `own` preamble. `index` is that of the log entry, which
-        becomes its incarnation."""
+        gives its incarnation."""
         meta = ContextMeta(
             status=ACTIVE,
-            incarnation=index,
+            incarnation=self.restore.incarnation_base + index,
             config=config,
             metadata=b"{}",
             version=0,
@@ -212,7 +224,7 @@ class ShardState:
         context = Context(context_id, self.next_ordinal, meta, Window(extents=[]))
         self.next_ordinal += 1
         self.contexts[context_id] = context
-        self.follow(context, None, config.policy.ref)
+        self.follow(config.tokenizer, None, config.policy.ref)
         self.set_preamble(context, own)
         adopt_preamble(meta, self.preamble(config, own))
         if config.policy.ref is not None:

@@ -24,6 +24,7 @@ from context_node.http import tenants
 from context_node.http.environment import ENVIRONMENT
 from context_node.http.handlers.new_messages import check_metadata
 from context_node.http.handlers.preambles import instructions_json, shown, tools_json
+from context_node.http.handlers.restores import read_msgpack
 from context_node.http.requests import (
     IDENTITY,
     check_content_type,
@@ -63,7 +64,6 @@ _ENCODE = msgspec.json.Encoder().encode
 _RESTORE = msgspec.msgpack.Decoder(Restore)
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 MERGE_PATCH = "application/merge-patch+json"
-MSGPACK = "application/msgpack"
 PATCH_TYPES = ("application/json", MERGE_PATCH)
 
 
@@ -267,16 +267,7 @@ async def restore(request: web.Request) -> web.Response:
     """
     environment = request.app[ENVIRONMENT]
     context_id = read_context_id(request)
-    read_query(request, NoQuery)
-    check_content_type(request, (MSGPACK,))
-    data = await read_body(request, environment.limits.restore_bytes_max)
-    try:
-        operation = _RESTORE.decode(data)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        raise InvalidRequest(
-            "The body is not valid; only `contextstore restore` can use this route.",
-            field="body",
-        ) from None
+    operation = await read_msgpack(request, _RESTORE)
     result = await environment.service.restore_context(context_id, operation)
     leader = environment.service.leader_name(context_id)
     return json_response(

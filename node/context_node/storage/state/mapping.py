@@ -4,15 +4,41 @@ Invariant: the rows are exactly the changes of commands up to the applied index.
 read back equal the original ones (W5).
 """
 
+from collections.abc import Iterable
+
 import msgspec
 
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.apply.machine import Machine
-from context_node.contexts.shard.changes import rowid
-from context_node.contexts.shard.context import KeyRow, is_over_budget, saved_tokens
-from context_node.contexts.shard.policies import StoredPolicy, policy_encoder
-from context_node.contexts.window.preambles import encode_preamble
-from context_node.storage.state.rows import Applied, IdempotencyRow, StateChanges
+from context_node.contexts.shard.changes import RestoredPiece, rowid
+from context_node.contexts.shard.cluster_state import ClusterState
+from context_node.contexts.shard.context import (
+    ContextMeta,
+    KeyRow,
+    context_size_bytes,
+    is_over_budget,
+    saved_tokens,
+)
+from context_node.contexts.shard.policies import (
+    StoredPolicy,
+    parse_policy,
+    policy_decoder,
+    policy_encoder,
+)
+from context_node.contexts.shard.restore_state import RestoreProgress
+from context_node.contexts.window.preambles import (
+    NO_PREAMBLE,
+    Preamble,
+    decode_preamble,
+    encode_preamble,
+)
+from context_node.storage.state.rows import (
+    Applied,
+    ContextRow,
+    IdempotencyRow,
+    PolicyRow,
+    StateChanges,
+)
 
 
 class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -24,6 +50,7 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
     archive_id: str = ""
     archive_epoch: int = 0
     has_trimmed: bool = False
+    restore: RestoreProgress = RestoreProgress()
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -45,6 +72,7 @@ def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Ap
         machine.archive_id,
         machine.archive_epoch,
         machine.has_trimmed,
+        machine.restore,
     )
     return Applied(index, term, conf_state, machine.clock_ms, _encode(record))
 
@@ -66,27 +94,14 @@ def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) ->
             (ordinal, message_id, row.seq, row.version, row.estimate, row.digest)
             for ordinal, message_id, row in changes.message_ids
         ],
-        rewrites=changes.rewrites,
-        shares=changes.shares,
+        rewrites=[*changes.rewrites],
+        shares=[*changes.shares],
         keys_below=[(ordinal, number, at) for ordinal, (number, at) in changes.keys_below.items()],
     )
     for context in changes.contexts.values():
         meta, ordinal = context.meta, context.ordinal
-        metadata = meta.metadata.decode()
         rows.contexts.append(
-            (
-                ordinal,
-                context.id,
-                meta.status,
-                meta.created_at_ms,
-                meta.updated_at_ms,
-                metadata,
-                context.record(),
-                meta.last_seq,
-                context.size_bytes,
-                saved_tokens(meta),  # after `record`, which notes the window's tokens
-                int(is_over_budget(meta)),
-            )
+            _context_row(ordinal, context.id, meta, context.record(), context.preamble)
         )
         if ordinal in changes.preambles:
             rows.preambles.append((ordinal, encode_preamble(context.preamble)))
@@ -98,7 +113,57 @@ def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) ->
         policy = machine.policies[name]
         record = policy_encoder.encode(StoredPolicy(policy.record, policy.users, policy.sizes))
         rows.policies.append((name, policy.record.generation, int(policy.record.deleted), record))
+    for restored in changes.restored:
+        _add_restored(rows, restored)
     return rows
+
+
+def _context_row(
+    ordinal: int, context_id: str, meta: ContextMeta, record: bytes, own: Preamble
+) -> ContextRow:
+    """`meta` must be that of the record: `Context.record` notes the window's tokens in it."""
+    times = meta.created_at_ms, meta.updated_at_ms
+    sizes = (
+        meta.last_seq,
+        context_size_bytes(meta, own),
+        saved_tokens(meta),
+        int(is_over_budget(meta)),
+    )
+    return ContextRow(
+        ordinal, context_id, meta.status, *times, meta.metadata.decode(), record, *sizes
+    )
+
+
+def _add_restored(rows: StateChanges, restored: RestoredPiece) -> None:
+    ordinal, piece, meta = restored
+    rows.restored.messages += enumerate(piece.messages, rowid(ordinal, piece.first_seq))
+    rows.restored.message_ids += [(ordinal, *row) for row in piece.ids]
+    rows.restored.keys += [(ordinal, *row) for row in piece.keys]
+    rows.rewrites += [(ordinal, *row) for row in piece.rewrites]
+    if (end := piece.end) is None:
+        return
+    if meta is None:
+        rows.restored.graves.append((ordinal,))
+        return
+    own = decode_preamble(end.preamble) if end.preamble else NO_PREAMBLE
+    rows.contexts.append(_context_row(ordinal, end.id, meta, end.record, own))
+    rows.shares += [(one.ordinal, ordinal, one.last_seq, one.last_version) for one in meta.sources]
+    if end.preamble:
+        rows.preambles.append((ordinal, end.preamble))
+
+
+def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
+    """The state machine of a database, with no context loaded."""
+    kept = machine_record(applied.machine)
+    machine = Machine(clock_ms=applied.clock_ms, next_ordinal=kept.next_ordinal)
+    machine.cluster = ClusterState.decode(kept.cluster)
+    machine.erasures = dict.fromkeys(kept.erasures)
+    machine.archive_id, machine.archive_epoch = kept.archive_id, kept.archive_epoch
+    machine.has_trimmed, machine.restore = kept.has_trimmed, kept.restore
+    for row in policies:
+        stored = policy_decoder.decode(row.record)
+        machine.policies[row.name] = parse_policy(stored.record, stored.users, stored.sizes)
+    return machine
 
 
 def key_row(row: IdempotencyRow | None) -> KeyRow | None:

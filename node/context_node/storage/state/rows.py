@@ -96,6 +96,17 @@ class PolicyRow(NamedTuple):
 
 
 @dataclass(slots=True)
+class RestoredRows:
+    """Rows of a backup. They are as in `StateChanges`, but packed and hashed already."""
+
+    messages: list[tuple[int, bytes]] = field(default_factory=list)
+    message_ids: list[tuple[int, bytes, int, int, int, bytes]] = field(default_factory=list)
+    keys: list[tuple[int, bytes, int, int, bytes, bytes]] = field(default_factory=list)
+    graves: list[tuple[int]] = field(default_factory=list)
+    """Ordinals without a context, whose rows stay until their last fork is purged."""
+
+
+@dataclass(slots=True)
 class StateChanges:
     """The rows that one flush writes, in one transaction with `applied`.
 
@@ -129,6 +140,7 @@ class StateChanges:
     """As `PolicyRow`."""
     preambles: list[tuple[int, bytes]] = field(default_factory=list)
     """(ordinal, record)."""
+    restored: RestoredRows = field(default_factory=RestoredRows)
 
 
 @dataclass(frozen=True, slots=True)

@@ -201,6 +201,14 @@ class StateStore:
             )
         return [(seq, body) for seq, body, _ in found]
 
+    def own_seqs(self, ordinal: int) -> tuple[int, int] | None:
+        """The first and the last message that is stored under this ordinal; None without any."""
+        ends = "SELECT row_id FROM messages WHERE row_id BETWEEN ?1 AND ?2 ORDER BY row_id"
+        first, last = self._one(
+            f"SELECT ({ends} LIMIT 1), ({ends} DESC LIMIT 1)", _rowids(ordinal, 0, SEQ_MASK)
+        )
+        return None if first is None else (first & SEQ_MASK, last & SEQ_MASK)
+
     def message_ids(
         self, ordinal: int, ids: Iterable[str], sources: Sequence[Source] = ()
     ) -> dict[str, IdRow]:
@@ -503,6 +511,10 @@ class StateStore:
             (sql.PUT_SHARE, changes.shares),
             (sql.PUT_POLICY, changes.policies),
             (sql.PUT_PREAMBLE, changes.preambles),
+            (sql.PUT_MESSAGE, changes.restored.messages),
+            (sql.PUT_MESSAGE_ID, changes.restored.message_ids),
+            (sql.PUT_KEY, changes.restored.keys),
+            (sql.ADD_WAITING_GRAVE, changes.restored.graves),
         ):
             if rows:
                 many(statement, rows)

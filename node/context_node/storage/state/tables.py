@@ -75,6 +75,7 @@ PUT_META: Final = "INSERT OR REPLACE INTO meta VALUES(?,?)"
 DELETE_CONTEXT: Final = "DELETE FROM contexts WHERE ordinal=?"
 DELETE_PREAMBLE: Final = "DELETE FROM preambles WHERE ordinal=?"
 ADD_GRAVE: Final = "INSERT OR IGNORE INTO graves(ordinal) VALUES(?)"
+ADD_WAITING_GRAVE: Final = "INSERT OR IGNORE INTO graves VALUES(?,1)"
 PUT_SHARE: Final = "INSERT OR REPLACE INTO shares VALUES(?,?,?,?)"
 WAKE_GRAVES: Final = (
     "UPDATE graves SET waits=0 WHERE ordinal IN (SELECT source FROM shares WHERE fork=?)"

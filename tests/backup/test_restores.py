@@ -1,0 +1,261 @@
+"""A backup is restored into an empty node with any number of shards, and equals its origin."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from context_node.backup.destination import Destination
+from context_node.backup.manifest import Manifest
+from context_node.backup.resharding import plan_restore, restore_id
+from context_node.contexts.api.errors import Unavailable, Unprocessable
+from context_node.contexts.api.requests import (
+    Fork,
+    PolicyChoice,
+    PutContext,
+    PutPolicy,
+    ReadWindow,
+)
+from context_node.contexts.shard.restore_state import EndRestore
+from context_node.replication.shards import shard_for
+from support.disks.stored_text import packed_rows
+from support.machine.effort import EFFORT
+from support.machine.waiting import until
+from support.nodes.restored_nodes import (
+    SetClock,
+    back_up,
+    comparable,
+    folder,
+    random_step,
+    restore,
+    visible,
+)
+from support.nodes.running_nodes import (
+    BY_HAND,
+    EAGER,
+    NodeLife,
+    append,
+    history,
+    life,
+    list_ids,
+    message_texts,
+    run,
+)
+
+
+@dataclass
+class Pair:
+    """A node with its backups, and an empty one. Both have the same clock."""
+
+    old: NodeLife
+    new: NodeLife
+    destination: Destination
+    clock: SetClock
+
+    async def back_up(self) -> Manifest:
+        return await back_up(self.old.service, self.destination)
+
+    async def move(self, part_bytes: int = 2_000) -> Manifest:
+        manifest = await self.back_up()
+        await restore(self.new.service, self.destination, manifest, part_bytes)
+        return manifest
+
+
+@asynccontextmanager
+async def pair(path: Path, old: int = 1, new: int = 2, **options: object) -> AsyncIterator[Pair]:
+    clock = SetClock()
+    nodes = life(path / "old", shards=old), life(path / "new", shards=new, **options)
+    for node in nodes:
+        node.clock = clock
+        await node.start()
+    yield Pair(*nodes, folder(path / "backups"), clock)
+    for node in nodes:
+        await node.stop()
+
+
+@pytest.mark.generated
+@pytest.mark.parametrize("seed", range(max(2, round(20 * EFFORT))))
+def test_a_restored_node_equals_its_origin_and_goes_on_alike(tmp_path: Path, seed: int) -> None:
+    old, new = ((1, 3), (3, 2), (2, 2), (4, 1), (2, 5))[seed % 5]
+
+    async def check() -> None:
+        async with pair(tmp_path, old, new, maintenance=(EAGER, BY_HAND)[seed % 2]) as both:
+            for step in range(200):
+                both.clock.now_ms += 10
+                await random_step(both.old.service, 1_000 * seed + step, (old,))
+                if step == 120:
+                    await both.back_up()  # the last one has two layers
+            await both.move()
+            await both.new.restart(hard=True)
+            assert await visible(both.new.service) == await visible(both.old.service)
+
+            for step in range(200, 280):
+                both.clock.now_ms += 10
+                results = [
+                    comparable(await random_step(node.service, 1_000 * seed + step, (old, new)))
+                    for node in (both.old, both.new)
+                ]
+                assert results[0] == results[1], step
+            assert await visible(both.new.service) == await visible(both.old.service)
+
+    run(check())
+
+
+def test_forks_in_one_shard_share_rows_until_the_last_is_purged(tmp_path: Path) -> None:
+    async def rows(node: NodeLife) -> list[int]:
+        await node.flush_all()
+        return [len(packed_rows(node.engine.replicas[shard].store)) for shard in (0, 1)]
+
+    async def check() -> None:
+        async with pair(tmp_path) as both:
+            old, new = both.old.service, both.new.service
+            home = shard_for("source", 2)
+            names = [f"fork-{number}" for number in range(20)]
+            near = [name for name in names if shard_for(name, 2) == home][:2]
+            far = [name for name in names if shard_for(name, 2) != home][:2]
+            await append(old, "source", "a", "b", "c", "d")
+            for name, seq in zip((*near, *far), (4, 2, 3, 1), strict=True):
+                await old.fork_context("source", Fork(seq=seq), name)
+
+            await both.move()
+            assert sorted(await rows(both.new)) == [3, 4]
+            await new.purge_context("source")
+            await new.purge_context(far[0])
+            assert sorted(await rows(both.new)) == [1, 4]
+            assert message_texts(await history(new, far[1])) == ["a"]
+            for name in (*near, far[1]):
+                await new.purge_context(name)
+            assert await rows(both.new) == [0, 0]
+
+    run(check())
+
+
+def test_no_client_is_served_until_the_restore_is_complete(tmp_path: Path) -> None:
+    async def check() -> None:
+        async with pair(tmp_path, new=1) as both:
+            for name in ("first", "second"):
+                await append(both.old.service, name, *(f"text {at}" for at in range(50)))
+            manifest = await both.back_up()
+            plan = await plan_restore(both.destination, manifest, 1)
+            await both.new.service.begin_restore(restore_id(manifest), plan.policies)
+            *parts, last = [part async for _, part in plan.parts(1)]
+            for part in parts:
+                await both.new.service.restore_part(0, part)
+                await both.new.restart(hard=True)
+                new = both.new.service
+                calls = (
+                    new.get_context("first"),
+                    new.window("second", ReadWindow()),
+                    append(new, "second", create=False),
+                    append(new, "third"),
+                    new.purge_context("first"),
+                    list_ids(new),
+                    back_up(new, both.destination),
+                )
+                for result in await asyncio.gather(*calls, return_exceptions=True):
+                    assert isinstance(result, Unavailable), result
+            await both.new.service.restore_part(0, last)
+            assert await visible(both.new.service) == await visible(both.old.service)
+
+    run(check())
+
+
+def test_a_replica_stores_the_restored_rows_before_it_applies_a_write(tmp_path: Path) -> None:
+    async def check() -> None:
+        async with pair(tmp_path, new=1, maintenance=BY_HAND) as both:
+            await append(both.old.service, "chat", "a")
+            manifest, new = await both.back_up(), both.new.service
+            plan = await plan_restore(both.destination, manifest, 1)
+            await new.begin_restore(restore_id(manifest), [])
+            rows, _ = [part async for _, part in plan.parts()]
+            await new.restore_part(0, rows)
+
+            # As a follower whose checkpoint runs when the last entry arrives.
+            replica = both.new.engine.replicas[0]
+            async with replica.storing:
+                ending = replica.propose(EndRestore(0, rows.backup, 1))
+                await until(lambda: bool(replica.deferred), "the entry to be committed")
+                assert not ending.done()
+            await ending
+            assert (await append(new, "chat", "b")).first_seq == 2
+
+    run(check())
+
+
+def test_a_repeat_changes_nothing_and_other_data_is_refused(tmp_path: Path) -> None:
+    async def check() -> None:
+        async with pair(tmp_path) as both:
+            old, new = both.old.service, both.new.service
+            await old.put_policy("p", PutPolicy("last_n"))
+            for name in ("kept", "purged"):
+                await append(old, name, "a")
+            await append(new, "other")
+            with pytest.raises(Unprocessable, match="has other contexts"):
+                await both.move()
+            assert (await list_ids(new), await new.list_policies()) == (["other"], [])
+
+            await new.purge_context("other")
+            manifest = await both.move()
+            await append(new, "kept", "b")
+            await new.purge_context("purged")
+            await new.delete_policy("p")
+            before = await visible(new)
+            await restore(new, both.destination, manifest)
+            with pytest.raises(Unprocessable, match="has other contexts"):
+                await both.move()
+            assert await visible(new) == before
+
+    run(check())
+
+
+def test_policies_of_the_empty_cluster_stay_and_contexts_follow_them(tmp_path: Path) -> None:
+    def policy(text: bytes) -> PutPolicy:
+        return PutPolicy("last_n", instructions=b'"%b"' % text)
+
+    async def check() -> None:
+        async with pair(tmp_path) as both:
+            old, new = both.old.service, both.new.service
+            for name in ("same", "differs", "deleted"):
+                for text in (b"First.", b"Second."):
+                    await old.put_policy(name, policy(text))
+                await old.put_context(name, PutContext(policy=PolicyChoice(ref=name)))
+                await append(old, name, "a")
+            for name, text in (("same", b"Second."), ("differs", b"Own."), ("deleted", b"Own.")):
+                await new.put_policy(name, policy(text))
+            await new.delete_policy("deleted")
+
+            await both.move()
+
+            assert await new.get_policy("same") == await old.get_policy("same")
+            for name, text in (("same", b"Second."), ("differs", b"Own."), ("deleted", b"Second.")):
+                await append(new, name, "b")
+                window = await new.window(name, ReadWindow(format="openai"))
+                assert text in b"".join(window.pieces), name
+
+    run(check())
+
+
+def test_times_and_incarnations_never_go_back(tmp_path: Path) -> None:
+    async def check() -> None:
+        async with pair(tmp_path, new=1) as both:
+            old, new = both.old.service, both.new.service
+            await append(old, "chat", "a")
+            before = await old.get_context("chat")
+            manifest = await both.back_up()
+            both.clock.now_ms -= 3_600_000
+
+            await restore(new, both.destination, manifest)
+
+            await append(new, "chat", "b")
+            restored = await new.get_context("chat")
+            assert restored.updated_at_ms >= before.updated_at_ms
+            await new.purge_context("chat")
+            await append(new, "chat", "c")
+            views = before, restored, await new.get_context("chat")
+            incarnations = [int(view.incarnation) for view in views]
+            assert incarnations == sorted(set(incarnations))
+
+    run(check())

@@ -1,0 +1,128 @@
+"""Gives nodes in the test's process a random life, backs them up, restores them, and reads all that
+clients can see of them."""
+
+from collections.abc import Awaitable
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+from typing import Any
+
+from msgspec.structs import replace
+
+from context_node.backup.creation import Creation
+from context_node.backup.destination import Destination, open_destination
+from context_node.backup.manifest import Manifest
+from context_node.backup.pages import Query
+from context_node.backup.resharding import PART_BYTES, plan_restore, restore_id
+from context_node.contexts.api.errors import ApiError
+from context_node.contexts.api.requests import Append, Fork, NewMessage, ReadWindow
+from context_node.formats.registry import FORMATS
+from context_node.replication.shards import shard_for
+from context_node.service.service import Service
+from support.nodes.node_lives import RANDOM_IDS, random_write
+from support.nodes.running_nodes import history, list_ids, message
+
+
+class SetClock:
+    """A clock that changes only when the test moves it, so that two nodes can share it."""
+
+    def __init__(self, now_ms: int = 1_700_000_000_000) -> None:
+        self.now_ms = now_ms
+
+    def __call__(self) -> int:
+        return self.now_ms
+
+
+class _ServiceSource:
+    def __init__(self, service: Service) -> None:
+        self._service = service
+
+    async def ask(self, shard: int, query: Query, index_min: int | None) -> bytes:
+        return await self._service.backup_page(shard, query, index_min)
+
+
+def folder(path: Path) -> Destination:
+    return open_destination(str(path), {}, create=True)
+
+
+async def back_up(service: Service, destination: Destination) -> Manifest:
+    return await Creation(destination, _ServiceSource(service), await service.backup_origin()).run()
+
+
+async def restore(
+    service: Service, destination: Destination, manifest: Manifest, part_bytes: int = PART_BYTES
+) -> None:
+    """Restore a backup as the command does, but send every part, also those that a shard has."""
+    plan = await plan_restore(destination, manifest, service.shard_map().shards)
+    await service.begin_restore(restore_id(manifest), plan.policies)
+    async for shard, part in plan.parts(part_bytes):
+        await service.restore_part(shard, part)
+
+
+async def outcome(call: Awaitable[Any]) -> Any:
+    """The result of a call, or the code of its error."""
+    try:
+        return await call
+    except ApiError as error:
+        return error.code
+
+
+async def random_step(service: Service, seed: int, shards: tuple[int, ...]) -> Any:
+    """Send a random write: one of `random_write`, a fork, a tool call or a message that grows. A
+    fork gets an id that is possible with each of these numbers of shards."""
+    rng = Random(seed)
+    ids = sorted({*RANDOM_IDS, *await list_ids(service, status="any")})
+    context_id, kind, number = rng.choice(ids), rng.random(), rng.randint(0, 5)
+    if kind < 0.08:
+        fork_id = next(
+            name
+            for name in (f"fork-{seed}-{ending}" for ending in range(10_000))
+            if all(shard_for(name, count) == shard_for(context_id, count) for count in shards)
+        )
+        fork = Fork(seq=rng.choice((None, None, number)))
+        return await outcome(service.fork_context(context_id, fork, fork_id))
+    if kind < 0.16:
+        call = {"type": "tool_call", "tool_call_id": f"c{seed}", "name": "find", "input": {}}
+        result = {"type": "tool_result", "tool_call_id": f"c{seed}", "output": "word " * 40}
+        messages = [NewMessage("assistant", [call]), NewMessage("tool", [result])]
+    elif kind < 0.3:
+        text = "more " * rng.randint(1, 3)
+        messages = [message(text, "assistant", id=f"m{number}", open=rng.random() < 0.7)]
+    else:
+        return await random_write(service, rng, [context_id])
+    return await outcome(service.append(context_id, Append(messages, batch=True, create=True)))
+
+
+def comparable(value: Any) -> Any:
+    """A result without what belongs to one cluster: incarnation and archive mark."""
+    if hasattr(value, "incarnation"):
+        return replace(value, incarnation="", archived_seq=0)
+    if hasattr(value, "view"):
+        return value.is_created, comparable(value.view)
+    return value
+
+
+async def visible(service: Service) -> dict[str, Any]:
+    """All that clients can read: lists, policies, and of each context its history, the seqs of its
+    message ids, and its windows in all formats and at all versions."""
+    seen: dict[str, Any] = {
+        "policies": await service.list_policies(),
+        "by time": await list_ids(service, limit=7, status="any", order="-updated_at"),
+        "active": await list_ids(service),
+    }
+    for context_id in seen["by time"]:
+        view = await service.get_context(context_id)
+        messages = await history(service, context_id)
+        reads = [ReadWindow(format=name) for name in FORMATS]
+        reads += [ReadWindow(at_version=at, explain=True) for at in range(view.version + 1)]
+        seen[f"view of {context_id}"] = comparable(view)
+        seen[f"history of {context_id}"] = messages
+        seen[f"ids of {context_id}"] = [
+            await service.find_seq(context_id, one["id"]) for one in messages if "id" in one
+        ]
+        for read in reads:
+            window = await outcome(service.window(context_id, read))
+            with suppress(AttributeError):  # an error's code
+                window = b"".join(window.pieces), window.etag
+            seen[f"window of {context_id}, {read.format}, {read.at_version}"] = window
+    return seen
