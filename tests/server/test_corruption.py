@@ -37,7 +37,8 @@ def texts(node: RunningNode, chat: str) -> list[str]:
 
 
 def test_h7_a_wrong_bit_fails_its_requests_and_the_rest_can_be_salvaged(tmp_path: Path) -> None:
-    data, rescued = tmp_path / "data", str(tmp_path / "rescued.jsonl")
+    data, rescued = tmp_path / "data", str(tmp_path / "rescued")
+    salvage = ("backup", "create", rescued, "--from-data-dir", str(data))
     with running_node(data, "--shards", "1") as node:
         say(node, "other", "Hello")
         for text in ("before", LONG, "after"):
@@ -54,19 +55,20 @@ def test_h7_a_wrong_bit_fails_its_requests_and_the_rest_can_be_salvaged(tmp_path
         assert texts(node, "other") == ["Hello"]
         assert "is corrupt" in get(node, "/v1/cluster").json()["headline"]
         assert "contextstore_corruptions_total 1" in get(node, "/metrics").text
-        assert b"Stop it first" in run_command("salvage", str(data), rescued).stderr
+        assert b"Stop it first" in run_command(*salvage).stderr
         assert node.stop() == 0
     assert any(f"{file.name} is corrupt" in line for line in node.errors)
 
     before = {path: path.read_bytes() for path in data.rglob("*.db*")}
-    done = run_command("salvage", str(data), rescued)
-    assert done.returncode == 1 and b"chat: 1 of 3 messages" in done.stderr, done.stderr
+    done = run_command(*salvage)
+    assert done.returncode == 0 and b"chat has lost 1 of the messages" in done.stderr, done.stderr
     assert {path: path.read_bytes() for path in data.rglob("*.db*")} == before
-    assert run_command("salvage", str(data), rescued).returncode == 2, "it overwrites no file"
+    assert b"chat has lost 1" in run_command("backup", "list", rescued).stdout
     with running_node(tmp_path / "new", "--shards", "1") as node:
-        imported = run_command("import", rescued, "--url", node.url)
-        assert imported.returncode == 0, imported.stderr
-        assert (texts(node, "chat"), texts(node, "other")) == (["before", "after"], ["Hello"])
+        restored = run_command("backup", "restore", rescued, "--url", node.url)
+        assert restored.returncode == 0 and b"chat has lost 1" in restored.stderr, restored.stderr
+        assert texts(node, "chat") == ["before", "[This message was lost.]", "after"]
+        assert texts(node, "other") == ["Hello"]
 
 
 def test_h7_a_node_whose_log_has_lost_a_message_does_not_start(tmp_path: Path) -> None:
@@ -77,7 +79,7 @@ def test_h7_a_node_whose_log_has_lost_a_message_does_not_start(tmp_path: Path) -
     for _ in range(2):
         done = run_command("dev", "--port", "0", "--shards", "1", "--data-dir", str(tmp_path))
         assert done.returncode == 2
-        assert b"log.db is corrupt" in done.stderr and b"contextstore salvage" in done.stderr
+        assert b"log.db is corrupt" in done.stderr and b"--from-data-dir" in done.stderr
     change_text(tmp_path, "log.db-wal", b"Pay 900", b"Pay 100")
     with running_node(tmp_path, "--shards", "1") as node:
         assert texts(node, "chat") == ["Pay 100 euros"], "the refused starts destroyed nothing"

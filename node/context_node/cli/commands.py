@@ -243,26 +243,6 @@ def export_command(
     )
 
 
-@main.command("salvage")
-@click.argument("data_dir", type=click.Path(exists=True, file_okay=False, path_type=Path))
-@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-def salvage_command(data_dir: Path, file: Path) -> None:
-    """Export what is intact in the damaged data directory of a stopped node.
-
-    The last resort without replicas, archive or backup. It writes FILE for `contextstore import`,
-    names what it leaves out, and then exits with 1. DATA_DIR is not changed. The log is not read,
-    so the changes of the last seconds before a crash are missing.
-
-    Example:
-
-    \b
-        contextstore salvage ./data rescued.jsonl
-    """
-    from context_node.cli.conversations.salvage import run_salvage
-
-    run_salvage(data_dir, file)
-
-
 main.add_command(list_command)
 main.add_command(show_command)
 main.add_command(tail_command)

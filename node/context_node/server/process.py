@@ -46,8 +46,8 @@ from context_node.tokens import preload
 logger = logging.getLogger("contextstore.process")
 
 AFTER_CORRUPTION = (
-    "The files are kept. Restore the whole data directory from a backup, or export what is intact"
-    " with `contextstore salvage`."
+    "The files are kept. Restore a backup, or make one of what is intact with `contextstore backup"
+    " create DESTINATION --from-data-dir DIR`."
 )
 
 STOP_TIMEOUT_S = 30.0

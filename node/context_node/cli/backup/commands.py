@@ -1,9 +1,11 @@
 """The commands of `contextstore backup` with their options and help."""
 
 import re
+from pathlib import Path
 
 import click
 
+from context_node.cli.archive.commands import archive_options
 from context_node.cli.remote.options import interruptible, node_options
 
 SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
@@ -39,6 +41,15 @@ def backup() -> None:
 @click.option("--name", metavar="NAME", help="Name of the backup. Default: its time.")
 @click.option("--full", is_flag=True, help="Send everything, also what earlier backups have.")
 @click.option("--exists-ok", is_flag=True, help="Succeed if a backup has this name already.")
+@click.option(
+    "--from-data-dir",
+    "directories",
+    multiple=True,
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="Read this directory of a stopped node, not a cluster. Give it for each surviving node.",
+)
+@archive_options
 @node_options
 @json_option
 @quiet_option
@@ -47,6 +58,9 @@ def create_command(
     name: str | None,
     full: bool,
     exists_ok: bool,
+    directories: tuple[Path, ...],
+    archive_postgres_file: Path | None,
+    archive_schema: str,
     url: str,
     key: str | None,
     as_json: bool,
@@ -57,12 +71,33 @@ def create_command(
     The cluster continues to serve. Only what has changed since the last backup is sent. After a
     failure, run the command again: it continues.
 
+    --from-data-dir is for a cluster that has lost its majority, or a damaged node. The command
+    takes the newest copy of each shard, changes no directory, and says what may be missing.
+    Messages that are trimmed or damaged come from the archive, if you name it.
+
     Examples:
 
     \b
         contextstore backup create /var/backups/contextstore
         contextstore backup create s3://backups/chat --name before-upgrade
+        contextstore backup create ./rescued --from-data-dir /var/lib/contextstore
     """
+    if directories:
+        from context_node.cli.backup.offline import run_offline
+
+        interruptible(
+            lambda: run_offline(
+                destination,
+                directories,
+                archive_postgres_file,
+                archive_schema,
+                name=name,
+                as_json=as_json,
+                quiet=quiet,
+            ),
+            "Stopped.",
+        )
+        return
     from context_node.cli.backup.creation import run_create
 
     interruptible(

@@ -1,0 +1,66 @@
+"""Applies commands to a state database outside a node."""
+
+from collections.abc import Iterable
+from functools import partial
+
+from context_node.contexts.api.results import CommandResult
+from context_node.contexts.shard.changes import Changes
+from context_node.contexts.shard.commands import Command, NoteArchived, decode_command
+from context_node.contexts.shard.context import Context, read_context
+from context_node.raft import EntryKind, LoggedEntry
+from context_node.replication.command_needs import found_for
+from context_node.storage.state.mapping import read_machine, state_changes
+from context_node.storage.state.state_store import StateStore
+
+FLUSH_BYTES = 8 << 20
+CONTEXTS_MAX = 1_000
+"""Maximum number of contexts in memory."""
+
+
+class Replay:
+    """The state machine of a database. All methods raise `StorageError`."""
+
+    def __init__(self, store: StateStore) -> None:
+        self.machine = read_machine(store.applied(), store.policies())
+        self._store = store
+        self._index, self._term = store.applied().index, store.applied().term
+
+    def run(self, entries: Iterable[LoggedEntry]) -> None:
+        """Apply the entries that follow the database's state, and store their effects. Raises
+        `msgspec.DecodeError` for a command of a newer version."""
+        for index, term, kind, data, _ in entries:
+            self._index, self._term = index, term
+            command = decode_command(data) if kind == EntryKind.NORMAL and data else None
+            # Marks of the archive would only trim messages.
+            if command is not None and not isinstance(command, NoteArchived):
+                self.apply(index, command)
+        self.flush()
+
+    def apply(self, index: int, command: Command) -> CommandResult:
+        """Apply a command as that of entry `index`."""
+        machine = self.machine
+        result, _ = machine.apply(index, command, found_for(command, self._context, self._store))
+        is_full = (
+            machine.changes.pending_bytes > FLUSH_BYTES or len(machine.contexts) > CONTEXTS_MAX
+        )
+        if is_full or machine.changes.restored:
+            self.flush()
+        return result
+
+    def flush(self) -> None:
+        """Store all changes."""
+        conf_state = self._store.applied().conf_state
+        self._store.flush(state_changes(self.machine, self._index, self._term, conf_state))
+        self.machine.changes = Changes()
+        self.machine.contexts.clear()
+
+    def _context(self, context_id: str) -> Context | None:
+        contexts = self.machine.contexts
+        if context_id not in contexts:
+            row = self._store.context_by_id(context_id)
+            if row is None or row.ordinal in self.machine.changes.purged:
+                return None
+            rows = partial(self._store.messages, row.ordinal)
+            contexts[context_id] = read_context(context_id, row.ordinal, row.record, rows)
+            contexts[context_id].preamble = self._store.preamble(row.ordinal)
+        return contexts[context_id]

@@ -1,0 +1,184 @@
+"""A backup from the data directories that have survived."""
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from context_node.backup.creation import Creation
+from context_node.backup.errors import BackupRefused
+from context_node.backup.offline.repair import LOST_TEXT
+from context_node.backup.offline.survivors import open_survivors
+from context_node.backup.sources import Origin
+from context_node.cli.backup.offline import FileSource
+from context_node.contexts.api.requests import Fork
+from context_node.contexts.shard.commands import PatchMetadataCommand, Rules
+from context_node.replication.shards import shard_for
+from context_node.storage.sqlite import PAGE_BYTES
+from context_node.storage.state.state_store import StateStore
+from support.disks.damage import change_text
+from support.disks.stored_text import packed_rows
+from support.machine.effort import EFFORT
+from support.machine.waiting import until
+from support.nodes.clusters import TestCluster
+from support.nodes.restored_nodes import folder, random_step, restore, visible
+from support.nodes.running_nodes import (
+    BY_HAND,
+    EAGER,
+    NodeLife,
+    append,
+    history,
+    life,
+    list_ids,
+    message_texts,
+    run,
+)
+
+
+async def rescued(path: Path, *directories: Path) -> tuple[NodeLife, list[str]]:
+    """A new node in `path` with the data of these directories, and the backup's warnings."""
+
+    def files() -> dict[Path, bytes]:
+        found = [file for one in directories for file in one.rglob("*") if file.is_file()]
+        return {file: file.read_bytes() for file in found}
+
+    before = files()
+    (path / "scratch").mkdir(parents=True)
+    destination = folder(path / "backups")
+    with open_survivors(directories, path / "scratch") as survivors:
+        source = FileSource({shard: await survivors.recover(shard) for shard in survivors.groups})
+        origin = Origin(survivors.cluster_id, survivors.shards, 0)
+        manifest = await Creation(destination, source, origin, warnings=survivors.warnings()).run()
+    assert files() == before
+    node = await life(path / "data", shards=3).start()
+    await restore(node.service, destination, manifest)
+    return node, manifest.warnings
+
+
+@pytest.mark.parametrize("maintenance", [BY_HAND, EAGER], ids=["only the log", "log and state"])
+def test_the_directory_of_a_killed_node_has_all_its_writes(tmp_path: Path, maintenance) -> None:
+    async def check() -> None:
+        old = await life(tmp_path / "old", shards=2, maintenance=maintenance).start()
+        for step in range(60):
+            await random_step(old.service, step, (2,))
+        for number in range(5):  # A list would flush these.
+            await append(old.service, "last", f"text {number}")
+        with pytest.raises(BackupRefused, match="Stop it first"):
+            await rescued(tmp_path / "early", tmp_path / "old")
+        await old.kill()
+
+        new, warnings = await rescued(tmp_path / "new", tmp_path / "old")
+
+        await old.start()
+        assert (await visible(new.service), warnings) == (await visible(old.service), [])
+        await old.stop()
+        await new.stop()
+
+    run(check())
+
+
+@pytest.mark.slow
+def test_the_newest_replica_counts_also_with_entries_that_are_not_committed(tmp_path: Path) -> None:
+    async def check() -> None:
+        cluster = await TestCluster(tmp_path, shards=1).start(3)
+        await cluster.fill()
+        await cluster.append("chat", "on three")
+        leader = await cluster.leader(0)
+        behind, other = (node for node in cluster.alive if node is not leader)
+        await until(lambda: behind.engine.replicas[0].context("chat"), "the message to arrive")
+        await behind.kill()
+        await append(leader.service, "chat", "on two")
+        await other.kill()
+        replica = leader.engine.replicas[0]
+        pending = replica.propose(PatchMetadataCommand("chat", 0, Rules(), b'{"on":"one"}'))
+        await leader.engine.settled()
+        await leader.kill()
+        assert pending.exception() is not None
+        old, newest = (Path(node.options.data_dir) for node in (behind, leader))
+
+        new, warnings = await rescued(tmp_path / "one", old)
+        assert message_texts(await history(new.service, "chat")) == ["on three"]
+        assert "replicas of shard 0 survived: their newest acknowledged" in warnings[0]
+        await new.stop()
+
+        new, warnings = await rescued(tmp_path / "two", old, newest)
+        assert message_texts(await history(new.service, "chat")) == ["on three", "on two"]
+        assert ((await new.service.get_context("chat")).metadata, warnings) == ({"on": "one"}, [])
+        await new.stop()
+
+    run(check())
+
+
+def test_a_shard_without_a_replica_is_named_and_the_others_are_restored(tmp_path: Path) -> None:
+    async def check() -> None:
+        old = await life(tmp_path / "old").start()
+        names = [f"chat-{number}" for number in range(10)]
+        for name in names:
+            await append(old.service, name)
+        await old.stop()
+        next((tmp_path / "old").glob("state/00003-*.db")).unlink()
+
+        new, (warning,) = await rescued(tmp_path / "new", tmp_path / "old")
+
+        assert await list_ids(new.service) == [one for one in names if shard_for(one, 4) != 3]
+        assert "No usable replica of shard 3" in warning
+        await new.stop()
+
+    run(check())
+
+
+def test_h7_a_damaged_message_gets_a_placeholder_and_earlier_forks_are_whole(
+    tmp_path: Path,
+) -> None:
+    async def check() -> None:
+        data, long = tmp_path / "old", " ".join(str(number**3) for number in range(5_000))
+        old = await life(data, shards=1, maintenance=BY_HAND).start()
+        await append(old.service, "chat", "before", long, "after")
+        await old.service.fork_context("chat", Fork(seq=1), "early")
+        await old.service.fork_context("chat", Fork(), "late")
+        await old.restart()
+        await append(old.service, "chat", "only in the log")
+        await old.kill()
+        with closing(StateStore(str(next(data.glob("state/00000-*.db"))), 0)) as store:
+            end = max(packed_rows(store), key=len)[-8:]
+        change_text(data, "state/*.db", end, bytes([end[0] ^ 1]) + end[1:])
+
+        new, warnings = await rescued(tmp_path / "new", data)
+
+        texts = {
+            name: message_texts(await history(new.service, name))
+            for name in ("early", "late", "chat")
+        }
+        assert texts["early"] == ["before"]
+        assert texts["late"] == ["before", LOST_TEXT, "after"]
+        assert texts["chat"] == [*texts["late"], "only in the log"]
+        assert [warning.split()[0] for warning in warnings] == ["chat", "late"]
+        await new.stop()
+
+    run(check())
+
+
+@pytest.mark.slow
+@pytest.mark.generated
+def test_h7_damage_to_any_page_is_harmless_or_reported(tmp_path: Path) -> None:
+    async def check() -> None:
+        data = tmp_path / "old"
+        old = await life(data, shards=1, maintenance=BY_HAND).start()
+        for step in range(260):
+            await random_step(old.service, step, (1,))
+            if step == 230:
+                await old.restart()
+        expected = await visible(old.service)
+        await old.kill()
+        files = [*data.glob("state/00000-*.db*"), *data.glob("log.db*")]
+        places = [(file, at) for file in files for at in range(0, file.stat().st_size, PAGE_BYTES)]
+        for number, (file, at) in enumerate(places[:: max(1, round(1 / EFFORT))]):
+            content = file.read_bytes()
+            at = min(at + 200, len(content) - 1)
+            file.write_bytes(content[:at] + bytes([content[at] ^ 1]) + content[at + 1 :])
+            new, warnings = await rescued(tmp_path / str(number), data)
+            assert await visible(new.service) == expected or warnings, (file.name, at)
+            await new.stop()
+            file.write_bytes(content)
+
+    run(check(), 1_000)
