@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Protocol
 
-from context_node.admin import repair
+from context_node.health import repair
 from context_node.health.cluster_view import ClusterView, ShardView, cluster_info
 from context_node.placement.model import (
     AddLearner,
@@ -96,7 +96,7 @@ async def turn(
 
     `report` gets a sentence for each step. With `only_needed`, replicas move only in
     `shards_in_need`, and not for balance. A refused step is logged, and the next turn plans again.
-    Nodes that are unreachable for `repair_after_s` are replaced (`repair.py`); 0: never.
+    Nodes that are unreachable for `repair_after_s` are replaced (`health/repair.py`); 0: never.
     """
     try:
         view = await admin.get_cluster()

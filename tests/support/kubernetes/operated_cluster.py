@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 import msgspec
 
 from context_node.admin.balancer import shards_in_need
-from context_node.admin.repair import with_repairs
 from context_node.health.cluster_view import (
     ArchiveView,
     ClusterView,
@@ -20,6 +19,7 @@ from context_node.health.cluster_view import (
     ShardView,
     cluster_info,
 )
+from context_node.health.repair import with_repairs
 from context_node.placement.model import AddLearner, Promote, Remove, Step, TransferLeader
 from context_node.placement.planner import plan as plan_placement
 from context_operator.planning import steps
