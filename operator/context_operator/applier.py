@@ -115,7 +115,7 @@ class Applier:
                     said = (
                         f"Kubernetes refused {body['kind']} {body['metadata']['name']}: {problem}"
                     )
-                    rejections.append(said if problem.is_refusal else Passing(said))
+                    rejections.append(said if problem.is_permanent else Passing(said))
         return rejections
 
     async def stateful_set(

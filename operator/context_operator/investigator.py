@@ -68,11 +68,11 @@ class Investigator:
 
     async def wake(self, cluster: Cluster, observed: Observed, claims: Sequence[Claim]) -> None:
         """Write to a StatefulSet that lacks a pod or claim which it could create. Kubernetes waits
-        for up to 17 minutes after refusals, and does not notice that a claim is gone. Raises
+        for up to 17 minutes after rejections, and does not notice that a claim is gone. Raises
         `KubeError`."""
         there = {pod.ordinal for pod in observed.pods} & {claim.ordinal for claim in claims}
         missing = set(range(observed.set_replicas or 0)) - there
-        is_due = bool(missing) and not self._evidence.refusals
+        is_due = bool(missing) and not self._evidence.rejections
         waited_s = self._missing.read(f"after {self._wakes} wakes" if is_due else "")
         if not is_due:
             self._wakes = 0
@@ -87,29 +87,31 @@ class Investigator:
         pods = {pod.ordinal: pod.uid for pod in observed.pods}
         held = {claim.ordinal: claim for claim in claims}
         namespace = stateful_set["metadata"]["namespace"]
-        refusals: dict[int, str] = {}
+        rejections: dict[int, str] = {}
         events: dict[str, list[Object]] = {}
         try:
             for ordinal in ordinals:
                 claim = held.get(ordinal)
                 if claim is None:
-                    refusals[ordinal] = await self._try(statefulset.claim_of(stateful_set, ordinal))
+                    rejections[ordinal] = await self._try(
+                        statefulset.claim_of(stateful_set, ordinal)
+                    )
                 elif not claim.capacity:
                     events[claim.uid] = await self._kube.events(namespace, claim.uid)
                 if ordinal in pods:
                     events[pods[ordinal]] = await self._kube.events(namespace, pods[ordinal])
-                elif not refusals.get(ordinal):
-                    refusals[ordinal] = await self._try(statefulset.pod_of(stateful_set, ordinal))
+                elif not rejections.get(ordinal):
+                    rejections[ordinal] = await self._try(statefulset.pod_of(stateful_set, ordinal))
         except KubeError:
             return self._evidence  # the status is still worth writing
-        return Evidence({ordinal: said for ordinal, said in refusals.items() if said}, events)
+        return Evidence({ordinal: said for ordinal, said in rejections.items() if said}, events)
 
     async def _try(self, body: Object) -> str:
         """Why the API server would refuse an object; empty if it would not."""
         try:
             await self._kube.create(body, is_dry_run=True)
         except KubeError as problem:
-            if not problem.is_refusal and "webhook" not in str(problem):
+            if not problem.is_permanent and "webhook" not in str(problem):
                 raise
             return str(problem)
         return ""

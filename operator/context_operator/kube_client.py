@@ -57,7 +57,7 @@ class KubeError(Exception):
         self.status = status
 
     @property
-    def is_refusal(self) -> bool:
+    def is_permanent(self) -> bool:
         """Whether validation, a permission, a quota or a policy has refused the request. Repeating
         it does not help."""
         # The API server responds with 500 to a field of the wrong type.

@@ -152,7 +152,7 @@ class ClusterReconciler:
         else:
             decision = Decision(steps.Wait(), sentence=errors[0])
         outcome = ReconcileOutcome(decision, image, default_image=pinned)
-        refusal = ""
+        rejection = ""
         if kept_nodes is not None:
             outcome = outcome.with_stall(*kept_nodes)
         if stateful_set is not None:
@@ -169,7 +169,7 @@ class ClusterReconciler:
             try:
                 errors += await self._applier.pull_secrets(cluster, inherited)
                 errors += await self._applier.everything(cluster, observed, stateful_set, image)
-                refusal = await self._keep_volumes(cluster, stateful_set, claims, image)
+                rejection = await self._keep_volumes(cluster, stateful_set, claims, image)
                 await self._investigator.wake(cluster, observed, claims)
                 await self._rotate_secret(cluster, observed)
                 outcome = await self._executor.take(cluster, observed, self._nodes, admin, outcome)
@@ -198,12 +198,14 @@ class ClusterReconciler:
             error=" ".join(errors),
             error_s=self._failing.read("error" if errors else ""),
             lacking_s=self._lacking.read(lacking),
-            volumes=storage.assess(claims, cluster.spec.storage, refusal, self._environment.now()),
+            volumes=storage.assess(
+                claims, cluster.spec.storage, rejection, self._environment.now()
+            ),
         )
         cause = await self._investigator.find_cause(
             cluster, desired, observed, stateful_set, pods, claims
         )
-        outcome = self._stalls.judge(cluster, outcome, cause, errors, lack)
+        outcome = self._stalls.assess(cluster, outcome, cause, errors, lack)
         await self._reporter.report(cluster, desired, observed, outcome)
         return Result(_pause(outcome, is_lacking=lack is not None))
 
@@ -244,7 +246,7 @@ class ClusterReconciler:
         if problem.status == 0:
             raise problem
         said = f"Kubernetes refused: {problem}"
-        return said if problem.is_refusal else Passing(said)
+        return said if problem.is_permanent else Passing(said)
 
     # --- observe ------------------------------------------------------------------------------
 

@@ -24,7 +24,7 @@ class StallTimer:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._cause, self._errors, self._full = (Stopwatch(clock) for _ in range(3))
 
-    def judge(
+    def assess(
         self,
         cluster: Cluster,
         outcome: ReconcileOutcome,

@@ -70,7 +70,7 @@ async def request_size(kube: KubeClient, cluster: Cluster, claims: Sequence[Clai
                     "PersistentVolumeClaim", cluster.metadata.namespace, claim.name, body
                 )
             except KubeError as problem:
-                if not problem.is_refusal:
+                if not problem.is_permanent:
                     raise
                 return f"Volume {claim.name} keeps its size of {claim.capacity}: {problem}"
     return ""

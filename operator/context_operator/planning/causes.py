@@ -39,7 +39,7 @@ IMAGE_ERRORS = ("ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImag
 class Evidence:
     """What Kubernetes says outside the status of pods and claims."""
 
-    refusals: Mapping[int, str] = field(default_factory=dict)
+    rejections: Mapping[int, str] = field(default_factory=dict)
     """By ordinal: why the API server refuses a missing pod or its claim."""
     events: Mapping[str, Sequence[Object]] = field(default_factory=dict)
     """By the uid of a pod or claim: its events, oldest first."""
@@ -90,7 +90,7 @@ class Causes:
         return min((one for one in found if one), key=lambda one: one.stall_s, default=None)
 
     def _missing(self, ordinal: int) -> Cause | None:
-        if not (said := self._evidence.refusals.get(ordinal)):
+        if not (said := self._evidence.rejections.get(ordinal)):
             return None
         subject = f"Pod {names.pod(self._name, ordinal)} cannot be created"
         if "failed calling webhook" in said:

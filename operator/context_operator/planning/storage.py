@@ -98,8 +98,8 @@ def needs_request(claim: Claim, wanted: Storage) -> bool:
     return _is_small(claim, wanted) and parse_bytes(claim.request) != parse_bytes(wanted.size)
 
 
-def assess(claims: Sequence[Claim], wanted: Storage, refusal: str, now: str) -> VolumeReport:
-    """The state of the volumes of the present pods. `refusal`: Kubernetes' reason for refusing a
+def assess(claims: Sequence[Claim], wanted: Storage, rejection: str, now: str) -> VolumeReport:
+    """The state of the volumes of the present pods. `rejection`: Kubernetes' reason for refusing a
     new request, if it did."""
     bound = [claim for claim in claims if claim.capacity and not claim.is_deleting]
     if not bound:
@@ -110,8 +110,10 @@ def assess(claims: Sequence[Claim], wanted: Storage, refusal: str, now: str) -> 
     if not small:
         return VolumeReport(len(bound), size, remark=_remark(bound, wanted))
     back = f"set storage.size back to {size}"
-    if refusal:
-        sentence = f"{refusal}. Raise the quota or let the storage class expand volumes, or {back}."
+    if rejection:
+        sentence = (
+            f"{rejection}. Raise the quota or let the storage class expand volumes, or {back}."
+        )
         return VolumeReport(len(bound), size, Diagnosis("ResizeRefused", sentence), is_stalled=True)
     is_stalled, lack = max(
         (_resize_state(claim, wanted, back, now) for claim in small), key=lambda one: one[0]
