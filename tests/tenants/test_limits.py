@@ -5,6 +5,8 @@ import itertools
 import json
 import re
 import signal
+import threading
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -125,6 +127,33 @@ def test_neither_compression_nor_forks_nor_many_writers_get_far_beyond_the_limit
     with ThreadPoolExecutor(writers) as pool:
         list(pool.map(lambda number: many.say(f"many:{number % 8}", TEXT), range(120)))
     assert LIMIT / 2 < used(many) < 1.03 * LIMIT + writers * len(TEXT)
+
+
+@pytest.mark.parametrize("padding", [0, LIMIT])
+def test_requests_that_hold_back_their_bodies_do_not_all_get_the_same_room(
+    cluster: TenantCluster, padding: int
+) -> None:
+    tenant, count = cluster.tenant(f"late{padding}:", storage_bytes=LIMIT), 10
+    url = f"{cluster.urls[0]}/v1/contexts/{tenant.prefix}chat/messages?create=true"
+    body = json.dumps({"message": {"role": "user", "content": TEXT * 12}}) + " " * padding
+    may_send = threading.Event()
+
+    def chunks() -> Iterator[bytes]:
+        yield b" "
+        may_send.wait()
+        yield body.encode()
+
+    series = f'contextstore_key_requests_total{{key="{tenant.id}"}}'
+    with ThreadPoolExecutor(count) as pool:
+        for _ in range(count):
+            pool.submit(cluster.http.post, url, content=chunks(), headers=tenant.headers)
+        try:
+            wait_until(lambda: metric(cluster, series) == count, "all requests to begin")
+        finally:
+            may_send.set()
+
+    assert used(tenant) < LIMIT
+    assert tenant.say(f"{tenant.prefix}chat", TEXT).is_success
 
 
 def test_the_storage_limit_holds_after_the_death_of_a_node_and_a_restart(tmp_path: Path) -> None:

@@ -26,6 +26,9 @@ UNMEASURED_SHARE = 0.01
 WRITE_BYTES = 1024
 """What a write counts without its body until the next measurement."""
 
+Reserve = Callable[[int], Awaitable[None]]
+"""Gives a request its room again, for a body of this size."""
+
 
 @dataclass(slots=True)
 class _Usage:
@@ -58,22 +61,24 @@ class StorageLimits:
     @asynccontextmanager
     async def write(
         self, request: Admitted, prefix: str, limit: int, body_bytes: int
-    ) -> AsyncIterator[None]:
-        """Hold this around a write. `body_bytes` is the announced size of its body. The block may
-        raise `StorageLimitExceeded`."""
-        usage, size = self._usages[prefix], WRITE_BYTES + body_bytes
-        if not self._is_known_to_fit(usage, limit, size):
-            arrived_s = self._clock()
-            async with usage.measuring:
-                is_older = usage.measured_at_s < arrived_s
-                if is_older and not self._is_known_to_fit(usage, limit, size):
-                    await self._measure_again(usage, prefix)
-        request.room_bytes = room = usage.room_bytes(limit)
-        reserved = body_bytes if body_bytes <= room else 0
-        usage.writing_bytes += reserved
+    ) -> AsyncIterator[Reserve]:
+        """Hold this around a write. `body_bytes` is the announced size of its body. If the body
+        comes later or is compressed, pass its real size to the yielded function: otherwise many
+        requests could wait with the same room. The block may raise `StorageLimitExceeded`."""
+        usage, reserved = self._usages[prefix], 0
+
+        async def reserve(size: int) -> None:
+            nonlocal reserved
+            usage.writing_bytes, reserved = usage.writing_bytes - reserved, 0
+            await self._measure_if_unsure(usage, prefix, limit, WRITE_BYTES + size)
+            room = usage.room_bytes(limit)
+            request.room_bytes, reserved = (room, size) if size <= room else (0, 0)
+            usage.writing_bytes += reserved
+
+        await reserve(body_bytes)
         is_refused = False
         try:
-            yield
+            yield reserve
         except StorageLimitExceeded:
             is_refused = True
             raise StorageLimitExceeded(
@@ -93,15 +98,21 @@ class StorageLimits:
         if (usage := self._usages.get(prefix)) is not None:
             usage.measured_at_s = -math.inf
 
+    async def _measure_if_unsure(self, usage: _Usage, prefix: str, limit: int, size: int) -> None:
+        if self._is_known_to_fit(usage, limit, size):
+            return
+        arrived_s = self._clock()
+        async with usage.measuring:
+            if usage.measured_at_s >= arrived_s or self._is_known_to_fit(usage, limit, size):
+                return
+            began_s, written_bytes = self._clock(), usage.written_bytes
+            usage.measured_bytes = await self._measure(prefix)
+            usage.measured_at_s = began_s
+            usage.written_bytes -= written_bytes
+
     def _is_known_to_fit(self, usage: _Usage, limit: int, size: int) -> bool:
         return (
             self._clock() - usage.measured_at_s < MEASURED_FOR_S
             and usage.written_bytes < UNMEASURED_SHARE * limit
             and size <= usage.room_bytes(limit)
         )
-
-    async def _measure_again(self, usage: _Usage, prefix: str) -> None:
-        began_s, written_bytes = self._clock(), usage.written_bytes
-        usage.measured_bytes = await self._measure(prefix)
-        usage.measured_at_s = began_s
-        usage.written_bytes -= written_bytes

@@ -28,7 +28,7 @@ from context_node.http.connections import ClientConnection
 from context_node.http.environment import ENVIRONMENT, Environment
 from context_node.http.handlers.streams import reconnect_response
 from context_node.http.limits import KIB, HttpLimits
-from context_node.http.requests import IDENTITY, REQUEST_ID, TICKET, read_query
+from context_node.http.requests import IDENTITY, REQUEST_ID, RESERVE, TICKET, read_query
 from context_node.http.responses import (
     ERROR_STATUS,
     InternalError,
@@ -164,7 +164,8 @@ class Middlewares:
         try:
             async with environment.storage_limits.write(
                 admitted, identity.prefix, identity.storage_bytes, request.content_length or 0
-            ):
+            ) as reserve:
+                request[RESERVE] = reserve
                 return await handler(request)
         except StorageLimitExceeded:
             environment.admission.rates.count_storage_limited(identity.key_id)

@@ -11,6 +11,7 @@ from aiohttp import HttpVersion11, StreamReader, web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from context_node.admission.scheduler import hold_body, take_turn
+from context_node.admission.storage_limits import Reserve
 from context_node.contexts.api.errors import InvalidRequest, TooLarge
 from context_node.http.compression import REQUEST_CODINGS, decompress
 from context_node.http.environment import ENVIRONMENT
@@ -24,6 +25,8 @@ IDENTITY = web.RequestKey("identity", Identity)
 """The sender. It has the scope that the route needs."""
 TICKET = web.RequestKey("ticket", Ticket)
 """Only present if a stream ticket replaced the key."""
+RESERVE: web.RequestKey[Reserve] = web.RequestKey("reserve")
+"""Only present for a write with a storage limit."""
 
 KEY_CHARACTERS_MAX = 256
 _KEY = re.compile(r"[!-~]{1,256}\Z")
@@ -131,6 +134,8 @@ async def read_body(request: web.Request, bytes_max: int) -> bytes:
     request.app[ENVIRONMENT].metrics.bytes_in += len(data)
     if coding or not has_arrived:
         hold_body(len(data))
+        if (reserve := request.get(RESERVE)) is not None:
+            await reserve(len(data))
         await take_turn()
     return data
 
