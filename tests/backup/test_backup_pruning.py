@@ -130,7 +130,7 @@ async def test_a_purged_context_leaves_with_the_backups_that_had_it(node: NodeLi
     assert await paths(destination) == {one.path for one in last.objects()}
     objects = [one for layer in last.shards[0].layers for one in layer]
     parts = [part for one in objects for part in await read_rows(destination, one)]
-    assert sorted(part.head.context.id for part in parts) == ["a", "b", "c"]
+    assert sorted(part.header.context.id for part in parts) == ["a", "b", "c"]
 
 
 async def test_two_clusters_with_one_destination_keep_their_own_backups(

@@ -89,7 +89,7 @@ class Creation:
         """Raises `BackupRefused` for an invalid name, and for rows of another version."""
         check_versions(origin.versions, "The cluster")
         backup_id = catalog.new_id(origin.now_ms, name)
-        self._draft = Manifest(
+        self._manifest = Manifest(
             id=backup_id,
             name=catalog.name_in(backup_id),
             cluster_id=origin.cluster_id,
@@ -114,10 +114,10 @@ class Creation:
         continues this one."""
         entries = await list_entries(self._destination)
         for entry in entries:
-            if entry.is_finished and entry.name == self._draft.name:
+            if entry.is_finished and entry.name == self._manifest.name:
                 raise NameTaken(self._destination.url, entry.name, entry.manifest)
-        self._draft = replace(self._draft, seen=[entry.id for entry in entries])
-        await self._destination.put(catalog.running_path(self._draft.id), b"")
+        self._manifest = replace(self._manifest, seen=[entry.id for entry in entries])
+        await self._destination.put(catalog.running_path(self._manifest.id), b"")
         try:
             await self._choose_base(entries)
             manifest = await self._with_progress()
@@ -138,26 +138,26 @@ class Creation:
             for shard in range(len(self._readers))
         ]
         policies = next((one.policies for one in bases if one.policies), None)
-        self._draft = replace(self._draft, shards=shards, policies=policies)
+        self._manifest = replace(self._manifest, shards=shards, policies=policies)
         await self._write_progress()
-        await self._destination.put(catalog.LATEST, self._draft.id.encode())
+        await self._destination.put(catalog.LATEST, self._manifest.id.encode())
         for base in bases:
             path = catalog.manifest_path if base.finished_at_ms else catalog.running_path
             if await self._destination.info(path(base.id)) is None:
                 await self._choose_base([one for one in entries if one.id != base.id])
                 return
         lost = noted_damage(entries) | await absent_objects(
-            self._destination, self._draft.objects()
+            self._destination, self._manifest.objects()
         )
-        if any(one.path in lost for one in self._draft.objects()):
+        if any(one.path in lost for one in self._manifest.objects()):
             self._on_notice("Objects of earlier backups are damaged; their rows are sent again.")
-            self._draft = replace(
-                self._draft, shards=[_intact(shard, lost) for shard in shards], policies=None
+            self._manifest = replace(
+                self._manifest, shards=[_intact(shard, lost) for shard in shards], policies=None
             )
 
     def _usable(self, entries: list[Entry]) -> list[Manifest]:
         """The newest complete backup of this cluster, after the unfinished ones since."""
-        own, found = self._draft, []
+        own, found = self._manifest, []
         for entry in reversed(entries):
             one = entry.manifest
             if (
@@ -196,7 +196,7 @@ class Creation:
         )
 
     async def _copy_shard(self, shard: int) -> None:
-        reader, base = self._readers[shard], self._draft.shards[shard]
+        reader, base = self._readers[shard], self._manifest.shards[shard]
         try:
             self._copies[shard] = ShardCopy(reader, base, self._uploads)
             await self._copies[shard].run()
@@ -213,7 +213,7 @@ class Creation:
         copies = [copy.policies for _, copy in sorted(self._copies.items())]
         system = await ShardReader(self._source, SYSTEM_SHARD).state()
         data = encode_policies(Policies(system.policies, copies))
-        known = self._draft.policies
+        known = self._manifest.policies
         if known is not None and await self._destination.get(known.path) == data:
             return known
         return await self._uploads.put(data)
@@ -237,22 +237,22 @@ class Creation:
                 await self._write_progress()
 
     def _state(self) -> Manifest:
-        shards, warnings = list(self._draft.shards), list(self._draft.warnings)
+        shards, warnings = list(self._manifest.shards), list(self._manifest.warnings)
         for shard, copy in self._copies.items():
             shards[shard] = copy.state()
         if missing := sum(copy.missing for copy in self._copies.values()):
             warnings.append(f"It lacks {missing:,} messages that are only in the archive.")
         sent = self._uploads.sent_bytes
-        return replace(self._draft, shards=shards, warnings=warnings, sent_bytes=sent)
+        return replace(self._manifest, shards=shards, warnings=warnings, sent_bytes=sent)
 
     async def _write_progress(self, *, has_failed: bool = False) -> None:
         await self._check_not_cancelled()
         data = encode_manifest(replace(self._state(), has_failed=has_failed))
         self._progress_bytes = len(data)
-        await self._destination.put(catalog.progress_path(self._draft.id), data)
+        await self._destination.put(catalog.progress_path(self._manifest.id), data)
 
     async def _check_not_cancelled(self) -> None:
-        if await self._destination.info(catalog.running_path(self._draft.id)) is None:
+        if await self._destination.info(catalog.running_path(self._manifest.id)) is None:
             raise _Cancelled("`contextstore backup prune` has cancelled this backup; try again.")
 
     async def _publish(self, manifest: Manifest) -> None:

@@ -66,7 +66,7 @@ class LayerWriter:
     async def add(self, part: Part, *, is_last: bool = False) -> None:
         """Add a part, and take its mark away. `is_last`: it is known to end its context."""
         size = self._uploads.object_bytes
-        if part.head is not None and self._bytes >= size:
+        if part.header is not None and self._bytes >= size:
             await self.flush()
         if part.mark is not None:
             self._marks.append(part.mark)
@@ -101,7 +101,7 @@ async def read_object(destination: Destination, one: StoredObject) -> bytes:
 
 
 async def read_marks(destination: Destination, one: RowsObject) -> list[Mark]:
-    """The marks of the contexts whose head is in an object. Raises `BackupDamaged`."""
+    """The marks of the contexts whose header is in an object. Raises `BackupDamaged`."""
     data = await _checked(destination, one.path, one.marks_bytes, one.marks_sha256)
     return _marks.decode(zstandard.decompress(data))
 
@@ -141,6 +141,6 @@ async def _checked(destination: Destination, path: str, size: int | None, digest
 def _with_marks(parts: list[msgspec.Raw], marks: Iterator[Mark]) -> Iterator[Part]:
     for encoded in parts:
         part = _part.decode(encoded)
-        if part.head is not None:
+        if part.header is not None:
             part.mark = next(marks)
         yield part

@@ -1,9 +1,9 @@
 """Reads a state database for a backup, a page at a time.
 
-    response: bytes = answer(connection, RowsQuery([Want(ordinal=7)]))
+    response: bytes = read_page(connection, RowsQuery([Want(ordinal=7)]))
 
 Each page is one short read transaction. A context that needs several is still that of one moment:
-its head is read with the first page, and later ones have only rows that were final by then.
+its header is read with the first page, and later ones have only rows that were final by then.
 """
 
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ import apsw
 import msgspec
 
 from context_node.backup.errors import BackupRefused
-from context_node.backup.parts import Head, Mark, Part
+from context_node.backup.parts import Header, Mark, Part
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.context import RESTORING, ContextMeta, read_meta
 from context_node.storage.state.mapping import machine_record
@@ -73,7 +73,7 @@ class ListQuery(msgspec.Struct, frozen=True, tag="list"):
 
 
 class RowsQuery(msgspec.Struct, frozen=True, tag="rows"):
-    """Asks for a `Reply` to each of the first wants, at least one."""
+    """Asks for a `RowsResponse` to each of the first wants, at least one."""
 
     wants: Annotated[list[Want], msgspec.Meta(min_length=1, max_length=WANTS_MAX)]
 
@@ -106,7 +106,7 @@ class ShardState(msgspec.Struct, frozen=True):
     policies: list[PolicyRow]
 
 
-class Reply(msgspec.Struct, frozen=True, array_like=True):
+class RowsResponse(msgspec.Struct, frozen=True, array_like=True):
     """The next rows of a context."""
 
     part: Part | None
@@ -114,12 +114,12 @@ class Reply(msgspec.Struct, frozen=True, array_like=True):
     is_continuation: bool = False
     """Of a first part: whether it adds to the known mark. If not, the known rows are void."""
     cursor: Cursor | None = None
-    """If more rows follow. Only the last reply of a page has one."""
+    """If more rows follow. Only the last response of a page has one."""
 
 
-def answer(connection: apsw.Connection, query: Query) -> bytes:
-    """The `response` to a query. Blocks. Raises `apsw.Error`, and `BackupRefused` if the database
-    lacks a message."""
+def read_page(connection: apsw.Connection, query: Query) -> bytes:
+    """The encoded response to a query. Blocks. Raises `apsw.Error`, and `BackupRefused` if the
+    database lacks a message."""
     with connection:
         result: object
         match query:
@@ -132,10 +132,10 @@ def answer(connection: apsw.Connection, query: Query) -> bytes:
             case ArchivedQuery():
                 result = []
         index = read_applied(connection).index
-    return response(index, result)
+    return encode_response(index, result)
 
 
-def response(applied_index: int, result: object) -> bytes:
+def encode_response(applied_index: int, result: object) -> bytes:
     """A result with the index of the newest entry that it knows of, as MessagePack."""
     return _encode((applied_index, result))
 
@@ -205,15 +205,15 @@ class _Page:
         self._execute = connection.execute
         self._room = PAGE_BYTES
 
-    def read(self, wants: list[Want]) -> list[Reply]:
-        replies = []
+    def read(self, wants: list[Want]) -> list[RowsResponse]:
+        responses = []
         for want in wants:
-            replies.append(self._reply(want))
+            responses.append(self._response(want))
             if self._room <= 0:
                 break
-        return replies
+        return responses
 
-    def _reply(self, want: Want) -> Reply:
+    def _response(self, want: Want) -> RowsResponse:
         ordinal = want.ordinal
         rows: list[Any] = self._execute(CONTEXTS + " WHERE ordinal=?", (ordinal,)).fetchall()
         if not rows:
@@ -224,7 +224,7 @@ class _Page:
         if cursor is None:
             if known is not None and not self._continues(row, meta, known):
                 known = None
-            part.mark, part.head = self._mark(row, meta), self._head(row, meta, known)
+            part.mark, part.header = self._mark(row, meta), self._header(row, meta, known)
             if known is None:
                 shared = meta.sources[-1].last_seq if meta.sources else 0
                 cursor = Cursor(part.mark, shared, -1, 0, 0)
@@ -232,22 +232,22 @@ class _Page:
                 seq = known.sealed_seq
                 cursor = Cursor(part.mark, seq, known.version, seq, known.key_number)
         is_done = self._fill(part, cursor, meta.trimmed_seq)
-        return Reply(part, known is not None, None if is_done else cursor)
+        return RowsResponse(part, known is not None, None if is_done else cursor)
 
-    def _purged_source(self, want: Want) -> Reply:
+    def _purged_source(self, want: Want) -> RowsResponse:
         ordinal, cursor = want.ordinal, want.cursor
         row = self._execute(_PURGED_SOURCES, (ordinal - 1, ordinal + 1, 1)).get
         if row is None or (cursor is not None and cursor.end.digest != _digest(row)):
-            return Reply(None)
+            return RowsResponse(None)
         digest, (_, seq, version, _) = _digest(row), row
         part = Part(ordinal)
         if cursor is None:
-            part.mark, part.head = (
+            part.mark, part.header = (
                 Mark(ordinal, digest, b"", b"", seq, version, 0, 0, None),
-                Head(None),
+                Header(None),
             )
             cursor = Cursor(part.mark, 0, -1, 0, 0)
-        return Reply(part, False, None if self._fill(part, cursor, None) else cursor)
+        return RowsResponse(part, False, None if self._fill(part, cursor, None) else cursor)
 
     def _continues(self, row: ContextRow, meta: ContextMeta, known: Mark) -> bool:
         """Whether the context has grown from the known state. It may not have, if its directory
@@ -284,17 +284,17 @@ class _Page:
             meta.last_seq,
         )
 
-    def _head(self, row: ContextRow, meta: ContextMeta, known: Mark | None) -> Head:
-        head, ordinal = Head(row), row.ordinal
+    def _header(self, row: ContextRow, meta: ContextMeta, known: Mark | None) -> Header:
+        header, ordinal = Header(row), row.ordinal
         if meta.preamble_revision != (0 if known is None else known.preamble_revision):
             statement = "SELECT record FROM preambles WHERE ordinal=?"
-            head.preamble = self._execute(statement, (ordinal,)).get
+            header.preamble = self._execute(statement, (ordinal,)).get
         if seq := meta.open_seq:
             key = rowid(ordinal, seq)
-            head.open_message = self._execute(_MESSAGES, (key - 1, key)).get
-            head.open_id = self._execute(_IDS, (ordinal, b"", seq - 1, seq)).get
-        self._room -= len(_encode(head))
-        return head
+            header.open_message = self._execute(_MESSAGES, (key - 1, key)).get
+            header.open_id = self._execute(_IDS, (ordinal, b"", seq - 1, seq)).get
+        self._room -= len(_encode(header))
+        return header
 
     def _fill(self, part: Part, cursor: Cursor, trimmed_seq: int | None) -> bool:
         """Add rows to the part, and advance the cursor. Returns whether it is at the end.

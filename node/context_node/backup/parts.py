@@ -1,7 +1,8 @@
 """The rows of a context in a backup: those of its state database, as they are packed there.
 
-A context is a sequence of parts. The first has its `Head`: all that can change. The other rows are
-only ever added, so a later backup has a new head and the rows behind the `Mark` of the earlier one.
+A context is a sequence of parts. The first has its `Header`: all that can change. The other rows
+are only ever added, so a later backup has a new header and the rows behind the `Mark` of the
+earlier one.
 """
 
 from typing import Final, NamedTuple
@@ -54,13 +55,13 @@ class Mark(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The length of its history; None for a purged context whose rows forks share."""
 
 
-class Head(msgspec.Struct, array_like=True, gc=False):
-    """The rows of a context that change. A newer head replaces an older one."""
+class Header(msgspec.Struct, array_like=True, gc=False):
+    """The rows of a context that change. A newer header replaces an older one."""
 
     context: ContextRow | None
     """None for a purged context whose rows forks share."""
     preamble: bytes | None = None
-    """The record in `preambles`; None if there is none, or if an older head has it."""
+    """The record in `preambles`; None if there is none, or if an older header has it."""
     open_message: PackedMessage | None = None
     open_id: PackedId | None = None
 
@@ -70,7 +71,7 @@ class Part(msgspec.Struct, array_like=True, gc=False):
 
     ordinal: int
     """Of the context in the shard that was backed up."""
-    head: Head | None = None
+    header: Header | None = None
     """Only in the first part."""
     messages: list[PackedMessage] = []
     """Ascending, also from part to part."""
@@ -81,7 +82,7 @@ class Part(msgspec.Struct, array_like=True, gc=False):
     missing: list[Range] = []
     """Seqs (inclusive) of messages that only the archive has. Empty in an online backup."""
     mark: Mark | None = None
-    """Comes with `head`."""
+    """Comes with `header`."""
 
 
 class Policies(NamedTuple):

@@ -11,7 +11,7 @@ from typing import Generic, TypeVar
 from context_node.backup.destination import Destination
 from context_node.backup.manifest import Layer, Manifest, RowsObject, ShardBackup
 from context_node.backup.objects import decode_policies, read_marks, read_object, read_rows
-from context_node.backup.parts import Head, Mark, Part, Policies
+from context_node.backup.parts import Header, Mark, Part, Policies
 from context_node.contexts.shard.context import read_meta
 
 Item = TypeVar("Item", Mark, Part)
@@ -26,18 +26,18 @@ async def read_policies(destination: Destination, manifest: Manifest) -> Policie
 async def read_parts(destination: Destination, shard: ShardBackup) -> AsyncIterator[Part]:
     """All rows of a shard's contexts, by ascending ordinal. Raises `BackupError`.
 
-    Only the first part of a context has a head, with its preamble if it has one. The open message
-    and its id are among the rows, not in the head. Forgotten keys are left out.
+    Only the first part of a context has a header, with its preamble if it has one. The open message
+    and its id are among the rows, not in the header. Forgotten keys are left out.
     """
     opened: Part | None = None
     keys_from = keys_since_ms = 0
     async for part in merged_parts(destination, shard.layers):
-        if (head := part.head) is not None:
+        if (header := part.header) is not None:
             if opened is not None:
                 yield opened
-            opened = _take_open_message(part.ordinal, head)
-            if head.context is not None and part.mark is not None and part.mark.key_number:
-                meta = read_meta(head.context.record)
+            opened = _take_open_message(part.ordinal, header)
+            if header.context is not None and part.mark is not None and part.mark.key_number:
+                meta = read_meta(header.context.record)
                 keys_from, keys_since_ms = meta.keys_from, meta.keys_since_ms
         part.keys = [key for key in part.keys if key[1] >= keys_from and key[2] >= keys_since_ms]
         yield part
@@ -46,17 +46,17 @@ async def read_parts(destination: Destination, shard: ShardBackup) -> AsyncItera
 
 
 async def merged_parts(destination: Destination, layers: Sequence[Layer]) -> AsyncIterator[Part]:
-    """The parts of these layers as one layer: of each context the newest head, then all rows."""
+    """The parts of these layers as one layer: of each context the newest header, then all rows."""
     cursors = [await _Cursor.open(one, partial(read_rows, destination)) for one in layers]
     while leading := _leading(cursors):
         firsts = [first for _, first in leading]
-        head, mark = firsts[-1].head, firsts[-1].mark
+        header, mark = firsts[-1].header, firsts[-1].mark
         for older in reversed(firsts):
-            if head is not None and head.preamble is None and older.head is not None:
-                head.preamble = older.head.preamble
+            if header is not None and header.preamble is None and older.header is not None:
+                header.preamble = older.header.preamble
         for cursor, first in leading:
             while (part := cursor.item) is not None and part.ordinal == first.ordinal:
-                part.head, part.mark, head, mark = head, mark, None, None
+                part.header, part.mark, header, mark = header, mark, None, None
                 yield part
                 await cursor.advance()
 
@@ -70,8 +70,13 @@ async def merged_marks(destination: Destination, layers: Sequence[Layer]) -> Asy
             await cursor.advance()
 
 
-def _take_open_message(ordinal: int, head: Head) -> Part | None:
-    message, row, head.open_message, head.open_id = head.open_message, head.open_id, None, None
+def _take_open_message(ordinal: int, header: Header) -> Part | None:
+    message, row, header.open_message, header.open_id = (
+        header.open_message,
+        header.open_id,
+        None,
+        None,
+    )
     if message is None:
         return None
     return Part(ordinal, messages=[message], message_ids=[] if row is None else [row])

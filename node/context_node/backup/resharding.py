@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupRefused
 from context_node.backup.manifest import Manifest, ShardBackup
-from context_node.backup.parts import Head, Part
+from context_node.backup.parts import Header, Part
 from context_node.backup.reader import read_parts, read_policies
 from context_node.contexts.api.backup_parts import BackupPart, Piece, PieceEnd
 from context_node.contexts.shard.commands import PolicyRecord
@@ -94,11 +94,11 @@ class RestorePlan:
         grown."""
         route: _Route | None = None
         async for part in read_parts(self.destination, old):
-            if part.head is not None:
+            if part.header is not None:
                 for shard in route.end(outboxes) if route else ():
                     yield shard
-                route = _Route(part.ordinal, part.head, sources, self.shards)
-            assert route is not None, "the first part of a context has its head"
+                route = _Route(part.ordinal, part.header, sources, self.shards)
+            assert route is not None, "the first part of a context has its header"
             self.read_messages += route.count_read(part)
             for shard, piece in route.pieces(part):
                 outboxes[shard].add(piece)
@@ -133,7 +133,7 @@ async def plan_restore(
         async for part in read_parts(destination, old):
             if part.missing:
                 raise BackupRefused(f"Backup {manifest.name} lacks messages that were archived.")
-            if part.head is None or (row := part.head.context) is None:
+            if part.header is None or (row := part.header.context) is None:
                 continue
             meta, first = read_meta(row.record), 1
             if meta.status == RESTORING:
@@ -192,9 +192,9 @@ class _Route:
     """Where the rows of one context go: all to its own shard, and shared ones to those of its
     forks."""
 
-    def __init__(self, ordinal: int, head: Head, sources: _Sources, shards: int) -> None:
-        row = head.context
-        self._head = head
+    def __init__(self, ordinal: int, header: Header, sources: _Sources, shards: int) -> None:
+        row = header.context
+        self._header = header
         self._sources = sources
         self._forks = sources.get(ordinal, {})
         is_restored = row is not None and row.status != RESTORING
@@ -225,12 +225,12 @@ class _Route:
             if shard != self._own:
                 shared.position = outboxes[shard].end(PieceEnd())
                 yield shard
-        if self._own is None or (row := self._head.context) is None:
+        if self._own is None or (row := self._header.context) is None:
             return
         forks = self._forks.get(self._own, _Shared(0, 0, 0))
         sources = read_meta(row.record).sources
         positions = tuple(self._sources[one.ordinal][self._own].position for one in sources)
-        end = PieceEnd(row.id, row.record, self._head.preamble or b"", positions, forks.last)
+        end = PieceEnd(row.id, row.record, self._header.preamble or b"", positions, forks.last)
         forks.position = outboxes[self._own].end(end)
         yield self._own
 

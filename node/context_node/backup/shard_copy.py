@@ -8,7 +8,7 @@ from context_node.backup.errors import BackupFailed
 from context_node.backup.layers import with_few_layers, without_contexts
 from context_node.backup.manifest import ShardBackup
 from context_node.backup.objects import LayerWriter, Uploads
-from context_node.backup.pages import WANTS_MAX, Listing, Reply, Want
+from context_node.backup.pages import WANTS_MAX, Listing, RowsResponse, Want
 from context_node.backup.parts import Mark, Part
 from context_node.backup.reader import merged_marks
 from context_node.backup.sources import ShardReader
@@ -84,13 +84,13 @@ class ShardCopy:
         is_outdated = False
         while changed:
             wants = [changed[position] for position in range(min(len(changed), WANTS_MAX))]
-            replies = await self._reader.rows(wants)
+            responses = await self._reader.rows(wants)
             restarts = self._restarts
-            for reply in replies:
+            for response in responses:
                 want = changed.popleft()
                 while (unchanged := pending.popleft()) is not want:
                     self._count(unchanged.known)
-                mark = await self._copy_context(want, reply)
+                mark = await self._copy_context(want, response)
                 self._count(mark)
                 self.share = want.ordinal / below
                 is_purged = mark is None or (
@@ -101,38 +101,38 @@ class ShardCopy:
                     changed, is_outdated = pending.copy(), True
                     break
                 if self._restarts != restarts:
-                    break  # The other replies are older than the rows of this one.
+                    break  # The other responses are older than the rows of this one.
         for unchanged in pending:
             self._count(unchanged.known)
         self.share = listing[-1][0] / below
 
-    async def _copy_context(self, want: Want, reply: Reply) -> Mark | None:
-        """Write all parts of a context, from its first reply. Returns None if it is gone."""
+    async def _copy_context(self, want: Want, response: RowsResponse) -> Mark | None:
+        """Write all parts of a context, from its first response. Returns None if it is gone."""
         ordinal, known = want.ordinal, want.known
         for _ in range(RESTARTS_MAX):
-            mark = None if reply.part is None else reply.part.mark
+            mark = None if response.part is None else response.part.mark
             if mark is not None and known is not None and mark.digest == known.digest:
                 return mark
-            if known is not None and not reply.is_continuation:
+            if known is not None and not response.is_continuation:
                 self._gone.append(ordinal)
                 self._replaced += [] if mark is None else [ordinal]
                 known = None
-            if mark is None or await self._write(reply):
+            if mark is None or await self._write(response):
                 return mark
             self._restarts += 1
             await self._discard(ordinal)
-            (reply,) = await self._reader.rows([Want(ordinal)])
+            (response,) = await self._reader.rows([Want(ordinal)])
         raise BackupFailed("The forks of a purged context keep changing; try again.")
 
-    async def _write(self, reply: Reply) -> bool:
+    async def _write(self, response: RowsResponse) -> bool:
         """Write this part and the following ones. Returns False if their rows are gone."""
-        while (part := reply.part) is not None:
+        while (part := response.part) is not None:
             if part.missing and not await self._add_archived(part):
                 return False
-            await self._writer.add(part, is_last=reply.cursor is None)
-            if reply.cursor is None:
+            await self._writer.add(part, is_last=response.cursor is None)
+            if response.cursor is None:
                 return True
-            (reply,) = await self._reader.rows([Want(part.ordinal, cursor=reply.cursor)])
+            (response,) = await self._reader.rows([Want(part.ordinal, cursor=response.cursor)])
         return False
 
     async def _add_archived(self, part: Part) -> bool:
@@ -151,8 +151,8 @@ class ShardCopy:
                     self.missing += last - first + 1
                     break
                 rows = [*part.messages, *found]
-                await self._writer.add(Part(part.ordinal, part.head, rows, mark=part.mark))
-                part.head, part.mark, part.messages = None, None, []
+                await self._writer.add(Part(part.ordinal, part.header, rows, mark=part.mark))
+                part.header, part.mark, part.messages = None, None, []
                 first = found[-1][0] + 1
         part.messages += hot
         return True

@@ -10,8 +10,8 @@ from context_node.backup.pages import (
     Listing,
     ListQuery,
     Query,
-    Reply,
     RowsQuery,
+    RowsResponse,
     ShardState,
     StateQuery,
     Want,
@@ -32,14 +32,14 @@ class Source(Protocol):
     """The state databases of a cluster."""
 
     async def ask(self, shard: int, query: Query, index_min: int | None) -> bytes:
-        """`pages.answer` of a database that has applied entry `index_min`; with None, all entries
-        that were acknowledged before the call. Raises `BackupError`."""
+        """`pages.read_page` of a database that has applied entry `index_min`; with None, all
+        entries that were acknowledged before the call. Raises `BackupError`."""
         ...
 
 
 _STATE: Final = msgspec.msgpack.Decoder(tuple[int, ShardState])
 _LISTING: Final = msgspec.msgpack.Decoder(tuple[int, Listing])
-_ROWS: Final = msgspec.msgpack.Decoder(tuple[int, list[Reply]])
+_ROWS: Final = msgspec.msgpack.Decoder(tuple[int, list[RowsResponse]])
 _ARCHIVED: Final = msgspec.msgpack.Decoder(tuple[int, list[PackedMessage] | None])
 
 
@@ -61,9 +61,9 @@ class ShardReader:
         listing: Listing = await self._ask(ListQuery(after, below), _LISTING)
         return listing
 
-    async def rows(self, wants: list[Want]) -> list[Reply]:
-        replies: list[Reply] = await self._ask(RowsQuery(wants), _ROWS)
-        return replies
+    async def rows(self, wants: list[Want]) -> list[RowsResponse]:
+        responses: list[RowsResponse] = await self._ask(RowsQuery(wants), _ROWS)
+        return responses
 
     async def archived(self, ordinal: int, first: int, last: int) -> list[PackedMessage] | None:
         found: list[PackedMessage] | None = await self._ask(

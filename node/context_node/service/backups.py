@@ -60,8 +60,8 @@ class Backups(Operations):
         if isinstance(query, pages.ArchivedQuery):
             return await self._archived(replica, query)
         try:
-            answer = partial(pages.answer, query=query)
-            return await self._paced(replica, partial(replica.store.read, answer))
+            job = partial(pages.read_page, query=query)
+            return await self._paced(replica, partial(replica.store.read, job))
         except StorageError as error:
             raise Unavailable(f"Shard {shard} cannot be read here.", retry_after_s=1) from error
         except (BackupRefused, OverflowError) as error:
@@ -84,11 +84,11 @@ class Backups(Operations):
             found = await self._histories.cold_messages(replica, context, query.first, last)
         if not found:
             await replica.stored()  # The next page must know of the purge.
-            return pages.response(replica.stored_index, None)
+            return pages.encode_response(replica.stored_index, None)
         packed = await self._paced(
             replica, lambda: [(one.seq, pack(one.body, one.info)) for one in found]
         )
-        return pages.response(replica.stored_index, packed)
+        return pages.encode_response(replica.stored_index, packed)
 
     async def _paced(self, replica: Replica, job: Callable[[], Result]) -> Result:
         loop = asyncio.get_running_loop()

@@ -75,9 +75,9 @@ async def backup_rows(destination: Destination, manifest: Manifest) -> AllRows:
     for number, shard in enumerate(manifest.shards):
         async for part in read_parts(destination, shard):
             key = number, part.ordinal
-            if part.head is not None:
+            if part.header is not None:
                 assert not found or key > next(reversed(found))
-                found[key] = Rows(part.head.context, part.head.preamble)
+                found[key] = Rows(part.header.context, part.header.preamble)
             assert key == next(reversed(found))
             rows = found[key]
             for seq, packed in part.messages:

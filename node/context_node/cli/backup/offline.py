@@ -39,7 +39,7 @@ class FileSource:
 
     async def ask(self, shard: int, query: pages.Query, index_min: int | None) -> bytes:
         with closing(connect(str(self._paths[shard]), REAL_DISK)) as connection:
-            return pages.answer(connection, query)
+            return pages.read_page(connection, query)
 
 
 async def run_offline(
