@@ -81,7 +81,8 @@ def test_a_backup_knows_every_table_and_column_of_the_state() -> None:
     assert columns == {table: set(names) for table, names in COPIED_COLUMNS.items()}
     # The state outside the tables belongs to the cluster, not to its users.
     assert set(MachineRecord.__struct_fields__) == {
-        *("next_ordinal", "cluster", "erasures", "archive_id", "archive_epoch", "has_trimmed"),
+        *("next_ordinal", "cluster", "erasures", "restore"),
+        *("archive_id", "archive_epoch", "has_trimmed"),
     }
     assert set(vars(ClusterState())) == {
         *("epoch", "factor", "level", "last_backup", "_nodes", "_next_number")
