@@ -4,16 +4,16 @@
   import`: for many short contexts, and for a few long ones. Both are whole commands.
 - The bytes that a second backup sends after some contexts have got a message.
 - The latency of appends at a fixed rate, during full backups and between them. It counts from the
-  time at which an append was due.
+  time at which an append was due, and is infinite for a rejected one.
 """
 
 import argparse
 import asyncio
 import itertools
 import json
+import math
 import os
 import random
-import statistics
 import subprocess
 import tempfile
 import time
@@ -32,7 +32,7 @@ from support.machine.minio import running_minio
 QUIET = ("--log-level", "warning")
 LONG_CONTEXTS = 8
 CHANGED_SHARE = 0.03
-APPENDS_PER_S = 500
+ROUNDS = 2
 
 
 def varied(conversations: list[list[Message]]) -> Iterator[list[Message]]:
@@ -66,7 +66,7 @@ def write_file(path: Path, conversations: list[list[Message]], total: int, lengt
 def command(node: Server, *words: str) -> tuple[float, str]:
     """Run `contextstore` against a node. Returns its seconds and its output."""
     began = time.monotonic()
-    line = [OUR_COMMAND, *words, "--url", node.url, "--quiet"]
+    line = [str(OUR_COMMAND), *words, "--url", node.url, "--quiet"]
     output = subprocess.run(line, check=True, stdout=subprocess.PIPE, text=True).stdout
     return time.monotonic() - began, output
 
@@ -120,15 +120,18 @@ async def second_backup(node: Server, destination: str, contexts: int) -> None:
     )
 
 
-async def append_latency(node: Server, destination: str, contexts: int, rounds: int) -> None:
+async def append_latency(node: Server, destination: str, contexts: int, rate: int) -> None:
     samples: list[tuple[float, float]] = []  # (due at, latency in ms)
 
     async def timed(session: aiohttp.ClientSession, due: float) -> None:
-        await append(session, random.randrange(min(contexts, 1_000)))
-        samples.append((due, (time.time() - due) * 1000))
+        try:
+            await append(session, random.randrange(min(contexts, 1_000)))
+            samples.append((due, (time.time() - due) * 1000))
+        except aiohttp.ClientResponseError:
+            samples.append((due, math.inf))
 
     async def load(session: aiohttp.ClientSession, tasks: asyncio.TaskGroup) -> None:
-        for due in itertools.count(time.time(), 1 / APPENDS_PER_S):
+        for due in itertools.count(time.time(), 1 / rate):
             await asyncio.sleep(max(0.0, due - time.time()))
             tasks.create_task(timed(session, due))
 
@@ -136,7 +139,7 @@ async def append_latency(node: Server, destination: str, contexts: int, rounds: 
     async with aiohttp.ClientSession(node.url) as session, asyncio.TaskGroup() as tasks:
         loading = tasks.create_task(load(session, tasks))
         await asyncio.sleep(5)  # until the contexts are loaded
-        for _ in range(rounds):
+        for _ in range(ROUNDS):
             _, backup = await asyncio.to_thread(back_up, node, destination, "--full")
             start, end = (
                 datetime.fromisoformat(backup[name]).timestamp()
@@ -146,13 +149,15 @@ async def append_latency(node: Server, destination: str, contexts: int, rounds: 
             between.append((time.time(), time.time() + end - start))
             await asyncio.sleep(end - start)
         loading.cancel()
-    print(f"{APPENDS_PER_S} appends a second, {rounds} full backups")
+    print(f"{rate} appends a second, {ROUNDS} full backups")
     p99s = []
     for title, phases in (("without a backup", between), ("during a backup", during)):
         found = [ms for due, ms in samples if any(start <= due < end for start, end in phases)]
-        marks = statistics.quantiles(found, n=100)
-        p99s.append(marks[98])
-        print(f"  {title:17} p50 {marks[49]:5.1f} ms, p99 {marks[98]:5.1f} ms, of {len(found):,}")
+        found.sort()
+        p50, p99 = found[len(found) // 2], found[len(found) * 99 // 100]
+        p99s.append(p99)
+        counts = f"{len(found):,} appends, {found.count(math.inf):,} rejected"
+        print(f"  {title:17} p50 {p50:5.1f} ms, p99 {p99:5.1f} ms ({counts})")
     print(f"  p99 is {p99s[1] / p99s[0]:.2f} × during a backup (goal: 1.5)", flush=True)
 
 
@@ -162,6 +167,7 @@ def main() -> None:
     parser.add_argument("--messages", type=int, default=1_000_000)
     parser.add_argument("--long-messages", type=int, default=200_000, help="of the long contexts")
     parser.add_argument("--quick", action="store_true", help="30,000 messages of each kind")
+    parser.add_argument("--rate", type=int, default=300, help="appends a second")
     parser.add_argument("--parts", nargs="+", default=["short", "latency", "long"])
     options = parser.parse_args()
     short, long = (30_000, 30_000) if options.quick else (options.messages, options.long_messages)
@@ -179,7 +185,7 @@ def main() -> None:
                     if shape == "short":
                         asyncio.run(second_backup(node, destination, contexts))
                     if shape == "short" and "latency" in options.parts:
-                        asyncio.run(append_latency(node, destination, contexts, rounds=2))
+                        asyncio.run(append_latency(node, destination, contexts, options.rate))
 
 
 if __name__ == "__main__":
