@@ -188,7 +188,7 @@ def open_survivors(paths: Sequence[Path], scratch: Path) -> Iterator[Survivors]:
 
 def _is_intact(copy: StateCopy) -> bool:
     store = copy.store
-    if store.corruption is not None:
+    if not copy.is_whole or store.corruption is not None:
         return False
     try:
         return store.checkpoint().complete and store.scrub(0, 1 << 32) is not None

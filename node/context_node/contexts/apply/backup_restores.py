@@ -56,8 +56,8 @@ def restore_rows(state: ShardState, command: RestoreRows) -> CommandResult:
         read_meta(piece.end.record) if piece.end is not None and piece.end.id else None
         for piece in command.pieces
     ]
-    for meta in filter(None, metas):
-        state.preamble(meta.config, NO_PREAMBLE)  # raises if not counted
+    for config in {meta.config for meta in metas if meta is not None}:
+        state.preamble(config, NO_PREAMBLE)  # raises if not counted
     changes = state.changes
     for piece, meta in zip(command.pieces, metas, strict=True):
         changes.add_restored(RestoredPiece(state.next_ordinal, piece, meta))
