@@ -25,6 +25,7 @@ async def second_database(dsn: str) -> str:
     return dsn.replace(f"/{name}?", f"/{name}_new?")
 
 
+@pytest.mark.slow
 def test_h6_restored_contexts_go_to_the_new_archive_before_they_are_trimmed(
     tmp_path: Path, dsn: str
 ) -> None:

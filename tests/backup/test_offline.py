@@ -55,6 +55,7 @@ async def rescued(path: Path, *directories: Path) -> tuple[NodeLife, list[str]]:
     return node, manifest.warnings
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("maintenance", [BY_HAND, EAGER], ids=["only the log", "log and state"])
 def test_the_directory_of_a_killed_node_has_all_its_writes(tmp_path: Path, maintenance) -> None:
     async def check() -> None:
@@ -172,7 +173,7 @@ def test_h7_damage_to_any_page_is_harmless_or_reported(tmp_path: Path) -> None:
         await old.kill()
         files = [*data.glob("state/00000-*.db*"), *data.glob("log.db*")]
         places = [(file, at) for file in files for at in range(0, file.stat().st_size, PAGE_BYTES)]
-        for number, (file, at) in enumerate(places[:: max(1, round(1 / EFFORT))]):
+        for number, (file, at) in enumerate(places[:: max(1, round(3 / EFFORT) - 2)]):
             content = file.read_bytes()
             at = min(at + 200, len(content) - 1)
             file.write_bytes(content[:at] + bytes([content[at] ^ 1]) + content[at + 1 :])

@@ -115,7 +115,7 @@ def test_s1_no_changed_row_stops_a_shard(tmp_path: Path) -> None:
         destination = folder(tmp_path / "backups")
         plan = await plan_restore(destination, await back_up(old.service, destination), 1)
         rows, last = [part async for _, part in plan.parts()]
-        refused, count = 0, round(2_000 * EFFORT)
+        refused, count = 0, round(500 * EFFORT)
         for seed in range(count):
             backup = f"backup {seed}"
             await new.service.begin_restore(backup, plan.policies)

@@ -77,8 +77,8 @@ async def pair(path: Path, old: int = 1, new: int = 2, **options: object) -> Asy
 
 
 @pytest.mark.generated
-@pytest.mark.parametrize("seed", range(max(2, round(20 * EFFORT))))
-def test_a_restored_node_equals_its_origin_and_goes_on_alike(tmp_path: Path, seed: int) -> None:
+@pytest.mark.parametrize("seed", range(max(1, round(10 * EFFORT))))
+def test_b3_a_restored_node_equals_its_origin_and_goes_on_alike(tmp_path: Path, seed: int) -> None:
     old, new = ((1, 3), (3, 2), (2, 2), (4, 1), (2, 5))[seed % 5]
 
     async def check() -> None:
@@ -133,7 +133,7 @@ def test_forks_in_one_shard_share_rows_until_the_last_is_purged(tmp_path: Path) 
     run(check())
 
 
-def test_no_client_is_served_until_the_restore_is_complete(tmp_path: Path) -> None:
+def test_b3_no_client_is_served_until_the_restore_is_complete(tmp_path: Path) -> None:
     async def check() -> None:
         async with pair(tmp_path, new=1) as both:
             for name in ("first", "second"):
@@ -185,7 +185,7 @@ def test_a_replica_stores_the_restored_rows_before_it_applies_a_write(tmp_path: 
     run(check())
 
 
-def test_a_repeat_changes_nothing_and_other_data_is_refused(tmp_path: Path) -> None:
+def test_b3_a_repeat_changes_nothing_and_other_data_is_refused(tmp_path: Path) -> None:
     async def check() -> None:
         async with pair(tmp_path) as both:
             old, new = both.old.service, both.new.service

@@ -74,7 +74,7 @@ class Settings:
     shards: int = setting(
         32, group=SERVER, unit="shards", low=1, high=1024,
         reason="number of Raft groups; permanent once the data directory exists, because the hash "
-        "of a context's id selects its group",
+        "of a context's id selects its group; restore a backup to change it",
     )
 
     cluster_secret_file: Path | None = setting(
