@@ -84,6 +84,7 @@ nav:
           - Backups: design/backups.md
           - Archive: design/archive.md
           - Kubernetes: design/kubernetes.md
+          - Monitoring: design/monitoring.md
           - Command line: design/command-line.md
           - Clients: design/clients.md
 validation:

@@ -28,4 +28,8 @@ spec:
       whenUnsatisfiable: ScheduleAnyway
       labelSelector:
         matchLabels: {app.kubernetes.io/instance: production, app.kubernetes.io/component: node}
-  monitoring: {podMonitor: true, prometheusRule: true, grafanaDashboard: true}
+  monitoring:
+    podMonitor: true
+    prometheusRule: true
+    grafanaDashboard: true
+    labels: {release: kube-prometheus-stack} # what your Prometheus selects

@@ -59,6 +59,10 @@ operator:
 metrics:
   # -- Whether to create a PodMonitor for the operator. Needs the Prometheus operator.
   podMonitor: false
+  # -- Its scrape interval, from 1s to 1m.
+  interval: 15s
+  # -- Its labels, for the podMonitorSelector of your Prometheus.
+  labels: {}
 
 dashboard:
   # -- Whether to create a ConfigMap with one dashboard for all clusters, for Grafana's sidecar.

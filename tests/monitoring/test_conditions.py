@@ -4,7 +4,6 @@ In each one the status begins with the sentence of the page "What to do when …
 of that page fires, and the command of that page works.
 """
 
-import json
 import os
 import re
 import signal
@@ -30,6 +29,7 @@ from support.archive.postgres import PostgresServer, postgres_server
 from support.machine.waiting import wait_until
 from support.nodes.cluster_calls import call
 from support.nodes.contextstore_process import clean_environment
+from support.nodes.grafana import Dashboard
 from support.nodes.plain_cluster import PlainNode, plain_cluster
 from support.nodes.prometheus import DOCS, Prometheus, program, prometheus
 
@@ -142,27 +142,11 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
 
 
 def test_every_panel_of_the_dashboard_has_data(world: World) -> None:
-    panels = json.loads((DOCS / "prometheus/dashboard.json").read_text("utf-8"))["panels"]
-    queries = {
-        f"{panel['title']}: {target['expr']}"
-        for panel in panels
-        for target in panel.get("targets", [])
-    }
-    assert len(queries) > 30
-
-    def missing() -> list[str]:
-        # Two scrapes are needed for a rate.
-        return [
-            query
-            for query in sorted(queries)
-            if not world.prometheus.query(
-                query.partition(": ")[2]
-                .replace("$__rate_interval", "10s")
-                .replace("$job", "contextstore")
-            )
-        ]
-
-    world.wait(lambda: not missing(), f"data for {missing()}")
+    """With an archive. `test_first_screen.py` has none."""
+    shown = Dashboard.of_job(world.prometheus, "contextstore")
+    world.wait(lambda: not shown.empty_panels(), "data in every panel")
+    (backlog,) = shown.panel("Backlog")["targets"]
+    assert len(shown.series(backlog)) == len(world.nodes)
     world.wait_well()
 
 

@@ -1,15 +1,28 @@
-"""Each alert for Prometheus fires for its condition, and no other alert does."""
+"""Each alert for Prometheus fires for its condition and its cluster, and no other alert does."""
 
 import subprocess
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+import pytest
 import yaml  # type: ignore[import-untyped]
 
 from context_node.health.conditions import NodeCondition
+from context_operator.resources import alerts
 from support.nodes.prometheus import ALERTS, program, rules
 
-WELL = {
+Values = Mapping[str, int | str]
+"""By metric, with or without further labels: a constant, or samples in promtool's notation."""
+
+APPENDS = 'route="/v1/contexts/{id}/messages"'
+OK, FAILED = (f'http_requests_total {APPENDS},status="{kind}"' for kind in ("2xx", "5xx"))
+FAST, BELOW_5_S, TIMED = (
+    f'http_request_duration_seconds_bucket le="{bound}"' for bound in ("0.01", "5", "+Inf")
+)
+BACKUP, STORED = "last_backup_timestamp_seconds", 'key_storage_bytes key="k"'
+
+WELL: Values = {
     "ready": 1,
     "corruptions_total": 0,
     "nodes_unreachable": 0,
@@ -18,13 +31,21 @@ WELL = {
     "archive_healthy": 1,
     "archive_late": 0,
     "compactor_endpoints_paused": 0,
+    BACKUP: 0,
+    STORED: "80x19 160 80x20",  # two leaders of one shard, for a moment
+    'key_storage_limit_bytes key="k"': 100,
+    OK: "0+99x40",
+    FAILED: "0+1x40",
+    'http_requests_total route="/health/ready",status="5xx"': "0+999x40",
+    FAST: "0+100x40",
+    BELOW_5_S: "0+100x40",
+    TIMED: "0+100x40",
 }
 """Metrics of a node without conditions."""
 
 UNREACHABLE = {"nodes_unreachable": 1, "shards_under_replicated": 32}
 
-CONDITIONS: dict[str, tuple[dict[str, int], tuple[str, ...]]] = {
-    "": ({}, ()),
+CONDITIONS: dict[str, tuple[Values, tuple[str, ...]]] = {
     "NodeDataLost": (UNREACHABLE, (NodeCondition.DATA_LOST,)),
     "NodeRestarting": ({}, (NodeCondition.RESTARTING,)),
     "NodeFailed": (UNREACHABLE, (NodeCondition.FAILED,)),
@@ -49,91 +70,131 @@ CONDITIONS: dict[str, tuple[dict[str, int], tuple[str, ...]]] = {
     "ArchiveNotHealthy": ({"archive_healthy": 0}, ()),
     "ArchiveLate": ({"archive_late": 1}, ()),
     "CompactorPaused": ({"compactor_endpoints_paused": 2}, ()),
+    "RequestsFailing": ({FAILED: "0+10x40"}, ()),
+    "RequestsSlow": ({FAST: "0+90x40"}, ()),
+    "TenantNearStorageLimit": ({STORED: "95x24 0 95x15"}, ()),
+    "BackupOverdue": ({BACKUP: -26 * 3600}, ()),
 }
 """By alert: the metrics of node n1 that differ from `WELL`, and the conditions of n2 that n1
 sees."""
 
 
-def story(alert: str, changes: dict[str, int], seen: tuple[str, ...]) -> dict[str, Any]:
-    """Half an hour with a condition, for `promtool test rules`."""
-    of = 'job="contextstore",instance="n1:4000"'
-    series = {f"contextstore_{name}{{{of}}}": value for name, value in {**WELL, **changes}.items()}
-    for condition in seen:
-        series[f'contextstore_node_condition{{{of},node="n2",condition="{condition}"}}'] = 1
+def node(labels: str, values: Values = WELL, seen: Sequence[str] = ()) -> dict[str, int | str]:
+    """The series of a node with these labels."""
+    found = {}
+    conditions = {f'node_condition node="n2",condition="{name}"': 1 for name in seen}
+    for metric, value in {**values, **conditions}.items():
+        name, _, more = metric.partition(" ")
+        found[f"contextstore_{name}{{{labels},{more}}}"] = value
+    return found
+
+
+def story(name: str, series: Values, *firing: str, at: str = "30m") -> dict[str, Any]:
+    """A test for `promtool test rules`. Each of `firing` is an alert's name and all its labels, but
+    the severity."""
     return {
-        "name": alert or "everything is well",
+        "name": name,
         "interval": "1m",
         "input_series": [
-            {"series": name, "values": f"{value}x40"} for name, value in series.items()
+            {"series": name, "values": value if isinstance(value, str) else f"{value}x40"}
+            for name, value in series.items()
         ],
-        "alert_rule_test": [
+        "promql_expr_test": [
             {
-                "eval_time": "30m",
-                "alertname": rule["alert"],
-                "exp_alerts": [expected(rule, changes, bool(seen))]
-                if rule["alert"] == f"ContextStore{alert}"
-                else [],
+                "expr": 'group without (alertstate, severity) (ALERTS{alertstate="firing"})',
+                "eval_time": at,
+                "exp_samples": [
+                    {"labels": f'{{alertname="ContextStore{alert}",{labels}}}', "value": 1}
+                    for alert, _, labels in (one.partition(" ") for one in firing)
+                ],
             }
-            for rule in rules()
         ],
     }
 
 
-def isolated() -> dict[str, Any]:
-    """As if n2 were unreachable, but it runs and takes all others for dead."""
-    of = 'job="contextstore",instance="n2:4000"'
-    seen = {
-        f"contextstore_shards_leaderless{{{of}}}": 32,
-        f'contextstore_node_condition{{{of},node="n1",condition="unreachable"}}': 1,
-        f'contextstore_node_condition{{{of},node="n3",condition="unreachable"}}': 1,
-    }
-    made = story("NodeUnreachable", *CONDITIONS["NodeUnreachable"])
-    more = [{"series": name, "values": f"{value}x40"} for name, value in seen.items()]
-    return {**made, "name": "n2 is isolated", "input_series": [*made["input_series"], *more]}
+def check(folder: Path, rule_file: Path, stories: list[dict[str, Any]], every: str = "1m") -> None:
+    tests = {"rule_files": [str(rule_file)], "evaluation_interval": every, "tests": stories}
+    (folder / "tests.yml").write_text(yaml.safe_dump(tests))
+    words = [program("promtool"), "test", "rules", str(folder / "tests.yml")]
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
-def expected(rule: dict[str, Any], changes: dict[str, int], has_node: bool) -> dict[str, Any]:
-    labels = {**rule["labels"], "job": "contextstore"}
-    if "$labels.node" in rule["annotations"]["summary"]:
-        labels["node"] = "n2"
-    if rule["alert"] in ("ContextStoreNodeNotReady", "ContextStoreCorruptionFound"):
-        labels["instance"] = "n1:4000"
-    summary = rule["annotations"]["summary"].replace("{{ $labels.node }}", "n2")
-    summary = summary.replace("{{ $labels.instance }}", "n1:4000")
-    summary = summary.replace("{{ $value }}", str(next(iter(changes.values()), "")))
-    return {"exp_labels": labels, "exp_annotations": {**rule["annotations"], "summary": summary}}
+# Two clusters of one name. The second is always well, and has the same names of nodes.
+OURS, OTHER = 'job="demo",namespace="a"', 'job="demo",namespace="b"'
+N1, OTHER_N1 = f'{OURS},instance="n1"', f'{OTHER},instance="n1"'
 
 
 def test_each_alert_fires_in_its_condition_and_only_there(tmp_path: Path) -> None:
-    known = {rule["alert"].removeprefix("ContextStore") for rule in rules()}
-    assert known == {*CONDITIONS} - {""} | {"Down"}
-    down = {
-        "name": "no node responds",
-        "interval": "1m",
-        "alert_rule_test": [
-            {
-                "eval_time": "30m",
-                "alertname": rule["alert"],
-                "exp_alerts": [
-                    {"exp_labels": rule["labels"], "exp_annotations": rule["annotations"]}
-                ]
-                if rule["alert"] == "ContextStoreDown"
-                else [],
-            }
-            for rule in rules()
-        ],
+    known = {rule["alert"].removeprefix("ContextStore"): rule for rule in rules()}
+    assert set(known) == {*CONDITIONS, "Down"}
+    stories = [story("everything is well", node(N1))]
+    for alert, (changes, seen) in CONDITIONS.items():
+        labels = N1 if alert in ("NodeNotReady", "CorruptionFound") else OURS
+        if "$labels.node" in known[alert]["annotations"]["summary"]:
+            labels += ',node="n2"'
+        if "$labels.key" in known[alert]["annotations"]["summary"]:
+            labels += ',key="k"'
+        series = node(N1, {**WELL, **changes}, seen) | node(OTHER_N1)
+        stories.append(story(alert, series, f"{alert} {labels}"))
+    isolated = {
+        "shards_leaderless": 32,
+        **{f'node_condition node="{name}",condition="unreachable"': 1 for name in ("n1", "n3")},
     }
-    stories = [*(story(alert, *case) for alert, case in CONDITIONS.items()), isolated()]
-    file = tmp_path / "tests.yml"
-    file.write_text(
-        yaml.safe_dump(
-            {"rule_files": [str(ALERTS)], "evaluation_interval": "1m", "tests": [*stories, down]}
-        )
-    )
-    done = subprocess.run(
-        [program("promtool"), "test", "rules", str(file)],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
+    series = node(N1, {**WELL, **UNREACHABLE}, ["unreachable"])
+    series |= node(f'{OURS},instance="n2"', isolated)
+    stories.append(story("n2 is isolated", series, f'NodeUnreachable {OURS},node="n2"'))
+    check(tmp_path, ALERTS, stories)
+
+
+@pytest.mark.slow
+def test_a_dead_cluster_gets_an_alert_while_another_one_responds(tmp_path: Path) -> None:
+    other, ready = node(OTHER_N1), f"contextstore_ready{{{N1}}}"
+    named = 'job="contextstore-2"'
+    stories = [
+        story("its targets vanish", {**other, ready: "1x9 stale"}, f"Down {OURS}"),
+        story("it never responded", {**other, f"up{{{named}}}": 0}, f"Down {named}"),
+        story("another program is down", {**other, 'up{job="postgres"}': 0}),
+        story("it returns", {**other, ready: "1x9 stale _x9 1x20"}),
+    ]
+    check(tmp_path, ALERTS, stories)
+    for_days = [
+        story(
+            "it keeps its targets",
+            {ready: "1 stale", f"up{{{N1}}}": "0x1600"},
+            f"Down {OURS}",
+            at="26h",
+        ),
+        story("it was retired", {ready: "1 stale"}, at="26h"),
+    ]
+    (down,) = (rule for rule in rules() if rule["alert"] == "ContextStoreDown")
+    file = tmp_path / "down.yml"
+    file.write_text(yaml.safe_dump({"groups": [{"name": "down", "rules": [down]}]}))
+    check(tmp_path, file, for_days, "4m")
+
+
+@pytest.mark.slow
+def test_the_operators_rules_tell_two_clusters_of_one_name_apart(tmp_path: Path) -> None:
+    targets = (alerts.Target("a", "demo", 1, 600, {"team": "ai"}), alerts.Target("b", "demo", 1))
+    groups = [{"name": one.namespace, "rules": alerts.rules("", one)} for one in targets]
+    file = tmp_path / "rules.yml"
+    file.write_text(yaml.safe_dump({"groups": groups}))
+    pod, other_pod = (f'{labels},pod="demo-0"' for labels in (N1, OTHER_N1))
+    never = {name: value for name, value in WELL.items() if name != BACKUP}
+    on_time = {**WELL, BACKUP: "0+60x40"}
+    # Its pods have the prefix of ours.
+    others = node(other_pod, never) | node('namespace="a",job="x",pod="demo-2-0"')
+    own = 'context_cluster="demo",team="ai"'
+    stories = [
+        story("all is well", others | node(pod, on_time)),
+        story("no pod exists", others, f'Down namespace="a",job="a/demo",{own}'),
+        story("a backup is late", others | node(pod), f"BackupOverdue {OURS},{own}"),
+        story("none was made", others | node(pod, never), f"BackupMissing {OURS},{own}"),
+        story("the first is not due", others | node(pod, never), at="9m"),
+        story(
+            "a pod is not ready",
+            others | node(pod, {**on_time, "ready": 0}),
+            f"NodeNotReady {OURS},{own}",
+        ),
+    ]
+    check(tmp_path, file, stories)

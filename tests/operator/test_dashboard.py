@@ -1,19 +1,30 @@
-"""The dashboard uses existing metrics, fits Grafana's grid, and is separate for each cluster."""
+"""The dashboard uses existing metrics, fits Grafana's grid, and is separate for each cluster.
+Monitors take the user's labels."""
 
 import json
 import re
 from pathlib import Path
 from typing import Any
 
-from context_operator.resources import dashboard, monitors
+import pytest
+
+from context_node.http.routes import all_routes
+from context_operator.resources import alerts, dashboard, monitors
+from context_operator.resources.schedules import backup_age_s_max
 from context_operator.resources.spec import parse_cluster
-from support.machine.project_tools import tool
+from support.machine.project_tools import TOOLS, tool
+from support.nodes.grafana import GREY, all_panels, rate_interval_s, show
+from support.nodes.prometheus import documented_config
 
 ROOT = Path(__file__).resolve().parents[2]
+SHOWN = json.loads((ROOT / "helm/contextstore/dashboards/overview.json").read_text("utf-8"))
+TILES = {panel["title"]: panel for panel in SHOWN["panels"] if panel["type"] == "stat"}
+HOUR = 3600
 
 
-def cluster(name: str = "demo") -> Any:
-    return parse_cluster({"metadata": {"name": name, "namespace": "apps", "uid": "u"}, "spec": {}})
+def cluster(name: str = "demo", namespace: str = "apps", **spec: Any) -> Any:
+    metadata = {"name": name, "namespace": namespace, "uid": "u"}
+    return parse_cluster({"metadata": metadata, "spec": spec})
 
 
 def known_metrics() -> set[str]:
@@ -29,30 +40,30 @@ def known_metrics() -> set[str]:
 
 
 def queries(shown: dict[str, Any]) -> list[str]:
-    return [target["expr"] for panel in shown["panels"] for target in panel.get("targets", [])]
+    return [target["expr"] for panel in all_panels(shown) for target in panel["targets"]]
 
 
 def test_every_query_and_alert_uses_an_existing_metric() -> None:
-    alerts = [rule["expr"] for rule in monitors.rules(cluster())["spec"]["groups"][0]["rules"]]
+    rules = [rule["expr"] for rule in monitors.rules(cluster())["spec"]["groups"][0]["rules"]]
     asked = {
         name
-        for text in (*queries(dashboard.dashboard()), *alerts)
+        for text in (*queries(SHOWN), *rules)
         for name in re.findall(r"contextstore_[a-z_]+", text)
     }
     assert asked
     assert {name.removesuffix("_bucket") for name in asked} <= known_metrics()
 
 
-def test_brackets_are_closed() -> None:
-    for text in queries(dashboard.dashboard()):
-        for opening, closing in ("()", "[]", "{}"):
-            assert text.count(opening) == text.count(closing), text
+def test_the_tiles_of_errors_and_latency_speak_of_the_same_routes() -> None:
+    pattern = alerts.API.split('"')[1]
+    assert all(re.fullmatch(pattern, route.path) for route in all_routes() if route.is_timed)
 
 
-def test_panels_fit_the_grid_without_overlaps() -> None:
+def test_panels_fit_the_grid_without_overlaps_and_the_details_are_folded() -> None:
+    rows = [panel for panel in SHOWN["panels"] if panel["type"] == "row"]
+    assert all(row["collapsed"] for row in rows) and rows[0]["gridPos"]["y"] <= 20
     taken: set[tuple[int, int]] = set()
-    shown = dashboard.dashboard()
-    for panel in shown["panels"]:
+    for panel in (*rows, *all_panels(SHOWN)):
         at = panel["gridPos"]
         assert at["x"] + at["w"] <= 24
         cells = {
@@ -62,32 +73,87 @@ def test_panels_fit_the_grid_without_overlaps() -> None:
         }
         assert not cells & taken, panel["title"]
         taken |= cells
-    numbers = [panel["id"] for panel in shown["panels"]]
+    numbers = [panel["id"] for panel in (*rows, *all_panels(SHOWN))]
     assert len(set(numbers)) == len(numbers)
 
 
-def test_the_files_for_prometheus_and_grafana_are_up_to_date() -> None:
+@pytest.mark.filterwarnings("ignore:Prefer using dashboardv2")  # older Grafanas cannot read that
+def test_the_files_for_prometheus_and_grafana_are_up_to_date(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.syspath_prepend(TOOLS)
     for path, content in tool("monitoring_files").files().items():
         assert (ROOT / path).read_text("utf-8") == content, f"{path}: run `make generate`"
 
 
-def test_what_is_bad_is_red() -> None:
-    panels = {panel["title"]: panel for panel in dashboard.dashboard()["panels"]}
+def test_what_is_bad_is_red_and_what_is_unknown_is_grey() -> None:
+    def colours(title: str, *values: float) -> list[str]:
+        return [show(TILES[title], value).colour for value in values]
 
-    def color(title: str, value: float) -> str:
-        steps = panels[title]["fieldConfig"]["defaults"]["thresholds"]["steps"]
-        return [step["color"] for step in steps if (step["value"] or 0) <= value][-1]
+    assert colours("Health", 0, 1, 2, 3) == ["green", "orange", "red", "red"]
+    assert colours("Disk", 0.5, 0.8, 0.9) == ["green", "orange", "red"]
+    assert colours("Backups", -1, 0, 1) == ["orange", "green", "red"]
+    assert {show(panel, None).colour for panel in TILES.values()} == {GREY}
+    assert all(panel["targets"][0]["instant"] for panel in TILES.values())
 
-    assert [color("Nodes ready", value) for value in (0, 3)] == ["red", "green"]
-    assert [color("Shards with quorum lost", value) for value in (0, 1)] == ["green", "red"]
-    assert [color("Free disk space", value) for value in (0.1, 0.5)] == ["red", "green"]
-    assert panels["Nodes ready"]["options"]["colorMode"] == "background"
+
+def test_every_rate_spans_four_scrapes_of_the_longest_interval_whatever_the_source_says() -> None:
+    assert documented_config()["scrape_configs"][0]["scrape_interval"] == "15s"
+    for panel in all_panels(SHOWN):
+        for target in panel["targets"]:
+            for span in re.findall(r"\[([^]]+)\]\)", target["expr"]):
+                assert span == "5m" or rate_interval_s(target) >= 4 * 60, panel["title"]
 
 
 def test_each_cluster_has_its_own_dashboard() -> None:
-    one, other = (dashboard.config_map(cluster(name)) for name in ("demo", "demo-2"))
+    one, other = (dashboard.config_map(cluster("demo", space)) for space in ("apps", "other"))
     assert one["metadata"]["labels"]["grafana_dashboard"] == "1"
     shown = [json.loads(next(iter(made["data"].values()))) for made in (one, other)]
     assert len({made["uid"] for made in shown}) == len({made["title"] for made in shown}) == 2
     assert all(len(made["uid"]) <= 40 for made in shown), "Grafana allows 40 characters"
     assert not set(one["data"]) & set(other["data"])
+    for query in queries(shown[0]):
+        assert 'namespace="apps",pod=~"demo-[0-9]+"' in query
+        assert "$" not in query.replace("$__rate_interval", "")
+
+
+def test_monitors_take_the_users_labels_and_interval_and_keep_ours() -> None:
+    labels = {"release": "stack", "app.kubernetes.io/instance": "theirs"}
+    own = cluster(
+        monitoring={
+            "labels": labels,
+            "alertLabels": {"team": "ai", "namespace": "theirs"},
+            "interval": "45s",
+        }
+    )
+    pods, rules = monitors.pod_monitor(own), monitors.rules(own)
+    for made in (pods, rules, dashboard.config_map(own)):
+        assert made["metadata"]["labels"]["release"] == "stack"
+        assert made["metadata"]["labels"]["app.kubernetes.io/instance"] == "demo"
+    assert pods["spec"]["podMetricsEndpoints"][0]["interval"] == "45s"
+    wanted = {"team": "ai", "namespace": "apps", "context_cluster": "demo"}
+    for rule in rules["spec"]["groups"][0]["rules"]:
+        assert "record" in rule or wanted.items() <= rule["labels"].items()
+
+
+@pytest.mark.parametrize(
+    ("schedule", "age_s"),
+    [
+        ("* * * * *", 11 * 60),
+        ("*/15 * * * *", 30 * 60),
+        ("@hourly", 2 * HOUR),
+        ("@every 1h30m", 3 * HOUR),
+        ("30 2 * * ?", 26 * HOUR),
+        ("0 9-17 * * *", (16 + 2) * HOUR),
+        ("0 1,22 * * *", (21 + 2) * HOUR),
+        ("0 3 * * MON-FRI", (3 * 24 + 2) * HOUR),
+        ("@weekly", (7 * 24 + 2) * HOUR),
+        ("0 0 1 * *", (31 * 24 + 2) * HOUR),
+        ("0 0 30 2 *", None),
+        ("daily", None),
+    ],
+)
+def test_a_backup_is_overdue_after_the_longest_gap_of_its_schedule_and_some_grace(
+    schedule: str, age_s: int | None
+) -> None:
+    assert backup_age_s_max(schedule) == age_s

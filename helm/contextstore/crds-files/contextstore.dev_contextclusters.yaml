@@ -449,6 +449,23 @@ spec:
                     podMonitor: {type: boolean, default: false, description: Whether to create a PodMonitor.}
                     prometheusRule: {type: boolean, default: false, description: Whether to create a PrometheusRule with the alerts.}
                     grafanaDashboard: {type: boolean, default: false, description: "Whether to create a ConfigMap with the dashboard, labelled `grafana_dashboard: \"1\"` for Grafana's sidecar."}
+                    interval:
+                      description: "Scrape interval of the PodMonitor, from `1s` to `1m`."
+                      type: string
+                      default: 15s
+                      pattern: "^(([1-9]|[1-5][0-9]|60)s|1m)$"
+                    labels:
+                      description: "Labels of these three objects, for the selectors of your Prometheus, such as `release: kube-prometheus-stack`."
+                      type: object
+                      additionalProperties: {type: string}
+                    alertLabels:
+                      description: "Labels of each alert, for the routes of Alertmanager, such as `team: ai`."
+                      type: object
+                      maxProperties: 32
+                      additionalProperties: {type: string}
+                      x-kubernetes-validations:
+                        - rule: "self.all(name, name.matches('^[a-zA-Z][a-zA-Z0-9_]*$'))"
+                          message: the name of a Prometheus label has only letters, digits and underscores, and begins with a letter
                 resources:
                   description: Resources of a node's container. The node sizes its caches from the memory limit, and assumes 512Mi without one.
                   type: object

@@ -108,10 +108,10 @@ kind: PodMonitor
 metadata:
   name: {{ include "contextstore.name" . }}
   namespace: {{ .Release.Namespace }}
-  labels: {{- include "contextstore.labels" . | nindent 4 }}
+  labels: {{- merge (include "contextstore.labels" . | fromYaml) .Values.metrics.labels | toYaml | nindent 4 }}
 spec:
   selector:
     matchLabels: {{- include "contextstore.selector" . | nindent 6 }}
   podMetricsEndpoints:
-    - {port: http, path: /metrics}
+    - {port: http, path: /metrics, interval: {{ .Values.metrics.interval }}}
 {{- end }}

@@ -41,12 +41,12 @@ class NodeMetrics(Collector):
         engine, maintenance, cluster = node.store.engine, node.maintenance, node.cluster
         if engine is None or maintenance is None:
             return
-        if (backup := node.shards.last_backup) is not None:
-            yield gauge(
-                "last_backup_timestamp_seconds",
-                "Start of the newest complete backup, in Unix time.",
-                backup.started_at_ms / 1000,
-            )
+        backup = node.shards.last_backup
+        yield optional_gauge(
+            "last_backup_timestamp_seconds",
+            "Start of the newest complete backup, in Unix time.",
+            None if backup is None else backup.started_at_ms / 1000,
+        )
         writer, replicas = engine.writer, list(engine.replicas.values())
         yield counter("log_commits", "Commits of the log, one fsync each.", writer.commits)
         yield counter(

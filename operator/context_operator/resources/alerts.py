@@ -2,22 +2,53 @@
 
 Nodes name their conditions (`NodeCondition`), so most alerts only select one. Each fires in its
 condition and not in others: where shards have lost their quorum, the nodes that are unreachable
-need no alerts of their own.
+need no alerts of their own. Errors and latency are symptoms, and may accompany a condition.
+
+A cluster is a pair of the labels `namespace` and `job`. Every alert keeps both.
 """
 
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
 
 from context_node.health import conditions
 from context_node.health.conditions import ABSENT, MISSING, RUNBOOK, NodeCondition
 
 Rule = dict[str, object]
 
-READY, DOWN, COMPACTORS = (
-    "a-node-does-not-become-ready",
-    "no-node-responds",
-    "summaries-or-webhooks-fail",
-)
+CLUSTER = "namespace, job"
+API = 'route=~"/v1/(contexts|policies|compactions|key).*"'
+"""Selects the requests of apps. Probes, scrapes and administration would dilute their errors."""
+
+WINDOW = "[5m]"
+"""The range of rates. It has enough samples with a scrape interval of up to a minute."""
+
+ERROR_SHARE_MAX = 0.05
+LATENCY_S_MAX = 1
+STORAGE_SHARE_MAX = 0.9
+BACKUP_AGE_MAX = "contextstore:backup_age_max_seconds"
+"""A recorded series: the age at which a cluster's last backup is overdue."""
+
+BACKUP_AGE_S_DEFAULT = 26 * 3600
+"""That age without a known schedule: a day, and two hours for the backup."""
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A cluster on Kubernetes, which has rules of its own."""
+
+    namespace: str
+    name: str
+    replicas: int
+    """The wanted number of nodes."""
+    backup_age_s_max: int | None = None
+    """None without a schedule."""
+    labels: Mapping[str, str] = field(default_factory=dict)
+    """The user's labels for its alerts."""
+
+    @property
+    def matchers(self) -> str:
+        """Select its nodes, whichever job scrapes them."""
+        return f'namespace="{self.namespace}",pod=~"{self.name}-[0-9]+"'
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,63 +111,72 @@ CONDITION_ALERTS = {
 all nodes together: they call the same endpoints."""
 
 
-def alerts(of: str = "", replicas: int | None = None) -> Iterator[Alert]:
-    """The alerts for the nodes that the label matchers `of` select: of one cluster, or without
-    matchers of all. `replicas` is the wanted number of nodes, if known."""
+def rules(runbook: str, target: Target | None = None) -> list[Rule]:
+    """The rules for one cluster, or without `target` for all that Prometheus scrapes. `runbook` is
+    the URL of a node's runbook."""
+    age_max_s = (target and target.backup_age_s_max) or BACKUP_AGE_S_DEFAULT
+    recorded: Rule = {
+        "record": BACKUP_AGE_MAX,
+        "expr": f"{age_max_s} * group by ({CLUSTER}) ({_series(target, 'ready')})",
+    }
+    own, labels = {}, {}
+    if target is not None:
+        own = {"namespace": target.namespace, "context_cluster": target.name}
+        recorded["labels"], labels = own, {**target.labels, **own}
+    groups = (_of_nodes, _of_shards, _of_requests, _of_copies)
+    return [
+        recorded,
+        *(
+            {
+                "alert": f"ContextStore{alert.name}",
+                "expr": alert.expression,
+                "for": alert.after,
+                "labels": {**labels, "severity": alert.severity},
+                "annotations": {
+                    "summary": alert.summary,
+                    "runbook_url": f"{runbook}#{alert.section}",
+                },
+            }
+            for group in groups
+            for alert in group(target)
+        ),
+    ]
 
-    def series(metric: str, matchers: str = of) -> str:
-        return f"contextstore_{metric}{{{matchers}}}" if matchers else f"contextstore_{metric}"
 
-    # A partitioned node takes all others for dead. Where one node sees a leader, there is one.
-    quorum_lost = f"min by (job) ({series('shards_leaderless')}) > 0"
-    is_partitioned = f"{series('shards_leaderless')} > 0"
-    missing = ",".join([*([of] if of else []), f'condition=~"{"|".join(sorted(MISSING))}"'])
-    is_explained = f"max by (job) ({series('node_condition', missing)}) > 0"
+def _of_nodes(target: Target | None) -> Iterator[Alert]:
+    ready = _series(target, "ready")
     for condition, (name, after, severity, summary) in CONDITION_ALERTS.items():
-        only = ",".join([*([of] if of else []), f'condition="{condition}"'])
-        seen = series("node_condition", only)
+        seen = _series(target, "node_condition", f'condition="{condition}"')
         if condition in ABSENT:
-            seen += f" unless on (job, instance) {is_partitioned}"
-        expression = f"max by (job, node) ({seen}) > 0"
+            # A partitioned node takes all others for dead.
+            seen += f" unless on ({CLUSTER}, instance) {_series(target, 'shards_leaderless')} > 0"
+        expression = f"max by ({CLUSTER}, node) ({seen}) > 0"
         text = summary.format("{{ $labels.node }}")
         yield Alert(name, expression, after, severity, text, RUNBOOK[condition])
     yield Alert(
         "Down",
-        f"absent({series('ready')})",
+        # The job is that of the PodMonitor.
+        f'label_replace(absent({ready}), "job", "{target.namespace}/{target.name}", "", "")'
+        if target
+        else f"{_KNOWN} unless on ({CLUSTER}) {ready}",
         "1m",
         "critical",
         "No node responds.",
-        DOWN,
-    )
-    yield Alert(
-        "ShardsLeaderless",
-        quorum_lost,
-        "1m",
-        "critical",
-        "{{ $value }} shards take no writes, because most of their replicas are unreachable.",
-        conditions.QUORUM_LOST,
-    )
-    yield Alert(
-        "ShardsUnderReplicated",
-        f"max by (job) ({series('shards_under_replicated')}) > 0 unless on (job) {is_explained}",
-        "15m",
-        "warning",
-        "{{ $value }} shards are under-replicated, though all nodes are reachable.",
-        conditions.UNDER_REPLICATED,
+        "no-node-responds",
     )
     yield Alert(
         "NodeNotReady",
-        f"{series('ready')} == 0 unless on (job) {is_explained}"
-        if replicas is None
         # A pod that never started has no series at all.
-        else f"(sum({series('ready')}) or vector(0)) < {replicas}",
+        f"sum by ({CLUSTER}) ({ready}) < {target.replicas}"
+        if target
+        else f"{ready} == 0 {_unless_explained(target)}",
         "15m",
         "warning",
         "A node does not become ready.",
-        READY,
+        "a-node-does-not-become-ready",
     )
     # Not `increase`: a new pod that finds corruption at its start has never reported 0.
-    found = series("corruptions_total")
+    found = _series(target, "corruptions_total")
     yield Alert(
         "CorruptionFound",
         f"{found} > 0 unless {found} == {found} offset 1h",
@@ -145,9 +185,90 @@ def alerts(of: str = "", replicas: int | None = None) -> Iterator[Alert]:
         "{{ $labels.instance }} has found corrupt data. Its disk may be failing.",
         RUNBOOK[NodeCondition.DATA_CORRUPT],
     )
+
+
+_KNOWN = (
+    f"group by ({CLUSTER}) (present_over_time(contextstore_ready[1d])"
+    ' or up{job=~"contextstore.*"}'
+    f' or (up and on ({CLUSTER}) ALERTS{{alertname="ContextStoreDown"}}))'
+)
+"""The clusters that should respond: those that did within a day, even if their targets have
+vanished; jobs with our name, even if they never did; and those that are down and have targets."""
+
+
+def _of_shards(target: Target | None) -> Iterator[Alert]:
+    yield Alert(
+        "ShardsLeaderless",
+        _quorum_lost(target),
+        "1m",
+        "critical",
+        "{{ $value }} shards take no writes, because most of their replicas are unreachable.",
+        conditions.QUORUM_LOST,
+    )
+    yield Alert(
+        "ShardsUnderReplicated",
+        f"{_highest(target, 'shards_under_replicated')} > 0 {_unless_explained(target)}",
+        "15m",
+        "warning",
+        "{{ $value }} shards are under-replicated, though all nodes are reachable.",
+        conditions.UNDER_REPLICATED,
+    )
+
+
+def _of_requests(target: Target | None) -> Iterator[Alert]:
+    def rate(metric: str, only: str = "", by: str = CLUSTER) -> str:
+        return f"sum by ({by}) (rate({_series(target, metric, only)}{WINDOW}))"
+
+    errors = rate("http_requests_total", f'{API},status="5xx"')
+    buckets = rate("http_request_duration_seconds_bucket", by=f"{CLUSTER}, le")
+    # A cluster that is down or has lost its quorum has a critical alert already.
+    serves = (
+        f"and on ({CLUSTER}) {_series(target, 'ready')}"
+        f" unless on ({CLUSTER}) {_quorum_lost(target)}"
+    )
+    yield Alert(
+        "RequestsFailing",
+        f"{errors} / {rate('http_requests_total', API)} > {ERROR_SHARE_MAX} {serves}",
+        "5m",
+        "critical",
+        "{{ $value | humanizePercentage }} of the requests fail with 5xx.",
+        "requests-fail",
+    )
+    yield Alert(
+        "RequestsSlow",
+        f"histogram_quantile(0.99, {buckets}) > {LATENCY_S_MAX} {serves}",
+        "10m",
+        "warning",
+        "One request in 100 takes more than {{ $value | humanizeDuration }}.",
+        "requests-are-slow",
+    )
+    # Leaders report the sizes, so their sum dips or peaks while one moves. The range bridges a dip,
+    # and the longer wait ignores a peak.
+    used = f"sum by ({CLUSTER}, key) ({_series(target, 'key_storage_bytes')})"
+    limit = f"max by ({CLUSTER}, key) ({_series(target, 'key_storage_limit_bytes')})"
+    yield Alert(
+        "TenantNearStorageLimit",
+        f"max_over_time({used}[5m:1m]) / {limit} > {STORAGE_SHARE_MAX}",
+        "10m",
+        "warning",
+        "The key {{ $labels.key }} uses {{ $value | humanizePercentage }} of its storage limit.",
+        "a-tenant-is-near-its-storage-limit",
+    )
+    yield Alert(
+        "CompactorPaused",
+        f"{_highest(target, 'compactor_endpoints_paused')} > 0",
+        "10m",
+        "warning",
+        "Summaries or webhooks keep failing: windows lose their oldest turns instead.",
+        RUNBOOK[NodeCondition.COMPACTOR_PAUSED],
+    )
+
+
+def _of_copies(target: Target | None) -> Iterator[Alert]:
+    """The archive and backups."""
     yield Alert(
         "ArchiveNotHealthy",
-        f"min by (job) ({series('archive_healthy')}) == 0",
+        f"min by ({CLUSTER}) ({_series(target, 'archive_healthy')}) == 0",
         "10m",
         "warning",
         "History is not copied to Postgres and accumulates on the nodes' disks.",
@@ -155,34 +276,50 @@ def alerts(of: str = "", replicas: int | None = None) -> Iterator[Alert]:
     )
     yield Alert(
         "ArchiveLate",
-        f"max by (job) ({series('archive_late')}) == 1",
+        f"{_highest(target, 'archive_late')} == 1",
         "1m",
         "critical",
         "More than archive_lag_warn_bytes of history wait for Postgres and fill the disks.",
         conditions.ARCHIVE,
     )
+    last, section = _highest(target, "last_backup_timestamp_seconds"), "the-last-backup-is-too-old"
+    own = f'{{context_cluster="{target.name}"}}' if target else ""
     yield Alert(
-        "CompactorPaused",
-        f"max by (job) ({series('compactor_endpoints_paused')}) > 0",
-        "10m",
+        "BackupOverdue",
+        f"time() - {last} > max by ({CLUSTER}) ({BACKUP_AGE_MAX}{own})",
+        "5m",
         "warning",
-        "Summaries or webhooks keep failing: windows lose their oldest turns instead.",
-        COMPACTORS,
+        "The last complete backup began {{ $value | humanizeDuration }} ago.",
+        section,
     )
+    if target is not None and target.backup_age_s_max is not None:
+        yield Alert(
+            "BackupMissing",
+            # The range bridges a restart of all nodes, which would restart the wait.
+            f"group by ({CLUSTER}) (present_over_time({_series(target, 'ready')}[1h])) unless"
+            f" group by ({CLUSTER})"
+            f" (present_over_time({_series(target, 'last_backup_timestamp_seconds')}[1h]))",
+            f"{target.backup_age_s_max}s",
+            "warning",
+            "Backups are scheduled, but none has ever completed.",
+            section,
+        )
 
 
-def rules(runbook: str, of: str = "", replicas: int | None = None) -> list[Rule]:
-    """The alerts as rules of Prometheus. `runbook` is the URL of a node's runbook."""
-    return [
-        {
-            "alert": f"ContextStore{alert.name}",
-            "expr": alert.expression,
-            "for": alert.after,
-            "labels": {"severity": alert.severity},
-            "annotations": {
-                "summary": alert.summary,
-                "runbook_url": f"{runbook}#{alert.section}",
-            },
-        }
-        for alert in alerts(of, replicas)
-    ]
+def _quorum_lost(target: Target | None) -> str:
+    """Where one node sees a leader, there is one."""
+    return f"min by ({CLUSTER}) ({_series(target, 'shards_leaderless')}) > 0"
+
+
+def _unless_explained(target: Target | None) -> str:
+    missing = _series(target, "node_condition", f'condition=~"{"|".join(sorted(MISSING))}"')
+    return f"unless on ({CLUSTER}) {missing}"
+
+
+def _highest(target: Target | None, metric: str) -> str:
+    return f"max by ({CLUSTER}) ({_series(target, metric)})"
+
+
+def _series(target: Target | None, metric: str, only: str = "") -> str:
+    matchers = ",".join(filter(None, (target.matchers if target else "", only)))
+    return f"contextstore_{metric}{{{matchers}}}" if matchers else f"contextstore_{metric}"

@@ -15,14 +15,14 @@ def pod_monitor(cluster: Cluster, *, has_tls_pods: bool = False) -> Object:
     return {
         "apiVersion": "monitoring.coreos.com/v1",
         "kind": "PodMonitor",
-        "metadata": names.metadata(cluster, name),
+        "metadata": _metadata(cluster),
         "spec": {
             "selector": {"matchLabels": names.selector(name)},
             "podMetricsEndpoints": [
                 {
                     "port": "http",
                     "path": "/metrics",
-                    "interval": "15s",
+                    "interval": cluster.spec.monitoring.interval,
                     # The name of the pod is also that of the node. By default, it would be the
                     # pod's address, which changes with every restart.
                     "relabelings": [
@@ -50,18 +50,30 @@ def rules(cluster: Cluster) -> Object:
     """PrometheusRule NAME: the alerts. They link to the runbook that the nodes serve."""
     meta, spec = cluster.metadata, cluster.spec
     host = f"{meta.name}.{meta.namespace}.svc:{names.CLIENT_PORT}"
-    of = f'namespace="{meta.namespace}",pod=~"{meta.name}-[0-9]+"'
     runbook = f"{'https' if spec.is_tls else 'http'}://{host}/runbook"
     return {
         "apiVersion": "monitoring.coreos.com/v1",
         "kind": "PrometheusRule",
-        "metadata": names.metadata(cluster, meta.name),
+        "metadata": _metadata(cluster),
         "spec": {
             "groups": [
                 {
                     "name": f"contextstore-{meta.name}",
-                    "rules": alerts.rules(runbook, of, spec.replicas),
+                    "rules": alerts.rules(runbook, target(cluster)),
                 }
             ]
         },
     }
+
+
+def target(cluster: Cluster) -> alerts.Target:
+    """What the alerts and the dashboard need to know of a cluster."""
+    meta, spec = cluster.metadata, cluster.spec
+    return alerts.Target(
+        meta.namespace, meta.name, spec.replicas, None, spec.monitoring.alert_labels
+    )
+
+
+def _metadata(cluster: Cluster) -> Object:
+    found = names.metadata(cluster, cluster.metadata.name)
+    return {**found, "labels": {**cluster.spec.monitoring.labels, **found["labels"]}}

@@ -134,6 +134,9 @@ class Monitoring(_SpecPart, frozen=True, rename="camel", kw_only=True):
     pod_monitor: bool = False
     prometheus_rule: bool = False
     grafana_dashboard: bool = False
+    interval: str = "15s"
+    labels: dict[str, str] = {}
+    alert_labels: dict[str, str] = {}
 
 
 class PodTemplate(_SpecPart, frozen=True, rename="camel", kw_only=True):

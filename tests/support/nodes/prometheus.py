@@ -24,6 +24,9 @@ INTERVAL_S = 1
 AFTER_S = 4
 """Time for which every alert waits here: longer than an election."""
 
+SYMPTOMS = {"ContextStoreRequestsFailing", "ContextStoreRequestsSlow"}
+"""Alerts that a busy machine may cause, and that outlast their cause by minutes."""
+
 
 def program(name: str) -> str:
     """The path of `prometheus` or `promtool`. Skips the test without it."""
@@ -36,7 +39,7 @@ def program(name: str) -> str:
 def rules() -> list[dict[str, Any]]:
     """The alerts of the documentation."""
     found: list[dict[str, Any]] = yaml.safe_load(ALERTS.read_text("utf-8"))["groups"][0]["rules"]
-    return found
+    return [rule for rule in found if "alert" in rule]
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,34 +59,50 @@ class Prometheus:
         found: list[dict[str, Any]] = self.ask("query", query=expression)["result"]
         return found
 
+    def alerts(self) -> list[dict[str, str]]:
+        """The labels of the alerts that fire now."""
+        return [one["labels"] for one in self.ask("alerts")["alerts"] if one["state"] == "firing"]
+
     def firing(self) -> set[str]:
-        """The names of the alerts that fire now."""
-        alerts = self.ask("alerts")["alerts"]
-        return {one["labels"]["alertname"] for one in alerts if one["state"] == "firing"}
+        """The names of the alerts that fire now, except `SYMPTOMS`."""
+        return {labels["alertname"] for labels in self.alerts()} - SYMPTOMS
+
+
+def documented_config() -> dict[str, Any]:
+    """The `prometheus.yml` of the page "Monitoring"."""
+    found = re.search(r"```yaml\n(.*?)```", (DOCS / "monitoring.md").read_text("utf-8"), re.DOTALL)
+    assert found is not None
+    config: dict[str, Any] = yaml.safe_load(found[1])
+    return config
 
 
 @contextmanager
-def prometheus(folder: Path, ports: Sequence[int]) -> Iterator[Prometheus]:
-    """Run Prometheus with the configuration of the page "Monitoring" for nodes on these ports. Only
-    the intervals and the times of the alerts are shorter."""
+def prometheus(
+    folder: Path,
+    ports: Sequence[int],
+    *,
+    is_quick: bool = True,
+    jobs: Sequence[dict[str, Any]] = (),
+    groups: Sequence[dict[str, Any]] = (),
+) -> Iterator[Prometheus]:
+    """Run Prometheus with the documented configuration for nodes on these ports, and with further
+    scrape `jobs` and `groups` of rules. `is_quick` shortens the intervals and the alerts' times."""
     path = program("prometheus")
     folder.mkdir()
-    found = re.search(r"```yaml\n(.*?)```", (DOCS / "monitoring.md").read_text("utf-8"), re.DOTALL)
-    assert found is not None
-    config = yaml.safe_load(found[1])
-    every = f"{INTERVAL_S}s"
-    config["global"] = {
-        "scrape_interval": every,
-        "scrape_timeout": every,
-        "evaluation_interval": every,
-    }
+    config = documented_config()
     config["scrape_configs"][0]["static_configs"][0]["targets"] = [
         f"127.0.0.1:{one}" for one in ports
     ]
+    config["scrape_configs"] += [dict(job) for job in jobs]
+    if is_quick:
+        config["global"] = {"evaluation_interval": f"{INTERVAL_S}s"}
+        for job in config["scrape_configs"]:
+            job["scrape_interval"] = f"{INTERVAL_S}s"
     (folder / "prometheus.yml").write_text(yaml.safe_dump(config))
-    text = re.sub(
-        r"^( +for): .*$", rf"\1: {AFTER_S}s", ALERTS.read_text("utf-8"), flags=re.MULTILINE
-    )
+    documented = yaml.safe_load(ALERTS.read_text("utf-8"))["groups"]
+    text = yaml.safe_dump({"groups": [*documented, *groups]})
+    if is_quick:
+        text = re.sub(r"^( +for): \d+m$", rf"\1: {AFTER_S}s", text, flags=re.MULTILINE)
     (folder / "alerts.yml").write_text(text)
     server = Prometheus(f"http://127.0.0.1:{free_port()}")
     with open(folder / "log", "w") as log:

@@ -1,0 +1,54 @@
+"""How old the last backup may be, given the schedule of a CronJob."""
+
+import re
+from datetime import datetime, timedelta
+from functools import lru_cache
+from itertools import pairwise, takewhile
+
+from cronsim import CronSim, CronSimError
+
+GRACE_S_MIN, GRACE_S_MAX = 10 * 60, 2 * 3600
+"""Time for the backup itself. Between these limits it is as long as the gap."""
+
+_NAMED = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+_UNITS_S = {"h": 3600, "m": 60, "s": 1}
+_START = datetime.fromisoformat("2024-01-01")
+"""Fixed, so that the same spec always gives the same rules."""
+
+_DAY, _YEARS = timedelta(days=1), timedelta(days=5 * 365)
+
+
+@lru_cache(maxsize=256)
+def backup_age_s_max(schedule: str) -> int | None:
+    """The longest time between two runs, and time for the backup. None if the schedule is not
+    understood, or has no two runs in five years."""
+    try:
+        gap_s = int(_longest_gap_s(schedule.strip()))
+    except (CronSimError, ValueError):
+        return None
+    return gap_s + min(max(gap_s, GRACE_S_MIN), GRACE_S_MAX)
+
+
+def _longest_gap_s(schedule: str) -> float:
+    if schedule.startswith("@every "):
+        parts = re.findall(r"([\d.]+)([hms])", schedule)
+        return sum(float(number) * _UNITS_S[unit] for number, unit in parts)
+    minute, hour, *date = _NAMED.get(schedule, schedule).replace("?", "*").split()
+    # Times and days are independent. Together they could be millions of runs.
+    times = _runs(f"{minute} {hour} * * *", _DAY)
+    days = _runs(f"0 0 {' '.join(date)}", _YEARS)
+    between_days = max(late - early for early, late in pairwise(days)) - (times[-1] - times[0])
+    return max([between_days, *(late - early for early, late in pairwise(times))]).total_seconds()
+
+
+def _runs(schedule: str, span: timedelta) -> list[datetime]:
+    runs = CronSim(schedule, _START - timedelta(seconds=1))
+    return list(takewhile(lambda run: run < _START + span, runs))

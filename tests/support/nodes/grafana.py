@@ -1,0 +1,103 @@
+"""Evaluates a dashboard's queries, thresholds and mappings as Grafana does, without Grafana."""
+
+import json
+import math
+import time
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from support.nodes.prometheus import DOCS, Prometheus
+
+GREY = "#808080"
+SOURCE_INTERVAL_S = 15
+"""The default of the data source's setting "Scrape interval"."""
+
+RANGE_S = 3600
+
+
+class Tile(NamedTuple):
+    """What a tile shows. `name` is a text that stands for the value."""
+
+    value: float | None
+    name: str | None
+    colour: str
+
+
+def all_panels(board: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
+    """The panels with queries, also those in folded rows."""
+    for panel in board["panels"]:
+        yield from panel["panels"] if panel["type"] == "row" else [panel]
+
+
+def show(panel: Mapping[str, Any], value: float | None) -> Tile:
+    """A tile with this value. Without one it has the colour of its lowest threshold."""
+    field = panel["fieldConfig"]["defaults"]
+    steps = field["thresholds"]["steps"]
+    if value is None:
+        return Tile(None, field.get("noValue", "No data"), steps[0]["color"])
+    for mapping in field.get("mappings", ()):
+        assert mapping["type"] == "value"
+        if (found := mapping["options"].get(f"{value:g}")) is not None:
+            return Tile(value, found["text"], found["color"])
+    reached = [step for step in steps if step.get("value") is None or step["value"] <= value]
+    return Tile(value, None, reached[-1]["color"])
+
+
+def rate_interval_s(target: Mapping[str, Any]) -> int:
+    """`$__rate_interval`: four times the query's minimum step, or else the data source's."""
+    step = target.get("interval")
+    return 4 * (int(step[:-1]) * {"s": 1, "m": 60}[step[-1]] if step else SOURCE_INTERVAL_S)
+
+
+@dataclass(frozen=True, slots=True)
+class Dashboard:
+    """A dashboard with its data source, and the values of its variables."""
+
+    board: Mapping[str, Any]
+    source: Prometheus
+    variables: Mapping[str, str]
+
+    @classmethod
+    def of_job(cls, source: Prometheus, job: str, namespace: str = "") -> "Dashboard":
+        """The dashboard of the documentation, with this cluster chosen."""
+        board = json.loads((DOCS / "prometheus/dashboard.json").read_text("utf-8"))
+        return cls(board, source, {"job": job, "namespace": namespace})
+
+    def panel(self, title: str) -> dict[str, Any]:
+        return next(panel for panel in all_panels(self.board) if panel["title"] == title)
+
+    def tiles(self) -> dict[str, Tile]:
+        """The tiles by title."""
+        found = {}
+        for panel in self.board["panels"]:
+            if panel["type"] == "stat":
+                (target,) = panel["targets"]
+                values = self.series(target)
+                assert len(values) <= 1, f"{panel['title']} has several values"
+                found[panel["title"]] = show(panel, values[0] if values else None)
+        return found
+
+    def empty_panels(self) -> list[str]:
+        """The titles of the panels with a query that draws nothing."""
+        return [
+            panel["title"]
+            for panel in all_panels(self.board)
+            if not all(self.series(target) for target in panel["targets"])
+        ]
+
+    def series(self, target: Mapping[str, Any]) -> list[float]:
+        """The last number of each series of a query. That of a range may be an hour old."""
+        query = target["expr"].replace("$__rate_interval", f"{rate_interval_s(target)}s")
+        for name, value in self.variables.items():
+            query = query.replace(f"${name}", value)
+        assert "$" not in query, query
+        if target.get("instant"):
+            rows = [[one["value"]] for one in self.source.query(query)]
+        else:
+            now = int(time.time())
+            times = {"start": str(now - RANGE_S), "end": str(now), "step": "60"}
+            found = self.source.ask("query_range", query=query, **times)
+            rows = [one["values"] for one in found["result"]]
+        numbers = [[float(text) for _, text in row if not math.isnan(float(text))] for row in rows]
+        return [row[-1] for row in numbers if row]

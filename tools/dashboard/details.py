@@ -1,0 +1,256 @@
+"""The folded rows of the dashboard."""
+
+from grafana_foundation_sdk.builders.timeseries import Panel
+
+from context_operator.resources.alerts import API, STORAGE_SHARE_MAX
+from context_operator.resources.dashboard import CHOSEN
+from dashboard.panels import OVER_TIME, Line, graph, latency, rate, series, total
+
+
+def rows(*, has_operator: bool) -> list[tuple[str, list[Panel]]]:
+    """The title and the graphs of each row."""
+    return [
+        ("Requests", _requests()),
+        ("CPU and memory", _cpu_and_memory()),
+        ("Disks", _disks()),
+        ("Contexts", _contexts()),
+        ("Tenants", _tenants()),
+        ("Shards", _shards()),
+        ("Archive", _archive()),
+        ("Summaries and webhooks", _compactors()),
+        *([("Operator", _operator())] if has_operator else []),
+    ]
+
+
+def _requests() -> list[Panel]:
+    errors = rate("http_requests_total", "status", f'{API},status=~"4xx|5xx"')
+    return [
+        graph(
+            "Requests by route",
+            "",
+            "reqps",
+            Line(f"{rate('http_requests_total', 'route')} > 0", "{{route}}", "no requests"),
+        ),
+        graph(
+            "Latency p99 by route",
+            "",
+            "s",
+            Line(latency(0.99, "route, le"), "{{route}}", "no requests"),
+        ),
+        graph(
+            "Error responses",
+            "4xx are errors of clients, 5xx errors of the service or overload.",
+            "reqps",
+            Line(errors, "{{status}}"),
+        ),
+        graph(
+            "Refused requests",
+            "A limit was reached: the nodes are too small, or a client sends too much.",
+            "reqps",
+            Line(rate("http_refused_overload_total")),
+            Line(rate("http_refused_connections_total"), "{{instance}} connections"),
+        ),
+        graph("Streams", "Open now.", "none", Line(series("http_streams"))),
+        graph("Connections", "Open now.", "none", Line(series("http_connections"))),
+    ]
+
+
+def _cpu_and_memory() -> list[Panel]:
+    return [
+        graph(
+            "CPU by node",
+            "As a share of one core.",
+            "percentunit",
+            Line(f"rate(process_cpu_seconds_total{{{CHOSEN}}}{OVER_TIME})"),
+        ),
+        graph(
+            "Memory by node",
+            "Resident memory. A node without a limit sizes its caches for 512 MiB.",
+            "bytes",
+            Line(f"process_resident_memory_bytes{{{CHOSEN}}}"),
+            Line(f"min({series('memory_limit_bytes')})", "limit"),
+        ),
+        graph(
+            "Caches",
+            "",
+            "bytes",
+            Line(series("hot_bytes"), "{{instance}} contexts"),
+            Line(series("window_cache_bytes"), "{{instance}} windows"),
+        ),
+        graph(
+            "Cache misses",
+            "Converting a whole window is normal after a compaction. If there are many more of"
+            " these, the memory limit is too low for the contexts in use.",
+            "ops",
+            Line(rate("contexts_evicted_total"), "{{instance}} contexts evicted"),
+            Line(rate("window_writes_from_nothing_total"), "{{instance}} windows converted"),
+        ),
+    ]
+
+
+def _disks() -> list[Panel]:
+    records = f"{rate('log_records_total')} / ({rate('log_commits_total')} > 0)"
+    return [
+        graph(
+            "Used disk space",
+            "At the reserve (`disk_reserve_bytes`) a node takes only reads and deletions.",
+            "percentunit",
+            Line(f"1 - {series('disk_free_bytes')} / {series('disk_size_bytes')}"),
+            red_from=0.85,
+        ),
+        graph(
+            "Data by node",
+            "The databases of its replicas.",
+            "bytes",
+            Line(f"sum by (instance) ({series('shard_size_bytes')})"),
+        ),
+        graph("fsyncs", "Commits of the log.", "ops", Line(rate("log_commits_total"))),
+        graph("Records per fsync", "", "none", Line(records, without="no writes")),
+        graph("Duration of an fsync", "Running mean.", "s", Line(series("commit_mean_seconds"))),
+        graph(
+            "Data to replay after a restart",
+            "",
+            "bytes",
+            Line(series("log_memory_bytes"), "{{instance}} log"),
+            Line(series("dirty_bytes"), "{{instance}} dirty"),
+        ),
+    ]
+
+
+def _contexts() -> list[Panel]:
+    return [
+        graph(f"{title} over time", "", "short", Line(total(metric), title.lower()))
+        for title, metric in (
+            ("Contexts", "shard_contexts"),
+            ("Messages", "shard_messages"),
+            ("Saved tokens", "shard_saved_tokens"),
+            ("Windows over budget", "shard_windows_over_budget"),
+        )
+    ]
+
+
+def _tenants() -> list[Panel]:
+    off = "no keys with limits"
+    used = f"sum by (key) ({series('key_storage_bytes')})"
+    share = f"{used} / max by (key) ({series('key_storage_limit_bytes')})"
+    about = "By the id of the key; `contextstore keys list` has their names."
+    return [
+        graph(
+            "Requests by key",
+            about,
+            "reqps",
+            Line(rate("key_requests_total", "key"), "{{key}}", off),
+        ),
+        graph(
+            "Requests refused by a key's limit",
+            about,
+            "reqps",
+            Line(rate("key_refused_total", "key, limit"), "{{key}} {{limit}}", off),
+        ),
+        graph("Storage by key", about, "bytes", Line(used, "{{key}}", off)),
+        graph(
+            "Share of the storage limit",
+            about,
+            "percentunit",
+            Line(share, "{{key}}", off),
+            red_from=STORAGE_SHARE_MAX,
+        ),
+    ]
+
+
+def _shards() -> list[Panel]:
+    return [
+        graph(
+            "Leaders by node",
+            "Equal, except on drained or slow nodes.",
+            "none",
+            Line(series("shards_led")),
+        ),
+        graph("Replicas by node", "", "none", Line(series("shards"))),
+        graph(
+            "Shards with missing replicas",
+            "Those that have lost their quorum take no writes.",
+            "none",
+            Line(f"max({series('shards_under_replicated')})", "under-replicated"),
+            Line(f"min({series('shards_leaderless')})", "quorum lost"),
+        ),
+        graph("Applied entries", "", "ops", Line(rate("entries_applied_total"))),
+        graph(
+            "Lost leaderships",
+            "`handed_over` is intended. Otherwise a node died, paused or was isolated.",
+            "ops",
+            Line(rate("leaderships_lost_total", "reason"), "{{reason}}", "none"),
+            Line(rate("pauses_total"), "{{instance}} paused"),
+        ),
+        graph(
+            "Received snapshots",
+            "For new replicas, and those that are far behind.",
+            "Bps",
+            Line(rate("snapshot_received_bytes_total")),
+        ),
+    ]
+
+
+def _archive() -> list[Panel]:
+    off = "no archive"
+    return [
+        graph(
+            "Backlog",
+            "Messages that wait for Postgres, on the leader of their shard. Every replica stores"
+            " them.",
+            "bytes",
+            Line(series("archive_lag_bytes"), without=off),
+        ),
+        graph(
+            "Age of the oldest pending message",
+            "A few seconds in normal operation.",
+            "s",
+            Line(series("archive_lag_seconds"), without=off),
+        ),
+        graph("Copied messages", "", "ops", Line(rate("archive_messages_total"), without=off)),
+        graph(
+            "Failed writes",
+            "By cause.",
+            "ops",
+            Line(rate("archive_failures_total", "cause"), "{{cause}}", "none"),
+        ),
+    ]
+
+
+def _compactors() -> list[Panel]:
+    return [
+        graph(
+            "Waiting contexts",
+            "Windows that wait for a model, webhook, plugin or worker.",
+            "short",
+            Line(series("compactions_due")),
+        ),
+        graph("Shortened windows", "", "ops", Line(rate("compactions_done_total"))),
+        graph(
+            "Failed runs",
+            "By cause. The store then removes the oldest turns itself.",
+            "ops",
+            Line(rate("compactions_failed_total", "cause"), "{{cause}}", "none"),
+        ),
+        graph(
+            "Paused endpoints",
+            "They keep failing, and are tried again within 5 minutes.",
+            "short",
+            Line(series("compactor_endpoints_paused")),
+        ),
+    ]
+
+
+def _operator() -> list[Panel]:
+    off = "none: is metrics.podMonitor set in the chart?"
+    reconciles = f"sum by (outcome) (rate(contextstore_operator_reconciles_total{OVER_TIME}))"
+    return [
+        graph("Reconciles", "All clusters.", "ops", Line(reconciles, "{{outcome}}", off)),
+        graph(
+            "Oldest reconcile",
+            "Above 300 s the liveness probe fails.",
+            "s",
+            Line("contextstore_operator_oldest_reconcile_seconds", without=off),
+            red_from=300,
+        ),
+    ]

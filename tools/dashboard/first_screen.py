@@ -1,0 +1,206 @@
+"""The first screen: is the cluster healthy, how fast and how full is it, when was its last backup,
+and what does it hold?"""
+
+from grafana_foundation_sdk.builders import stat, timeseries
+
+from context_operator.resources.alerts import API, ERROR_SHARE_MAX, LATENCY_S_MAX
+from context_operator.resources.dashboard import BACKUP_AGE_MAX, CHOSEN
+from dashboard.panels import (
+    BLUE,
+    GREEN,
+    NOW,
+    ORANGE,
+    RED,
+    Line,
+    graph,
+    latency,
+    rate,
+    series,
+    tile,
+    total,
+    while_serving,
+)
+
+NONE = -1
+"""The value of a tile whose question has no answer, such as the latency without requests."""
+
+IDLE = {NONE: ("No requests", BLUE)}
+NEVER = {NONE: ("Never", ORANGE)}
+
+
+def lines() -> list[list[stat.Panel] | list[timeseries.Panel]]:
+    """The panels, line by line."""
+    return [[*_health(), *_speed()], [*_use(), *_backups()], _contents(), _graphs()]
+
+
+def _health() -> list[stat.Panel]:
+    signs = (
+        series("node_condition"),
+        f"{series('ready')} == 0",
+        f"up{{{CHOSEN}}} == 0",
+        f"{series('shards_under_replicated')} > 0",
+        f"{series('archive_healthy')} == 0",
+    )
+    # A partitioned node takes all others for dead. Where one node sees a leader, there is one.
+    state = (
+        f"2 * group(min({series('shards_leaderless')}) > 0)"
+        f" or group({' or '.join(signs)}) or vector(0)"
+    )
+    return [
+        tile(
+            "Health",
+            "Degraded: it serves, but see Conditions. Quorum lost: some shards take no writes."
+            " Down: no node is ready, or Prometheus reaches none.",
+            f"{while_serving(state)} or vector(3)",
+            names={
+                0: ("Healthy", GREEN),
+                1: ("Degraded", ORANGE),
+                2: ("Quorum lost", RED),
+                3: ("Down", RED),
+            },
+        ),
+        tile(
+            "Nodes ready",
+            "Nodes that serve requests.",
+            f"sum({series('ready')}) or vector(0)",
+            colours={0: RED, 1: BLUE},
+        ),
+        tile(
+            "Under-replicated shards",
+            "Their missing replicas are unreachable, or are being copied.",
+            while_serving(f"max({series('shards_under_replicated')})"),
+            colours={0: GREEN, 1: ORANGE},
+        ),
+    ]
+
+
+def _speed() -> list[stat.Panel]:
+    requests = rate("http_requests_total", "", API, NOW)
+    errors = rate("http_requests_total", "", f'{API},status="5xx"', NOW)
+    return [
+        tile(
+            "Requests",
+            "Of apps, in the last 5 minutes. Without probes, scrapes and administration.",
+            while_serving(requests),
+            "reqps",
+        ),
+        tile(
+            "Errors",
+            "The share of those requests with a status of 5xx.",
+            while_serving(f"{errors} / ({requests} > 0) or vector({NONE})"),
+            "percentunit",
+            {0: GREEN, 0.01: ORANGE, ERROR_SHARE_MAX: RED},
+            IDLE,
+        ),
+        tile(
+            "Latency p99",
+            "Of those requests, without streams, exports and long polls.",
+            while_serving(f"{latency(0.99, over=NOW)} or vector({NONE})"),
+            "s",
+            {0: GREEN, 0.25: ORANGE, LATENCY_S_MAX: RED},
+            IDLE,
+        ),
+    ]
+
+
+def _use() -> list[stat.Panel]:
+    memory = f"process_resident_memory_bytes{{{CHOSEN}}} / {series('memory_limit_bytes')}"
+    return [
+        tile(
+            "Disk",
+            "Used space of the fullest disk.",
+            while_serving(f"max(1 - {series('disk_free_bytes')} / {series('disk_size_bytes')})"),
+            "percentunit",
+            {0: GREEN, 0.75: ORANGE, 0.85: RED},
+        ),
+        tile(
+            "Memory",
+            "Of the fullest node, as a share of its limit. Caches fill up to about 90 %.",
+            while_serving(f"max({memory})"),
+            "percentunit",
+            {0: GREEN, 0.9: ORANGE, 0.95: RED},
+        ),
+        tile(
+            "CPU",
+            "Of the busiest node, as a share of one core. A node has one event loop.",
+            while_serving(
+                f"max(rate(process_cpu_seconds_total{{{CHOSEN}}}{NOW})"
+                f" and on (instance) {series('ready')})"
+            ),
+            "percentunit",
+            {0: GREEN, 0.7: ORANGE, 0.9: RED},
+        ),
+        tile(
+            "Data size",
+            "One replica of each shard, as it is stored. Without the log and the archive.",
+            while_serving(total("shard_size_bytes")),
+            "bytes",
+        ),
+    ]
+
+
+def _backups() -> list[stat.Panel]:
+    age = f"clamp_min(time() - max({series('last_backup_timestamp_seconds')}), 0)"
+    return [
+        tile(
+            "Last backup",
+            "Time since the newest complete backup began.",
+            while_serving(f"{age} or vector({NONE})"),
+            "dtdurations",
+            names=NEVER,
+        ),
+        tile(
+            "Backups",
+            "Overdue: the last one is older than the schedule allows, or than 26 hours.",
+            while_serving(f"{age} > bool {BACKUP_AGE_MAX} or vector({NONE})"),
+            names={**NEVER, 0: ("On time", GREEN), 1: ("Overdue", RED)},
+        ),
+    ]
+
+
+def _contents() -> list[stat.Panel]:
+    return [
+        tile(
+            "Contexts",
+            "Deleted ones count until they are purged.",
+            while_serving(total("shard_contexts")),
+        ),
+        tile(
+            "Messages",
+            "In the histories of those contexts, also archived ones and those that forks share.",
+            while_serving(total("shard_messages")),
+        ),
+        tile(
+            "Tokens saved by compaction",
+            "The tokens of those histories, less those of their windows.",
+            while_serving(total("shard_saved_tokens")),
+        ),
+        tile(
+            "Windows over budget",
+            "What must stay in them exceeds their budget. A model may refuse them.",
+            while_serving(total("shard_windows_over_budget")),
+            colours={0: GREEN, 1: ORANGE},
+        ),
+    ]
+
+
+def _graphs() -> list[timeseries.Panel]:
+    conditions = f"max by (node, condition) ({series('node_condition')})"
+    return [
+        graph(
+            "Conditions",
+            "1 for each condition of a node, by name. `contextstore cluster status` and /runbook"
+            " of each node say what to do.",
+            "none",
+            Line(conditions, "{{node}} {{condition}}", without="none"),
+            red_from=1,
+        ),
+        graph(
+            "Latency",
+            "Without streams, exports and long polls. 0 without requests.",
+            "s",
+            Line(latency(0.5), "p50", without="no requests"),
+            Line(latency(0.99), "p99", without="no requests"),
+            red_from=LATENCY_S_MAX,
+        ),
+    ]
