@@ -89,3 +89,6 @@ faults-soak: setup ## Run three nodes for an hour with restarts, and check that 
 
 faults-archive-chaos: setup ## Kill the node that archives most 50 times under load, and check Postgres for gaps (ARGS="--kills 50"; 5 min)
 	$(BIN)/python bench/faults/archive_chaos.py $(ARGS)
+
+faults-monitoring: setup ## Show the dashboard's first screen and the alerts in a real Prometheus: healthy, one node dead, all dead (8 min; ARGS=--quick)
+	$(BIN)/python bench/faults/monitoring.py $(ARGS)

@@ -1,0 +1,14 @@
+"""`make faults NAME=monitoring`, with short intervals."""
+
+from pathlib import Path
+
+import pytest
+
+from support.fault_runs import monitoring_run
+
+
+@pytest.mark.slow
+def test_the_first_screen_and_the_alerts_are_true_with_none_one_and_all_nodes_dead(
+    tmp_path: Path,
+) -> None:
+    monitoring_run.run(tmp_path, is_quick=True)
