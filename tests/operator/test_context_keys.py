@@ -61,6 +61,7 @@ def revoked(operator: Operator) -> list[str]:
     return [message for reason, message in operator.events() if reason == "ApiKeyRevoked"]
 
 
+@pytest.mark.slow
 def test_a_key_reaches_the_nodes_before_apps_and_keeps_through_changes(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=3)
@@ -187,6 +188,7 @@ def test_a_key_says_that_its_cluster_is_missing_or_paused(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_the_secret_follows_tls(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.use_the_real_date()

@@ -1,5 +1,7 @@
 """An upgrade can be rolled back until a person or `finalizeAfter` ends it."""
 
+import pytest
+
 from context_operator.resources import names
 from support.kubernetes.operator_runner import Operator, Run
 
@@ -41,6 +43,7 @@ def test_an_upgrade_waits_for_a_person_and_says_how_to_end_it(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_the_operator_ends_an_upgrade_in_time_unless_it_is_rolled_back(run: Run) -> None:
     async def check(operator: Operator) -> None:
         world = operator.cluster.world

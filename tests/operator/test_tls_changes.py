@@ -2,6 +2,8 @@
 
 from datetime import UTC, datetime
 
+import pytest
+
 from context_node.security.validity import shortest_validity
 from context_operator.credentials import certificates
 from context_operator.credentials.entries import entries
@@ -24,6 +26,7 @@ def uids(operator: Operator) -> list[str]:
     return [pod["metadata"]["uid"] for pod in operator.kubernetes.all("Pod")]
 
 
+@pytest.mark.slow
 def test_tls_for_clients_is_switched_on_and_off_one_pod_at_a_time(run: Run) -> None:
     """The model of the cluster fails if a shard loses its majority."""
 
@@ -82,6 +85,7 @@ def test_a_missing_certificate_delays_the_switch_but_nothing_else(run: Run) -> N
     run(check)
 
 
+@pytest.mark.slow
 def test_the_certificate_for_nodes_and_its_authority_never_expire(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=1)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import msgspec
 
 from context_node.health.cluster_view import secret_name
-from context_operator.applier import Applies, keep_owner
+from context_operator.applier import Applies, Foreign, keep_owner
 from context_operator.credentials.api_keys import previous_keys, read_keys, revocations
 from context_operator.credentials.context_keys import ContextKeyKeeper
 from context_operator.credentials.entries import Unusable, entries
@@ -90,9 +90,11 @@ class CredentialKeeper:
                 sentence := await self._tls.keep_for_clients(cluster, is_in_use=not is_plain)
             ):
                 pending.append(sentence)
-        except Unusable as problem:
+        except (Unusable, Foreign) as problem:
             if lacks_certificate := is_plain:
                 errors.append(f"{problem} Until then, the nodes serve clients without TLS.")
+            elif isinstance(problem, Foreign):
+                raise
             else:
                 await tolerate(problem, names.tls)
         before = await self._key_file(cluster)
@@ -108,8 +110,9 @@ class CredentialKeeper:
         ]
         found = [await self._get("Secret", cluster, one) or {} for one in mounted]
         keys = entries(found[0]).get(names.KEYS_FILE, "")
+        uses_tls = cluster.spec.is_tls or not is_plain
         return Kept(
-            await self.read(cluster),
+            Known(operator_key, await self._trust(cluster) if uses_tls else ""),
             errors,
             news,
             revocations(before, keys.splitlines(), operator_key),
@@ -121,16 +124,16 @@ class CredentialKeeper:
 
     async def read(self, cluster: Cluster) -> Known:
         """The current credentials for the nodes. Changes nothing."""
+        secret = await self._get("Secret", cluster, names.secrets(cluster.metadata.name))
+        return Known(entries(secret).get("operator-key", ""), await self._trust(cluster))
+
+    async def _trust(self, cluster: Cluster) -> str:
+        """Does not depend on `spec.tls`, because pods keep TLS until their restart."""
         name = cluster.metadata.name
-        secret = await self._get("Secret", cluster, names.secrets(name))
-        # Also without `spec.tls`: pods keep TLS until their restart.
-        trust = await self._get("ConfigMap", cluster, names.authority(name))
-        if trust is not None and not names.is_ours(trust, name):
-            trust = None
-        return Known(
-            entries(secret).get("operator-key", ""),
-            ((trust or {}).get("data") or {}).get("ca.crt", ""),
-        )
+        found = await self._get("ConfigMap", cluster, names.authority(name))
+        if found is None or not names.is_ours(found, name):
+            return ""
+        return str((found.get("data") or {}).get("ca.crt", ""))
 
     # --- secrets and keys ---------------------------------------------------------------------
 

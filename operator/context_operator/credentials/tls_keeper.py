@@ -22,6 +22,9 @@ SETTLE = timedelta(minutes=3)
 minute, and nodes check them every second."""
 
 
+PEERS_AGAIN = timedelta(seconds=30)
+"""Time after which the certificate for other nodes is checked again. No spec changes it."""
+
 CHECK_AGAIN = timedelta(minutes=10)
 """Time after which a valid certificate is checked again, because it can expire."""
 
@@ -49,15 +52,21 @@ class TlsKeeper:
         self._kube, self._now, self._apply, self._crash = kube, now, apply, crash
         self._passed: tuple[Pair, str, datetime] | None = None
         """The last valid certificate of the user, its authority, and the time of the check."""
+        self._peers_kept: tuple[str, datetime] | None = None
+        """The uid of the cluster, and the time of the last `keep_for_peers`."""
 
     async def keep_for_peers(self, cluster: Cluster) -> None:
         """Create or renew the certificate for other nodes. Raises `Unusable`, `Foreign`."""
         name, now = cluster.metadata.name, datetime.fromisoformat(self._now())
+        uid, last = cluster.metadata.uid, self._peers_kept
+        if last is not None and last[0] == uid and abs(now - last[1]) < PEERS_AGAIN:
+            return
         shown = parse_tls_secret(await self._get("Secret", cluster, names.peer_tls(name)))
         pair, authority = await self._self_signed(
             cluster, names.peer_authority_key(name), [tls.pod_hosts(cluster)], shown, now
         )
         await self._show(cluster, names.peer_tls(name), rotate(shown, pair, authority, now))
+        self._peers_kept = uid, now
 
     async def keep_for_clients(self, cluster: Cluster, *, is_in_use: bool) -> str:
         """Create or renew the certificate of `spec.tls`. Returns a sentence while the nodes must
