@@ -10,7 +10,8 @@ from click.testing import CliRunner, Result
 
 from context_node import __version__
 from context_node.cli import command_group, main
-from context_node.security.api_keys import KeyRing, Scope
+from context_node.security.api_keys import KeyRing
+from context_node.security.key_format import Scope
 
 
 def run(*arguments: str, env: dict[str, str] | None = None) -> Result:

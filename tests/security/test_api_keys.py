@@ -16,16 +16,15 @@ from hypothesis import strategies as st
 
 from context_node.security.api_keys import (
     KEY,
-    Identity,
     KeyFileError,
     KeyNotFound,
     KeyRing,
-    Scope,
     create_key,
     keys_from_environment,
     list_keys,
     revoke_key,
 )
+from context_node.security.key_format import Identity, Scope
 
 SECRET = "q" * 43
 

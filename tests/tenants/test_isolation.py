@@ -13,7 +13,7 @@ from context_node.http.responses import Forbidden
 from context_node.http.routing import Route
 from context_node.http.tenants import confine
 from context_node.replication.shards import shard_for
-from context_node.security.api_keys import Identity, Scope
+from context_node.security.key_format import Identity, Scope
 from support.machine.waiting import wait_until
 from support.nodes.tenant_cluster import Caller, TenantCluster
 

@@ -20,11 +20,11 @@ from context_node.security.api_keys import (
     DEFAULT_SCOPES,
     KeyFileError,
     KeyNotFound,
-    Scope,
     create_key,
     list_keys,
     revoke_key,
 )
+from context_node.security.key_format import Scope
 from context_node.server.exits import CannotStart, WorkFailed
 
 

@@ -18,7 +18,7 @@ from aiohttp import web
 
 from context_node.http.hosts import Hosts
 from context_node.http.responses import Forbidden, Unauthenticated
-from context_node.security.api_keys import Identity, Scope
+from context_node.security.key_format import Identity, Scope
 
 PROTOCOL = "contextstore.v1"
 PROTOCOL_BEARER = "contextstore.bearer."

@@ -20,7 +20,7 @@ from context_node.http.metrics import HttpMetrics
 from context_node.http.pages import StaticPage
 from context_node.http.routing import Route
 from context_node.http.tickets import Tickets
-from context_node.security.api_keys import Identity, Scope
+from context_node.security.key_format import Identity, Scope
 from context_node.service.service import Service
 
 RETRY_S = 1

@@ -39,7 +39,7 @@ from context_node.http.responses import (
 from context_node.http.routing import Route
 from context_node.http.schema.queries import StreamQuery
 from context_node.http.tickets import Ticket, ticket_in
-from context_node.security.api_keys import Identity
+from context_node.security.key_format import Identity
 
 logger = logging.getLogger("contextstore.http")
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._:/+=-]{1,128}\Z")

@@ -18,7 +18,7 @@ from context_node.http.environment import ENVIRONMENT
 from context_node.http.responses import ExpectationFailed, UnsupportedMediaType
 from context_node.http.schema.queries import parse_query
 from context_node.http.tickets import Ticket
-from context_node.security.api_keys import Identity
+from context_node.security.key_format import Identity
 
 REQUEST_ID = web.RequestKey("request_id", str)
 IDENTITY = web.RequestKey("identity", Identity)

@@ -25,7 +25,7 @@ from context_node.http.routing import Confinement, Route
 from context_node.http.schema import bodies, cluster_bodies, queries, responses
 from context_node.http.schema.compactions import CompactionsQuery, CompactionsResponse
 from context_node.http.schema.keys import KeyResponse, KeysResponse
-from context_node.security.api_keys import Scope
+from context_node.security.key_format import Scope
 
 READ_ERRORS = (400, 401, 403, 404, 503)
 WRITE_ERRORS = (400, 401, 403, 404, 409, 413, 415, 422, 503)

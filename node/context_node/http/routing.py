@@ -9,7 +9,7 @@ from types import UnionType
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from context_node.security.api_keys import Scope
+from context_node.security.key_format import Scope
 
 
 class Confinement(Enum):

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from context_node.http.responses import Forbidden
 from context_node.http.routing import Confinement, Route
-from context_node.security.api_keys import Identity
+from context_node.security.key_format import Identity
 
 SHARED_POLICIES = "shared-"
 

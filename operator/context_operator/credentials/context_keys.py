@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import msgspec
 from msgspec.structs import replace
 
-from context_node.security.api_keys import hashed
+from context_node.security.key_format import hashed
 from context_operator.applier import suppress_missing
 from context_operator.credentials.entries import Unusable, entries
 from context_operator.kube_client import KubeClient, KubeError

@@ -234,9 +234,11 @@ class CredentialKeeper:
             return []
         try:
             lines = entries(found).get(names.KEYS_FILE, "").splitlines()
-            return [line for line in lines if identity.parse_line(line)]
+            for line in lines:
+                identity.parse_line(line)
         except (Unusable, msgspec.DecodeError):
             return []
+        return lines
 
     async def _get(self, kind: str, cluster: Cluster, name: str) -> Object | None:
         return await self._kube.get(kind, cluster.metadata.namespace, name)

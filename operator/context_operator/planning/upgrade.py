@@ -47,13 +47,14 @@ def event(before: Object, status: Object) -> tuple[str, str, str] | None:
     if level > before.get("featureLevel", level):
         sentence = f"The cluster has feature level {level}. Older versions cannot run it any more."
         return "Normal", KIND, sentence
-    was, present = (
-        next((one for one in each.get("conditions") or [] if one["type"] == KIND), {})
-        for each in (before, status)
-    )
+    was, present = _of(before), _of(status)
     if present.get("status") == "False" != was.get("status"):
         return "Normal", "UpgradeNotFinalized", present["message"]
     return None
+
+
+def _of(status: Object) -> Object:
+    return next((one for one in status.get("conditions") or [] if one["type"] == KIND), {})
 
 
 def _is_rolling(desired: Desired, observed: Observed) -> bool:

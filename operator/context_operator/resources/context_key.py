@@ -9,12 +9,19 @@ import json
 from datetime import datetime, timedelta
 
 import msgspec
-from kubernetes.utils.quantity import parse_quantity
 from msgspec.structs import replace
 
-from context_node.security.api_keys import Scope, StoredKey, plain_key
+from context_node.security.key_format import Scope, StoredKey, plain_key
 from context_operator.resources import identity, names
-from context_operator.resources.spec import GROUP, VERSION, Meta, NameRef, Object, parse_duration_s
+from context_operator.resources.spec import (
+    GROUP,
+    VERSION,
+    Meta,
+    NameRef,
+    Object,
+    parse_bytes,
+    parse_duration_s,
+)
 
 KIND = "ContextKey"
 URL, API_KEY, CA_CERT = "CONTEXTSTORE_URL", "CONTEXTSTORE_API_KEY", "CONTEXTSTORE_CA_CERT"
@@ -112,7 +119,7 @@ def line(key: ContextKey, key_id: str, secret_hash: str) -> str:
         identity.UNKNOWN_TIME,
         prefix=key.spec.prefix,
         requests_per_second=key.spec.limits.requests_per_second,
-        storage_bytes=None if storage is None else int(parse_quantity(storage)),  # type: ignore[no-untyped-call]
+        storage_bytes=None if storage is None else parse_bytes(str(storage)),
     )
     return json.dumps(msgspec.to_builtins(stored))
 

@@ -22,7 +22,7 @@ from context_node.http.requests import (
 from context_node.http.responses import MethodNotAllowed, json_response
 from context_node.http.schema.compactions import CompactionsQuery
 from context_node.http.schema.formatted import check_format
-from context_node.security.api_keys import Scope
+from context_node.security.key_format import Scope
 
 POLL_S = 0.1
 """Interval at which a waiting request checks that its client is still connected."""

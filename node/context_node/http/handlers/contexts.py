@@ -51,7 +51,7 @@ from context_node.http.schema.responses import (
     PolicyResponse,
     RestoreResponse,
 )
-from context_node.security.api_keys import Identity, Scope
+from context_node.security.key_format import Identity, Scope
 from context_node.service.models import about_model
 from context_node.service.writes import GENERATED_ID_BYTES
 

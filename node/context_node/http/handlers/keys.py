@@ -9,7 +9,7 @@ from context_node.http.requests import IDENTITY, read_query
 from context_node.http.responses import json_response
 from context_node.http.schema.keys import KeyErrors, KeyResponse, KeysResponse, KeyUsage
 from context_node.http.schema.queries import NoQuery
-from context_node.security.api_keys import Identity, Scope
+from context_node.security.key_format import Identity, Scope
 
 
 async def get_own(request: web.Request) -> web.Response:

@@ -37,7 +37,7 @@ from context_node.http.schema.queries import (
     TailQuery,
     local_version,
 )
-from context_node.security.api_keys import Scope
+from context_node.security.key_format import Scope
 
 logger = logging.getLogger("contextstore.http")
 _APPEND = msgspec.json.Decoder(AppendBody)

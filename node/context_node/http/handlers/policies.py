@@ -36,7 +36,7 @@ from context_node.http.schema.responses import (
     PolicyPreviewResponse,
     PolicyTrialResponse,
 )
-from context_node.security.api_keys import Scope
+from context_node.security.key_format import Scope
 
 _POLICY = msgspec.json.Decoder(NamedPolicyBody)
 _PREVIEW = msgspec.json.Decoder(PolicyPreviewBody)

@@ -38,7 +38,7 @@ from context_node.http.schema.formatted import check_format, message_as
 from context_node.http.schema.queries import NoQuery, StreamQuery
 from context_node.http.schema.responses import TicketResponse
 from context_node.http.tickets import EventIds, Ticket, seq_in
-from context_node.security.api_keys import Scope
+from context_node.security.key_format import Scope
 from context_node.service.service import Service
 from context_node.service.streams.streams import FrameSource
 

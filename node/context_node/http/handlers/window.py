@@ -26,7 +26,7 @@ from context_node.http.schema.bodies import CompactBody
 from context_node.http.schema.formatted import check_format
 from context_node.http.schema.queries import NoQuery, WindowQuery, local_version
 from context_node.http.schema.responses import DryRunResponse
-from context_node.security.api_keys import Scope
+from context_node.security.key_format import Scope
 
 _COMPACT = msgspec.json.Decoder(CompactBody)
 _ENCODE = msgspec.json.Encoder().encode

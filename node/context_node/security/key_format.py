@@ -1,0 +1,93 @@
+"""The form of an API key and of its line in the key file, which the operator writes too."""
+
+import hashlib
+import re
+from dataclasses import dataclass
+from enum import StrEnum
+
+import msgspec
+
+# The characters of context ids. The last one is a separator, or `acme` would contain `acme2`.
+PREFIX = re.compile(r"[A-Za-z0-9._:~@-]{0,127}[._:~@-]")
+REQUESTS_PER_SECOND_MIN, REQUESTS_PER_SECOND_MAX = 0.01, 1_000_000
+
+
+class Scope(StrEnum):
+    """A permission of a key. No scope includes another: a key lists every scope that it has."""
+
+    READ = "read"
+    WRITE = "write"
+    ADMIN = "admin"
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """The sender of a request: the id of its key (safe to log), and what `StoredKey` allows."""
+
+    key_id: str
+    name: str
+    scopes: frozenset[Scope]
+    prefix: str = ""
+    requests_per_second: float | None = None
+    storage_bytes: int | None = None
+
+    @property
+    def is_restricted(self) -> bool:
+        """Whether it has a prefix or a limit."""
+        return bool(self.prefix or self.requests_per_second or self.storage_bytes)
+
+
+class StoredKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """One line of the key file.
+
+    `hash` is `sha256:` and the hex digest of the secret's text. `created` and `revoked` are RFC
+    3339 in UTC. A revoked key stays in the file, so that lists still show its name.
+
+    Raises `ValueError` for an invalid prefix or limit, and for a prefix with the scope `admin`.
+    """
+
+    id: str
+    name: str
+    scopes: tuple[Scope, ...]
+    hash: str
+    created: str
+    revoked: str | None = None
+    prefix: str = ""
+    """The key can use only the contexts whose ids begin with it. Empty: all."""
+    requests_per_second: float | None = None
+    """The key's rate limit. None: unlimited."""
+    storage_bytes: int | None = None
+    """The size of all contexts with `prefix` from which the key can add no data. None:
+    unlimited."""
+
+    def __post_init__(self) -> None:
+        if self.prefix and not PREFIX.fullmatch(self.prefix):
+            raise ValueError(
+                "the prefix must have at most 128 characters of A-Z a-z 0-9 . _ : ~ @ - and end"
+                " with one of . _ : ~ @ - (use `acme:`, because `acme` would include `acme2`)"
+            )
+        if self.prefix and Scope.ADMIN in self.scopes:
+            raise ValueError("a key with a prefix cannot have the scope admin")
+        low, high = REQUESTS_PER_SECOND_MIN, REQUESTS_PER_SECOND_MAX
+        if self.requests_per_second is not None and not low <= self.requests_per_second <= high:
+            raise ValueError(f"requests_per_second must be from {low} to {high}")
+        if self.storage_bytes is not None and not 0 < self.storage_bytes < 2**63:
+            raise ValueError("storage_bytes must be positive and below 2^63")
+
+    @property
+    def active(self) -> bool:
+        return self.revoked is None
+
+    @property
+    def identity(self) -> Identity:
+        limits = self.requests_per_second, self.storage_bytes
+        return Identity(self.id, self.name, frozenset(self.scopes), self.prefix, *limits)
+
+
+def plain_key(key_id: str, secret: str) -> str:
+    """A key as clients send it."""
+    return f"cs_{key_id}_{secret}"
+
+
+def hashed(secret: str) -> str:
+    return "sha256:" + hashlib.sha256(secret.encode()).hexdigest()
