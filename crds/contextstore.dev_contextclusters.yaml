@@ -28,8 +28,10 @@ spec:
         - {name: Shards, type: string, jsonPath: .status.shards.summary, description: Complete shards of all.}
         - {name: Operation, type: string, jsonPath: .status.operation.type, description: Current operation.}
         - {name: Version, type: string, jsonPath: .status.version, description: Version of the nodes.}
+        - {name: Last backup, type: date, jsonPath: .status.backup.lastSuccessAt, description: Start of the newest complete backup.}
         - {name: Reason, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].reason'}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
+        - {name: Last failed backup, type: date, jsonPath: .status.backup.lastFailureAt, priority: 1}
         - {name: Message, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].message', priority: 1}
       schema:
         openAPIV3Schema:
@@ -53,6 +55,8 @@ spec:
                 == (has(oldSelf.spec.storage.storageClassName) ? oldSelf.spec.storage.storageClassName : '')
                 || !has(oldSelf.status.storage) || oldSelf.status.storage.bound < oldSelf.spec.replicas
               message: storage.storageClassName cannot be changed once every pod has a volume; restore a backup into a new cluster
+            - rule: "!has(self.spec.bootstrap) || has(oldSelf.spec.bootstrap) || (has(oldSelf.status) && has(oldSelf.status.restore))"
+              message: bootstrap cannot be added to an existing cluster, because a restore needs an empty one; create a new cluster with it
           properties:
             apiVersion: {type: string}
             kind: {type: string}
@@ -87,7 +91,7 @@ spec:
                       maximum: 1024
                       x-kubernetes-validations:
                         - rule: self == oldSelf
-                          message: shards.count cannot be changed, because it determines the shard of every context; create a new cluster, then export and import
+                          message: shards.count cannot be changed, because it determines the shard of every context; restore a backup into a new cluster
                     replicationFactor:
                       description: Number of replicas of each shard, odd. The default is 1 until the cluster has three nodes, and 3 from then on. Scaling never lowers it.
                       type: integer
@@ -193,6 +197,101 @@ spec:
                   x-kubernetes-validations:
                     - rule: "!has(self.tailKeep) || has(self.postgres)"
                       message: archive.tailKeep needs archive.postgres
+                backup:
+                  description: Backups, on a schedule and for each ContextBackup. A change restarts no node.
+                  type: object
+                  required: [destination]
+                  properties:
+                    destination: &destination
+                      description: Where the backups are.
+                      type: object
+                      x-kubernetes-validations:
+                        - rule: has(self.url) != has(self.persistentVolumeClaim)
+                          message: destination needs either url or persistentVolumeClaim
+                        - rule: "!has(self.endpoint) || (has(self.url) && !self.url.startsWith('gs:'))"
+                          message: destination.endpoint needs a url with s3:// or az://
+                      properties:
+                        url:
+                          description: "`s3://BUCKET/PATH`, `gs://BUCKET/PATH` or `az://CONTAINER/PATH`. The bucket must exist."
+                          type: string
+                          maxLength: 512
+                          pattern: '^(s3|gs|az)://[^/@\s]+(/\S*)?$'
+                        persistentVolumeClaim:
+                          description: A volume in the cluster's namespace, as an alternative to `url`.
+                          type: object
+                          required: [claimName]
+                          properties:
+                            claimName: {type: string, minLength: 1, maxLength: 253, description: Name of the claim.}
+                            path: {type: string, maxLength: 253, pattern: '^[A-Za-z0-9_-][A-Za-z0-9._-]*(/[A-Za-z0-9_-][A-Za-z0-9._-]*)*$', description: Folder on the volume; by default its root.}
+                        endpoint: {type: string, maxLength: 512, pattern: '^https?://\S+$', description: "URL of a server other than the cloud's own, such as MinIO."}
+                        region: {type: string, minLength: 1, maxLength: 64, description: Region of an S3 bucket.}
+                        credentialsSecretRef:
+                          description: >-
+                            Secret whose entries become environment variables: `AWS_ACCESS_KEY_ID` and
+                            `AWS_SECRET_ACCESS_KEY`; `GOOGLE_SERVICE_ACCOUNT_KEY`; or
+                            `AZURE_STORAGE_ACCOUNT_NAME` and `AZURE_STORAGE_ACCOUNT_KEY`.
+                          type: object
+                          required: [name]
+                          properties:
+                            name: {type: string, minLength: 1, maxLength: 253}
+                        caSecretRef:
+                          description: Secret with the private authority of `endpoint`.
+                          type: object
+                          required: [name]
+                          properties:
+                            name: {type: string, minLength: 1, maxLength: 253}
+                            key: {type: string, default: ca.crt, minLength: 1, maxLength: 253, description: Entry of the Secret with the PEM text.}
+                        serviceAccountName: {type: string, minLength: 1, maxLength: 253, description: "ServiceAccount of the Jobs, for workload identity; by default that of the nodes."}
+                        podLabels: {type: object, additionalProperties: {type: string}, description: 'Additional labels of the Jobs'' pods, such as `azure.workload.identity/use: "true"`.'}
+                    schedule:
+                      description: Times as for a CronJob, such as `0 3 * * *` or `@hourly`. Without it, backups are made only for ContextBackups.
+                      type: string
+                      maxLength: 128
+                      x-kubernetes-validations:
+                        - rule: "self.matches('^(@[a-z]+( [0-9hms]+)?|[0-9A-Za-z*?,/-]+( +[0-9A-Za-z*?,/-]+){4})$')"
+                          message: backup.schedule must have five fields, from minute to weekday, such as "0 3 * * *"
+                    timeZone: {type: string, default: Etc/UTC, minLength: 1, maxLength: 64, description: "Time zone of the schedule, such as Europe/Berlin."}
+                    suspend: {type: boolean, default: false, description: "If true, the schedule starts no backups."}
+                    retention:
+                      description: Which of a cluster's backups stay in the destination after each new one; with both fields, those that either keeps. By default all stay.
+                      type: object
+                      properties:
+                        keepLast: {type: integer, format: int32, minimum: 1, maximum: 100000, description: Number of the newest backups that stay.}
+                        keepFor: {type: string, pattern: '^[1-9][0-9]{0,5}[mhd]$', description: "Age up to which backups stay, such as 12h or 30d. The newest always stays."}
+                    timeout:
+                      description: Time after which a backup fails, such as 30m.
+                      type: string
+                      default: 6h
+                      pattern: '^[1-9][0-9]{0,4}[hms]$'
+                    resources: &job_resources
+                      description: Resources of the Job's container. By default it requests 100m and 256Mi.
+                      type: object
+                      properties:
+                        requests: {type: object, additionalProperties: {x-kubernetes-int-or-string: true}, description: Reserved resources.}
+                        limits: {type: object, additionalProperties: {x-kubernetes-int-or-string: true}, description: Maximum resources.}
+                bootstrap:
+                  description: The first data of the cluster. It cannot be added later, and is ignored on kept volumes.
+                  type: object
+                  required: [fromBackup]
+                  properties:
+                    fromBackup:
+                      description: A backup to restore, once. Until then the cluster is not Ready and its Service has no pods. The numbers of nodes and shards may differ.
+                      type: object
+                      x-kubernetes-validations:
+                        - rule: has(self.backupRef) != has(self.destination)
+                          message: bootstrap.fromBackup needs either backupRef or destination
+                        - rule: "!has(self.name) || has(self.destination)"
+                          message: bootstrap.fromBackup.name needs destination; for a ContextBackup, use backupRef.name
+                      properties:
+                        backupRef:
+                          description: A ContextBackup in the cluster's namespace.
+                          type: object
+                          required: [name]
+                          properties:
+                            name: {type: string, minLength: 1, maxLength: 253}
+                        destination: *destination
+                        name: {type: string, maxLength: 256, pattern: '^[A-Za-z0-9][A-Za-z0-9._-]*$', description: Name of a backup in `destination`; by default the newest.}
+                        resources: *job_resources
                 auth:
                   description: API keys. Those of all fields and of ContextKeys add up.
                   type: object
@@ -613,10 +712,28 @@ spec:
                   type: object
                   nullable: true
                   properties:
-                    type: {type: string, description: "Bootstrap, ScaleUp, ScaleDown, Rebalance, RollingUpdate, Replace or Repair."}
+                    type: {type: string, description: "Bootstrap, Restore, ScaleUp, ScaleDown, Rebalance, RollingUpdate, Replace or Repair."}
                     target: {type: string, description: Affected pods.}
                     step: {type: string, description: "Last step, or what the operator waits for."}
                     startedAt: {type: string, format: date-time, description: Start time.}
+                backup:
+                  description: The last backups.
+                  type: object
+                  properties:
+                    lastSuccessAt: {type: string, format: date-time, description: Start of the newest complete backup.}
+                    lastSuccessName: {type: string, description: Its name in the destination.}
+                    lastFailureAt: {type: string, format: date-time, description: End of the last backup that failed.}
+                    lastFailure: {type: string, description: Its ContextBackup and the cause.}
+                restore:
+                  description: The restore of `bootstrap.fromBackup`.
+                  type: object
+                  properties:
+                    phase: {type: string, enum: [Pending, Running, Completed, Failed, Skipped], description: Skipped means that kept volumes held a cluster.}
+                    message: {type: string, description: "The state as a sentence, with the cause of a failure."}
+                    backupName: {type: string, description: Name of the restored backup.}
+                    contexts: {type: integer, format: int64, description: Number of restored contexts.}
+                    messages: {type: integer, format: int64, description: Number of restored messages.}
+                    finishedAt: {type: string, format: date-time, description: End time.}
                 rebalance:
                   description: Moves of replicas.
                   type: object
@@ -634,7 +751,7 @@ spec:
                 conditions:
                   description: >-
                     Ready, Available, Progressing, Degraded, Stalled, SurvivesMachineLoss, Rebalancing, ScaleAllowed,
-                    ArchiveHealthy, StorageResized, UpgradeFinalized and Paused. All are present from the first reconcile on.
+                    ArchiveHealthy, BackupHealthy, StorageResized, UpgradeFinalized and Paused. All are present from the first reconcile on.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]

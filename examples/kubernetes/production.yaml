@@ -1,12 +1,12 @@
-# TLS, a machine for each node, limited access, alerts and a dashboard. Add the archive of
-# postgres.yaml to survive the loss of all volumes. docs/operating/sizing.md calculates the sizes.
+# TLS, a machine for each node, limited access, alerts and a dashboard. Add the backups of
+# backups.yaml to survive the loss of all volumes. docs/operating/sizing.md calculates the sizes.
 apiVersion: contextstore.dev/v1alpha1
 kind: ContextCluster
 metadata:
   name: production
 spec:
   replicas: 3
-  shards: {count: 32}  # cannot change later
+  shards: {count: 32}  # only a restore changes it
   storage: {size: 50Gi}
   resources:
     requests: {cpu: "1", memory: 1Gi}

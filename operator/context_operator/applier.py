@@ -15,7 +15,15 @@ from context_operator.kube_client import KubeClient, KubeError
 from context_operator.planning.observed import Observed
 from context_operator.planning.plan import may_lose
 from context_operator.pull_secrets import read_copy
-from context_operator.resources import access, dashboard, monitors, names, services, statefulset
+from context_operator.resources import (
+    access,
+    backup_jobs,
+    dashboard,
+    monitors,
+    names,
+    services,
+    statefulset,
+)
 from context_operator.resources.spec import Cluster, Object
 from context_operator.stalls import Passing
 
@@ -89,12 +97,15 @@ class Applier:
         wished: list[tuple[bool, Object]] = [
             (True, services.service_account(cluster)),
             (True, services.peers(cluster)),
-            (True, services.client(cluster)),
+            (True, services.client(cluster, is_restoring=observed.is_restoring)),
             (spec.network_policy.enabled, access.network_policy(cluster, self._operator_namespace)),
             (spec.monitoring.pod_monitor, monitors.pod_monitor(cluster, has_tls_pods=has_tls)),
             (spec.monitoring.prometheus_rule, monitors.rules(cluster)),
             (spec.monitoring.grafana_dashboard, dashboard.config_map(cluster)),
         ]
+        is_scheduled = spec.backup is not None and spec.backup.schedule is not None
+        schedule = backup_jobs.schedule(cluster, image, assigns_user=self._assigns_user)
+        wished.append((is_scheduled, schedule))
         if stateful_set is not None and observed.set_replicas is not None:
             wished.append(
                 (True, self._stateful_set(cluster, observed.set_replicas, image, stateful_set))

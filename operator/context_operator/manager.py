@@ -14,6 +14,7 @@ import msgspec
 from prometheus_client import CollectorRegistry, Counter, Gauge
 
 from context_node.backoff import Backoff
+from context_operator.backups.records import Records
 from context_operator.credentials import context_keys
 from context_operator.kube_client import KubeError
 from context_operator.policies import unseen_status
@@ -189,6 +190,8 @@ class Manager:
                     self._environment.kube, namespace, self._loops, self._environment.now()
                 )
                 await self._report_orphans(namespace)
+                records = Records(self._environment.kube, self._environment.now)
+                await records.report_orphans(namespace, self._loops)
             except KubeError as problem:
                 # The namespace may be gone, or the API server down. A restart would not help.
                 logger.warning(

@@ -90,7 +90,7 @@ class PolicyKeeper:
 
     async def _report_silence(self, policies: list[ContextPolicy]) -> None:
         """Say that the nodes have not seen a policy yet. Others keep their last status."""
-        sentence = f"No node of {self._cluster} responds yet; see the status of the ContextCluster."
+        sentence = f"{self._cluster} does not serve yet; see the status of the ContextCluster."
         for policy in policies:
             accepted = (policy.status.get("conditions") or [{"status": "Unknown"}])[0]
             if accepted["status"] == "Unknown":

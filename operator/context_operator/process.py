@@ -111,7 +111,7 @@ def operator(
     port: int,
     log_level: str,
 ) -> None:
-    """Manage ContextClusters, their policies and their keys on Kubernetes.
+    """Manage ContextClusters, and the resources that refer to them, on Kubernetes.
 
     Runs in a pod with the chart's service account, or anywhere with a kubeconfig.
     """

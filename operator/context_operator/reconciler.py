@@ -13,6 +13,8 @@ from dataclasses import dataclass, replace
 from context_node.admin.client import AdminError
 from context_operator import pull_secrets, volumes
 from context_operator.applier import Applier, Foreign, keep_owner
+from context_operator.backups.keeper import BackupKeeper
+from context_operator.backups.restorer import Restorer
 from context_operator.credentials.context_keys import Delivery, report_delay
 from context_operator.credentials.entries import Unusable
 from context_operator.credentials.keeper import CredentialKeeper, Kept, Known
@@ -51,6 +53,9 @@ logger = logging.getLogger("contextstore.operator")
 AGAIN_S, BUSY_S, IDLE_S = 0.3, 1.5, 15.0
 """Pause until the next reconcile: after a step, while something is pending, and with nothing to do.
 Events end the pause."""
+
+JOB_S = 3.0
+"""Pause while a backup or a restore runs. Jobs are not watched, for the same reason as pods."""
 
 
 @dataclass(slots=True)
@@ -101,6 +106,8 @@ class ClusterReconciler:
             self._kube, now, self._applier.apply, environment.crash
         )
         self._policies = PolicyKeeper(self._kube, namespace, name, clock, now)
+        self._backups = BackupKeeper(self._kube, now, assigns_user=environment.assigns_user)
+        self._restorer = Restorer(self._kube, now, assigns_user=environment.assigns_user)
         self._executor = Executor(self._kube, self._applier, clock, now, environment.crash)
         self._probe = MachineProbe(self._kube)
         self._reporter = Reporter(self._kube, clock, now)
@@ -176,7 +183,8 @@ class ClusterReconciler:
                 level = upgrade.level_due(cluster, desired, observed, self._environment.now())
                 if level is not None and admin is not None:
                     await admin.raise_level(level)
-                await self._policies.keep(cluster, admin)
+                # The policies of a backup come first.
+                await self._policies.keep(cluster, None if observed.is_restoring else admin)
             except AdminError as problem:
                 logger.info(
                     "%s/%s: not done: %s",
@@ -191,6 +199,12 @@ class ClusterReconciler:
                 errors.append(str(problem))
             except KubeError as problem:
                 errors.append(self._refused(problem))
+        try:
+            if kept is not None:
+                outcome = await self._restorer.keep(cluster, known, observed, outcome)
+            outcome = replace(outcome, backups=await self._backups.keep(cluster, observed, image))
+        except KubeError as problem:
+            errors.append(self._refused(problem))
         lack = find_shortfall(observed)
         lacking = "" if lack is None else "silence" if lack.reason in SILENCE else lack.reason
         outcome = replace(
@@ -224,6 +238,7 @@ class ClusterReconciler:
                 return found or known, None, []
             known = await self._identity(cluster, stateful_set, pods)
             await self._pin_image(cluster, known)
+            known = await self._restorer.record_wish(cluster, known)
             has_begun = (known.get("data") or {}).get(names.BOOTSTRAPPED) == "true"
             kept = await self._credentials.keep(
                 cluster, has_begun=has_begun, is_plain=serves_plain(stateful_set, pods)
@@ -439,4 +454,9 @@ def _pause(outcome: ReconcileOutcome, *, is_lacking: bool) -> float:
     if not is_quiesced:
         return AGAIN_S
     is_busy = is_lacking or outcome.credentials or outcome.decision.operation
-    return BUSY_S if is_busy or outcome.decision.sentence else IDLE_S
+    if is_busy or outcome.decision.sentence:
+        return BUSY_S
+    has_job = (outcome.backups is not None and outcome.backups.is_busy) or (
+        (outcome.restore or {}).get("phase") in ("Pending", "Running")
+    )
+    return JOB_S if has_job else IDLE_S

@@ -21,7 +21,7 @@ from context_operator.planning.steps import (
     RemoveNodes,
 )
 from context_operator.resources import names
-from context_operator.resources.spec import GROUP, VERSION, Cluster, Object
+from context_operator.resources.spec import GROUP, VERSION, Cluster, Meta, Object
 
 logger = logging.getLogger("contextstore.operator")
 
@@ -58,10 +58,10 @@ class Reporter:
         }
         if changes.get("operation", "") is None and "operation" not in cluster.status:
             del changes["operation"]
-        if "endpoints" in changes:
-            # A merge patch removes only the fields that it sets to null.
-            gone = dict.fromkeys(cluster.status.get("endpoints") or {})
-            changes["endpoints"] = {**gone, **status["endpoints"]}
+        for name, value in changes.items():
+            if isinstance(value, dict):
+                # A merge patch removes only the fields that it sets to null.
+                changes[name] = {**dict.fromkeys(cluster.status.get(name) or {}), **value}
         if changes:
             await self._kube.patch(
                 "ContextCluster", meta.namespace, meta.name, {"status": changes}, "status"
@@ -73,6 +73,7 @@ class Reporter:
         await self._report_majority(cluster, before, status["conditions"])
         await self._report_step(cluster, outcome.decision)
         await self._report_rejection(cluster, outcome.decision)
+        await self._report_backups(cluster, status)
         if (event := self._archive.event(before, status["conditions"])) is not None:
             await self.event(cluster, *event)
         if (event := upgrade.event(cluster.status, status)) is not None:
@@ -115,6 +116,12 @@ class Reporter:
         if new and not old:
             await self.event(cluster, "Warning", machine_status.MAJORITY, new[0])
 
+    async def _report_backups(self, cluster: Cluster, status: Object) -> None:
+        """A warning for each failed backup."""
+        before, after = cluster.status.get("backup") or {}, status.get("backup") or {}
+        if after.get("lastFailure") not in (None, before.get("lastFailure")):
+            await self.event(cluster, "Warning", "BackupFailed", after["lastFailure"])
+
     async def _report_step(self, cluster: Cluster, decision: Decision) -> None:
         """An event when a pod, volume or member is removed, and for a repair."""
         is_removal = isinstance(decision.step, DeletePod | DeleteVolume | RemoveNodes)
@@ -134,20 +141,30 @@ class Reporter:
 
     async def event(self, cluster: Cluster, kind: str, reason: str, sentence: str) -> None:
         """Create an event of the resource and log it. `kind` is Normal or Warning."""
-        logger.info(
-            "%s/%s: %s: %s",
-            cluster.metadata.namespace,
-            cluster.metadata.name,
-            reason,
-            sentence,
-            extra={"event": "kubernetes_event"},
+        about = "ContextCluster", cluster.metadata
+        await create_event(self._kube, about, kind, reason, sentence, self._now())
+
+
+async def create_event(
+    kube: KubeClient, about: tuple[str, Meta], kind: str, reason: str, sentence: str, now: str
+) -> None:
+    """Create an event of one of our resources and log it. `about` is the resource's kind and
+    metadata; `kind` is Normal or Warning."""
+    meta = about[1]
+    logger.info(
+        "%s/%s: %s: %s",
+        meta.namespace,
+        meta.name,
+        reason,
+        sentence,
+        extra={"event": "kubernetes_event"},
+    )
+    try:
+        await kube.create(_event(about, kind, reason, sentence, now))
+    except KubeError as problem:
+        logger.warning(
+            "an event was not created: %s", problem, extra={"event": "kubernetes_event_failed"}
         )
-        try:
-            await self._kube.create(_event(cluster, kind, reason, sentence, self._now()))
-        except KubeError as problem:
-            logger.warning(
-                "an event was not created: %s", problem, extra={"event": "kubernetes_event_failed"}
-            )
 
 
 def _headlines(conditions: list[Object]) -> list[tuple[str, str, str]]:
@@ -164,15 +181,15 @@ def _headlines(conditions: list[Object]) -> list[tuple[str, str, str]]:
     return [("Normal", "Ready" if ready["status"] == "True" else ready["reason"], ready["message"])]
 
 
-def _event(cluster: Cluster, kind: str, reason: str, sentence: str, now: str) -> Object:
-    meta = cluster.metadata
+def _event(about: tuple[str, Meta], kind: str, reason: str, sentence: str, now: str) -> Object:
+    resource, meta = about
     return {
         "apiVersion": "v1",
         "kind": "Event",
         "metadata": {"name": f"{meta.name}.{secrets.token_hex(8)}", "namespace": meta.namespace},
         "involvedObject": {
             "apiVersion": f"{GROUP}/{VERSION}",
-            "kind": "ContextCluster",
+            "kind": resource,
             "name": meta.name,
             "namespace": meta.namespace,
             "uid": meta.uid,

@@ -42,6 +42,10 @@ def build_registry(manager: Manager) -> kopf.OperatorRegistry:
     async def policy_changed(*, namespace: str | None, spec: Any, **_: Any) -> None:
         manager.wake_for_policy(namespace or "", (spec.get("clusterRef") or {}).get("name", ""))
 
+    @kopf.on.event(GROUP, VERSION, "contextbackups", registry=registry)
+    async def backup_changed(*, namespace: str | None, spec: Any, **_: Any) -> None:
+        manager.wake_known(namespace or "", (spec.get("clusterRef") or {}).get("name", ""))
+
     # Pods are not watched. kopf filters by labels itself, so it would read every pod of the
     # Kubernetes cluster (46 KB of memory each) and all their changes. The status of the StatefulSet
     # changes whenever one of its pods appears, disappears or becomes ready.

@@ -53,7 +53,7 @@ def test_a_cluster_can_be_created_and_changed_and_always_has_all_conditions(run:
         await operator.reconcile()
         assert {one["type"] for one in operator.status["conditions"]} == {
             "Ready", "Available", "Progressing", "Degraded", "Rebalancing", "ScaleAllowed",
-            "ArchiveHealthy", "StorageResized", "Paused", "Stalled",
+            "ArchiveHealthy", "BackupHealthy", "StorageResized", "Paused", "Stalled",
             "UpgradeFinalized", "SurvivesMachineLoss",
         }  # fmt: skip
         assert operator.status["operation"]["type"] == "Bootstrap"

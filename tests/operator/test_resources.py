@@ -367,6 +367,7 @@ def test_conditions_exist_from_the_first_reconcile_on_and_keep_their_times() -> 
         "Rebalancing",
         "ScaleAllowed",
         "ArchiveHealthy",
+        "BackupHealthy",
         "Stalled",
         "StorageResized",
         "UpgradeFinalized",

@@ -14,11 +14,11 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [contextstore.dev]
-    resources: [contextclusters, contextclusters/scale, contextkeys, contextpolicies]
+    resources: [contextbackups, contextclusters, contextclusters/scale, contextkeys, contextpolicies]
     verbs: {{ toJson $allowed }}
 {{- if eq $role "view" }}
   - apiGroups: [contextstore.dev]
-    resources: [contextclusters/status, contextkeys/status, contextpolicies/status]
+    resources: [contextbackups/status, contextclusters/status, contextkeys/status, contextpolicies/status]
     verbs: [get]
 {{- end }}
 {{- end }}

@@ -222,6 +222,11 @@ class CredentialKeeper:
             lines = await read_keys(self._kube, cluster, has_begun=has_begun, news=news)
         except Unusable as problem:
             lines, errors = previous_keys(cluster, before, operator_key), [str(problem)]
+        try:
+            if cluster.spec.backup or cluster.spec.bootstrap.from_backup:
+                await self._apply(identity.backup_key(cluster, operator_key))
+        except Foreign as problem:
+            errors.append(str(problem))
         lines += await self.context_keys.lines(cluster, operator_key, before)
         await self._apply(identity.keys(cluster, identity.with_operator(lines, operator_key)))
         return errors

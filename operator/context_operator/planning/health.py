@@ -109,6 +109,8 @@ def pending(
     # The operator may balance a finished cluster at any time.
     if decision.operation and not (settled and decision.operation == "Rebalance"):
         return Diagnosis(decision.operation, decision.sentence)
+    if observed.is_restoring:
+        return Diagnosis("Restore", (outcome.restore or {}).get("message", "Not restored yet."))
     if size != desired.replicas or any(pod.ordinal >= size for pod in observed.pods):
         count = wording.count(len(observed.pods), "pod")
         return Diagnosis("Scaling", decision.sentence or f"{count} instead of {desired.replicas}.")

@@ -92,6 +92,8 @@ class Observed:
     """Whether `machine_probe.py` has found one."""
     set_hash: str = ""
     """The restart hash that the StatefulSet gives new pods."""
+    is_restoring: bool = False
+    """Whether the restore of `spec.bootstrap.fromBackup` is not complete yet."""
 
 
 def build_desired(cluster: Cluster, image: str, replace: int | None) -> Desired:
@@ -142,6 +144,7 @@ def build_observed(
     return Observed(
         cluster_id=data.get("clusterId", ""),
         is_bootstrapped=data.get(names.BOOTSTRAPPED) == "true",
+        is_restoring=data.get(names.RESTORE) == names.RESTORE_PENDING,
         set_replicas=None if stateful_set is None else stateful_set["spec"].get("replicas", 1),
         pods=tuple(
             sorted(

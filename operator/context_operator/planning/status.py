@@ -58,6 +58,7 @@ def build_status(
                 ("Rebalancing", *_rebalancing(outcome)),
                 ("ScaleAllowed", *_scale_allowed(desired, observed, outcome)),
                 (archive_health.KIND, *archive_health.condition(cluster, observed)),
+                ("BackupHealthy", *_backup_healthy(outcome)),
                 ("StorageResized", *_storage_resized(outcome)),
                 (upgrade.KIND, *upgrade.condition(cluster, desired, observed, now)),
                 ("Paused", *_paused(desired)),
@@ -66,6 +67,10 @@ def build_status(
             now,
         ),
     }
+    if outcome.backups is not None:
+        status["backup"] = outcome.backups.fields or None
+    if outcome.restore is not None:
+        status["restore"] = outcome.restore or None
     if view is not None:
         members = [node for node in view.nodes if node.number in observed.ordinals]
         status["version"] = ", ".join(sorted({node.version for node in members if node.version}))
@@ -118,7 +123,7 @@ def _operation(
     before: Object = cluster.status.get("operation") or {}
     kind = decision.operation or ("Rebalance" if outcome.moves_left else "")
     if kind in ("", "Rebalance") and pending is not None:
-        kind = before.get("type", kind)
+        kind = pending.reason if pending.reason == "Restore" else before.get("type", kind)
     if not kind:
         return None
     return {
@@ -181,6 +186,8 @@ def _ready(
 def _available(
     cluster: Cluster, observed: Observed, outcome: ReconcileOutcome
 ) -> tuple[bool | None, str, str]:
+    if observed.is_restoring:
+        return False, "Restoring", "The Service has no pods until the restore is complete."
     lack = find_shortfall(observed)
     # Without the identity, nothing is known of the nodes.
     silent_s = outcome.lacking_s if observed.is_bootstrapped else outcome.error_s
@@ -207,6 +214,12 @@ def _storage_resized(outcome: ReconcileOutcome) -> tuple[bool | None, str, str]:
     if volumes.lack is not None:
         return False, *volumes.lack
     return True, "AsRequested", volumes.remark
+
+
+def _backup_healthy(outcome: ReconcileOutcome) -> tuple[bool | None, str, str]:
+    if (summary := outcome.backups) is None:
+        return None, "NotRead", "The backups were not checked; see the condition Ready."
+    return summary.is_healthy, summary.reason, summary.sentence
 
 
 def _paused(desired: Desired) -> tuple[bool, str, str]:

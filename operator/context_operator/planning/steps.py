@@ -6,6 +6,8 @@ Steps describe the goal. `reconciler.py` carries them out; `planning/plan.py` ch
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
+from context_operator.resources.spec import Object
+
 STALL_S = 60.0
 """Time after which a problem that Kubernetes keeps reporting needs a person. Before that, another
 object of the same deployment may still arrive, such as a Secret."""
@@ -119,6 +121,17 @@ class Diagnosis(NamedTuple):
     sentence: str
 
 
+class BackupSummary(NamedTuple):
+    """`status.backup`, and the status, reason and message of the condition BackupHealthy."""
+
+    fields: Object
+    is_healthy: bool | None
+    reason: str
+    sentence: str
+    is_busy: bool = False
+    """Whether a backup runs."""
+
+
 @dataclass(frozen=True, slots=True)
 class Cause:
     """Why a pod does not run. `said` are Kubernetes' words, `advice` is a sentence."""
@@ -187,6 +200,9 @@ class ReconcileOutcome:
     cause: Cause | None = None
     default_image: str = ""
     """The image for a spec that names none; empty if none was needed yet."""
+    backups: BackupSummary | None = None
+    restore: Object | None = None
+    """`status.restore`, empty without a restore. None, as for `backups`, if it was not read."""
     moves_left: int | None = None
     """Number of replicas that the planner still has to move for balance; None if it was not
     asked."""

@@ -21,7 +21,7 @@ def disruption_budget(cluster: Cluster, may_lose: int) -> Object:
 
 
 def network_policy(cluster: Cluster, operator_namespace: str | None) -> Object:
-    """NetworkPolicy NAME: clients and the operator reach the API, and only pods of the cluster
+    """NetworkPolicy NAME: clients, backups and the operator reach the API, and only the nodes
     reach the port between nodes.
 
     The operator's label is accepted only in `operator_namespace`, because pods elsewhere may have
@@ -32,6 +32,8 @@ def network_policy(cluster: Cluster, operator_namespace: str | None) -> Object:
     client_rule: Object = {"ports": [{"port": "http", "protocol": "TCP"}]}
     if spec.clients:
         client_rule["from"] = [*spec.clients, own]
+        if cluster.spec.backup or cluster.spec.bootstrap.from_backup:
+            client_rule["from"].append({"podSelector": {"matchLabels": names.job_selector(name)}})
         if operator_namespace is not None:
             home = {"kubernetes.io/metadata.name": operator_namespace}
             # One peer with both selectors: two peers would admit all pods of the namespace.

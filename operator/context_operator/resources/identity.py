@@ -5,6 +5,7 @@ the volumes may be: a later cluster of the same name uses them.
 """
 
 import hashlib
+import hmac
 import json
 import re
 from collections.abc import Sequence
@@ -16,6 +17,7 @@ from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 
 OPERATOR_KEY_ID = "operator"
+BACKUP_KEY_ID = "contextstore-backup"
 CLIENT_KEY_ID = "client"
 CONTEXT_KEY_ID = "ctxk"
 """The first part of the ids of ContextKeys."""
@@ -69,6 +71,22 @@ def secrets(cluster: Cluster, cluster_secret: str, operator_secret: str) -> Obje
 def operator_key(operator_secret: str) -> str:
     """The operator's API key."""
     return f"cs_{OPERATOR_KEY_ID}_{operator_secret}"
+
+
+def backup_key(cluster: Cluster, operator_key: str) -> Object:
+    """Secret NAME-job-key: the key of the Jobs that back up and restore."""
+    return {
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": names.metadata(cluster, names.backup_key(cluster.metadata.name)),
+        "stringData": {API_KEY_ENTRY: _backup_key(operator_key)},
+    }
+
+
+def _backup_key(operator_key: str) -> str:
+    """It follows from the operator's key, so the nodes accept it before the first Job needs it."""
+    secret = hmac.new(operator_key.encode(), BACKUP_KEY_ID.encode(), "sha256").hexdigest()
+    return f"cs_{BACKUP_KEY_ID}_{secret}"
 
 
 def api_key(
@@ -173,11 +191,12 @@ def client_lines(file: str) -> list[str]:
 
 
 def with_operator(lines: Sequence[str], operator_key: str) -> list[str]:
-    """The key file with the operator's key. It has the key twice: the second id depends on the
-    other lines, so a node that accepts it has read exactly this file."""
+    """The key file with the keys of backups and of the operator. It has the operator's twice: the
+    second id depends on the other lines, so a node that accepts it has read exactly this file."""
     probe = f"{OPERATOR_KEY_ID}-{short_hash(*lines)}"
     return [
         *lines,
+        key_line(BACKUP_KEY_ID, f"{_backup_key(operator_key)}=admin"),
         *(
             key_line(OPERATOR_KEY_ID, f"{_renamed(operator_key, one)}=read+write+admin")
             for one in (OPERATOR_KEY_ID, probe)
@@ -222,7 +241,9 @@ def key_lines(entries: dict[str, str]) -> list[str]:
                 ) from None
             lines.append(line)
     ids = [json.loads(line)["id"] for line in lines]
-    if twice := sorted({one for one in ids if ids.count(one) > 1 or one == OPERATOR_KEY_ID}):
+    if twice := sorted(
+        {one for one in ids if ids.count(one) > 1 or one in (OPERATOR_KEY_ID, BACKUP_KEY_ID)}
+    ):
         raise BadKeys(
             f"The key id {twice[0]} is used twice, or reserved for the operator; the id is the part"
             " between the underscores."

@@ -48,9 +48,18 @@ KUBECTL_RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
 ROTATE_SECRET = f"{GROUP}/rotateSecret"
 """Annotation of a cluster: a new value changes the secret with which its nodes authenticate each
 other. On the Secret: the last value that was handled."""
+SCHEDULED = f"{GROUP}/scheduled"
+"""Label of the CronJob's Jobs, and of the ContextBackups that replace them."""
+RESTORE_INTO, RESTORE_FROM = f"{GROUP}/restore-into", f"{GROUP}/restore-from"
+"""Annotations of the Job that restores: the uid of the cluster's identity, and a hash of the
+settings and Secrets that the Job was created with."""
+RESTORED = f"{GROUP}/restored"
+"""A label that no pod has. The clients' Service selects it until the restore is complete."""
 BOOTSTRAPPED = "bootstrapped"
 DEFAULT_IMAGE = "defaultImage"
 """Entry of the identity, and field of the status: the image for a spec that names none."""
+RESTORE, RESTORE_PENDING = "restore", "pending"
+"""Entry of the identity of a cluster from a backup: pending, and later the result as JSON."""
 
 
 def peers(cluster: str) -> str:
@@ -126,12 +135,31 @@ def compactor_keys(cluster: str) -> str:
 
 def cluster_secrets(cluster: Cluster) -> set[str]:
     """The Secrets with credentials that a cluster has or may get."""
-    own = (secrets, api_key, keys, compactor_keys)
+    own = (secrets, api_key, keys, compactor_keys, backup_key)
     of_tls = (tls, authority_key, issued, peer_tls, peer_authority_key)
     refs = (cluster.spec.auth.api_keys_secret_ref, cluster.spec.tls.secret_ref)
     return {name(cluster.metadata.name) for name in (*own, *of_tls)} | {
         ref.name for ref in refs if ref is not None
     }
+
+
+def backup_key(cluster: str) -> str:
+    """The Secret with the API key of the Jobs that back up and restore."""
+    return f"{cluster}-job-key"
+
+
+def backup_schedule(cluster: str) -> str:
+    """The CronJob."""
+    return f"{cluster}-backup"
+
+
+def backup_job(cluster: str, digest: str) -> str:
+    """The Job of the ContextBackup with this hash."""
+    return f"{cluster}-backup-{digest[:10]}"
+
+
+def restore_job(cluster: str) -> str:
+    return f"{cluster}-restore"
 
 
 def pull_secret(cluster: str, original: str) -> str:
@@ -177,6 +205,11 @@ def selector(cluster: str) -> dict[str, str]:
         "app.kubernetes.io/instance": cluster,
         "app.kubernetes.io/component": "node",
     }
+
+
+def job_selector(cluster: str) -> dict[str, str]:
+    """Labels that select the Jobs that back up and restore this cluster, and their pods."""
+    return {**selector(cluster), "app.kubernetes.io/component": "backup"}
 
 
 def labels(cluster: str) -> dict[str, str]:

@@ -31,14 +31,15 @@ def peers(cluster: Cluster) -> Object:
     }
 
 
-def client(cluster: Cluster) -> Object:
-    """Service NAME for clients, with all ready nodes."""
+def client(cluster: Cluster, *, is_restoring: bool = False) -> Object:
+    """Service NAME for clients, with all ready nodes; with none during a restore."""
     name, spec = cluster.metadata.name, cluster.spec.service
+    selector = {**names.selector(name), **({names.RESTORED: "true"} if is_restoring else {})}
     return {
         "apiVersion": "v1",
         "kind": "Service",
         "metadata": names.metadata(cluster, name, annotations=spec.annotations),
-        "spec": {"type": spec.type, "selector": names.selector(name), "ports": [HTTP]},
+        "spec": {"type": spec.type, "selector": selector, "ports": [HTTP]},
     }
 
 

@@ -42,6 +42,55 @@ class NameRef(_SpecPart, frozen=True, rename="camel", kw_only=True):
     name: str
 
 
+class CaRef(_SpecPart, frozen=True, rename="camel", kw_only=True):
+    name: str
+    key: str = "ca.crt"
+
+
+class ClaimFolder(_SpecPart, frozen=True, rename="camel", kw_only=True):
+    claim_name: str
+    path: str = ""
+
+
+class Destination(_SpecPart, frozen=True, rename="camel", kw_only=True, omit_defaults=True):
+    """Where backups are, and how a pod gets access to them."""
+
+    url: str | None = None
+    persistent_volume_claim: ClaimFolder | None = None
+    endpoint: str | None = None
+    region: str | None = None
+    credentials_secret_ref: NameRef | None = None
+    ca_secret_ref: CaRef | None = None
+    service_account_name: str | None = None
+    pod_labels: dict[str, str] = {}
+
+
+class Retention(_SpecPart, frozen=True, rename="camel", kw_only=True):
+    keep_last: int | None = None
+    keep_for: str | None = None
+
+
+class BackupSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
+    destination: Destination
+    schedule: str | None = None
+    time_zone: str = "Etc/UTC"
+    suspend: bool = False
+    retention: Retention = Retention()
+    timeout: str = "6h"
+    resources: Object | None = None
+
+
+class FromBackup(_SpecPart, frozen=True, rename="camel", kw_only=True):
+    backup_ref: NameRef | None = None
+    destination: Destination | None = None
+    name: str | None = None
+    resources: Object | None = None
+
+
+class Bootstrap(_SpecPart, frozen=True, rename="camel", kw_only=True):
+    from_backup: FromBackup | None = None
+
+
 class Auth(_SpecPart, frozen=True, rename="camel", kw_only=True):
     api_keys_secret_ref: NameRef | None = None
     generate_key: bool = True
@@ -166,6 +215,8 @@ class ClusterSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     image_pull_secrets: list[Object] = []
     storage: Storage = Storage()
     archive: ArchiveSpec = ArchiveSpec()
+    backup: BackupSpec | None = None
+    bootstrap: Bootstrap = Bootstrap()
     auth: Auth = Auth()
     tls: TlsSpec = TlsSpec()
     defaults: DefaultsSpec = DefaultsSpec()
@@ -214,6 +265,7 @@ class Meta(_SpecPart, frozen=True, rename="camel", kw_only=True):
     uid: str = ""
     generation: int = 0
     creation_timestamp: str = ""
+    labels: dict[str, str] = {}
     annotations: dict[str, str] = {}
 
 
@@ -222,6 +274,18 @@ class Cluster(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
     metadata: Meta
     spec: ClusterSpec
+    status: Object = {}
+
+
+class ContextBackupSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
+    cluster_ref: NameRef
+
+
+class Backup(_SpecPart, frozen=True, rename="camel", kw_only=True):
+    """A ContextBackup."""
+
+    metadata: Meta
+    spec: ContextBackupSpec
     status: Object = {}
 
 

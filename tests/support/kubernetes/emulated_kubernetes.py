@@ -40,7 +40,10 @@ PLURALS = {
     "statefulsets": "StatefulSet",
     "poddisruptionbudgets": "PodDisruptionBudget",
     "networkpolicies": "NetworkPolicy",
+    "jobs": "Job",
+    "cronjobs": "CronJob",
     "leases": "Lease",
+    "contextbackups": "ContextBackup",
     "contextclusters": "ContextCluster",
     "contextkeys": "ContextKey",
     "contextpolicies": "ContextPolicy",
@@ -116,7 +119,7 @@ class EmulatedKubernetes:
         return old
 
     def apply(self, body: Object) -> Object:
-        """As `put`, without the entries of `data` that only an earlier apply had."""
+        """As `put`, without the entries of `data` and the selector of an earlier apply."""
         body = with_data(body)
         key = body["kind"], body["metadata"]["namespace"], body["metadata"]["name"]
         entries = set(body.get("data") or ())
@@ -128,6 +131,8 @@ class EmulatedKubernetes:
             if old["volumeClaimTemplates"] != body["spec"]["volumeClaimTemplates"]:
                 raise ApiError(422, "updates to statefulset spec are forbidden")
             old["template"]["spec"] = {}  # fields that are no longer applied go
+        if key[0] == "Service" and key in self.objects:
+            self.objects[key]["spec"].pop("selector", None)
         return self.put(body)
 
     def record(self, about: Object, kind: str, reason: str, message: str) -> None:

@@ -1,0 +1,52 @@
+"""Reads the Jobs of backups and restores, and the objects that they need."""
+
+import json
+
+from context_operator.kube_client import KubeClient
+from context_operator.planning.job_state import Failed, JobState, job_state
+from context_operator.resources import identity
+from context_operator.resources.spec import Destination, Object
+
+POD_LABEL = "batch.kubernetes.io/controller-uid"
+
+
+def name_of(pod: Object) -> str:
+    """The name of a pod's Job."""
+    name: str = pod["metadata"]["labels"].get("batch.kubernetes.io/job-name", "")
+    return name
+
+
+async def read_state(kube: KubeClient, job: Object, now: str) -> JobState:
+    """The state of a Job. Ends the retries of one that has failed for good; its pods stay, with
+    their logs. Raises `KubeError`."""
+    meta = job["metadata"]
+    pods = await kube.list("Pod", meta["namespace"], {POD_LABEL: meta["uid"]})
+    state = job_state(job, pods, now)
+    if isinstance(state, Failed) and job["spec"]["backoffLimit"]:
+        await kube.patch("Job", meta["namespace"], meta["name"], {"spec": {"backoffLimit": 0}})
+    return state
+
+
+async def read_needs(kube: KubeClient, namespace: str, destination: Destination) -> tuple[str, str]:
+    """Read the objects that a destination names. Returns a sentence about a missing one, which
+    would keep a pod from starting, and a hash of their entries. Raises `KubeError`."""
+    secret, authority = destination.credentials_secret_ref, destination.ca_secret_ref
+    claim = destination.persistent_volume_claim
+    needs = [
+        ("credentialsSecretRef", "Secret", secret and secret.name, ""),
+        ("caSecretRef", "Secret", authority and authority.name, authority and authority.key),
+        ("serviceAccountName", "ServiceAccount", destination.service_account_name, ""),
+        ("persistentVolumeClaim", "PersistentVolumeClaim", claim and claim.claim_name, ""),
+    ]
+    contents = []
+    for field, kind, name, entry in needs:
+        if not name:
+            continue
+        found = await kube.get(kind, namespace, name)
+        if found is None:
+            return f"{kind} {name} of destination.{field} does not exist; create it.", ""
+        if entry and entry not in (found.get("data") or {}):
+            return f"{kind} {name} of destination.{field} has no entry {entry}; add it.", ""
+        # The uid keeps the hash from telling anything about the entries.
+        contents += [found["metadata"]["uid"], json.dumps(found.get("data"), sort_keys=True)]
+    return "", identity.short_hash(*contents)

@@ -1,0 +1,213 @@
+"""Runs the ContextBackups of one cluster, one at a time and oldest first.
+
+A Job is named after the uid of its ContextBackup, and recorded before it is deleted. So each backup
+runs once, wherever the operator stops.
+"""
+
+from collections.abc import Callable, Sequence
+
+import msgspec
+
+from context_operator.backups import jobs
+from context_operator.backups.records import Records
+from context_operator.kube_client import KubeClient, KubeError
+from context_operator.planning import backup_status, job_state
+from context_operator.planning.backup_status import COMPLETED, FAILED, PENDING, RUNNING, phase
+from context_operator.planning.observed import Observed
+from context_operator.planning.steps import BackupSummary
+from context_operator.resources import backup_jobs, identity, names
+from context_operator.resources.spec import GROUP, VERSION, Backup, Cluster, Object
+
+BLOCKED_S = 600.0
+"""Time after which a backup whose pod does not start fails, and lets the next one begin."""
+
+FAILED_KEPT, COMPLETED_KEPT = 3, 200
+"""Number of scheduled ContextBackups that stay in each of these phases."""
+
+
+class BackupKeeper:
+    """Keeps the backups of one cluster. `now` returns RFC 3339; `assigns_user` as in
+    `statefulset.Chosen`."""
+
+    def __init__(self, kube: KubeClient, now: Callable[[], str], *, assigns_user: bool) -> None:
+        self._kube, self._now, self._assigns_user = kube, now, assigns_user
+        self._records = Records(kube, now)
+
+    async def keep(self, cluster: Cluster, observed: Observed, image: str) -> BackupSummary:
+        """Follow the running backup, and start the next. A paused cluster starts none. Raises
+        `KubeError`."""
+        meta = cluster.metadata
+        backups = [
+            one
+            for one in await self._records.read(meta.namespace)
+            if one.spec.cluster_ref.name == meta.name
+        ]
+        found: list[Object] = []
+        if cluster.spec.backup is not None or not all(map(backup_status.has_ended, backups)):
+            found = await self._kube.list("Job", meta.namespace, names.job_selector(meta.name))
+        by_name = {job["metadata"]["name"]: job for job in found}
+        backups = [await self._follow(one, by_name, backups) for one in backups]
+        for at, backup in enumerate(backups):
+            if phase(backup) != PENDING:
+                continue
+            if wait := _wait(cluster, observed, backups[:at], backups):
+                backups[at] = await self._records.write(backup, PENDING, *wait)
+            else:
+                backups[at] = await self._start(cluster, observed, backup, image)
+        if not cluster.spec.paused:
+            await self._follow_schedule(cluster, found, backups)
+            await self._forget_surplus(backups)
+        own = [one for one in backups if one.status.get("clusterId") == observed.cluster_id]
+        summary = backup_status.summarize(cluster, own, observed)
+        return summary._replace(
+            is_busy=any(
+                phase(one) == RUNNING or backup_status.ready(one).get("reason") == "Queued"
+                for one in backups
+            )
+        )
+
+    async def _start(
+        self, cluster: Cluster, observed: Observed, backup: Backup, image: str
+    ) -> Backup:
+        wished, meta = cluster.spec.backup, backup.metadata
+        fields: Object = {"clusterId": observed.cluster_id}
+        if wished is None:
+            sentence = (
+                f"ContextCluster {cluster.metadata.name} has no spec.backup.destination. Add it,"
+                " and create another ContextBackup."
+            )
+            return await self._records.write(backup, FAILED, "NotConfigured", sentence, fields)
+        missing, _ = await jobs.read_needs(self._kube, meta.namespace, wished.destination)
+        if missing:
+            return await self._records.write(backup, FAILED, "CannotStart", missing, fields)
+        name = backup_status.stored_name(backup)
+        job_name = names.backup_job(cluster.metadata.name, identity.short_hash(meta.uid))
+        # A deleted ContextBackup leaves its pod running for a moment.
+        pods = await self._kube.list(
+            "Pod", meta.namespace, names.job_selector(cluster.metadata.name)
+        )
+        for pod in pods:
+            if job_state.is_working(pod, self._now()) and jobs.name_of(pod) != job_name:
+                sentence = f"Waiting for pod {pod['metadata']['name']} to end."
+                return await self._records.write(backup, PENDING, "Queued", sentence)
+        spec = backup_jobs.backup(cluster, wished, name, image, assigns_user=self._assigns_user)
+        owner = {
+            **names.owner(cluster),
+            "kind": "ContextBackup",
+            "name": meta.name,
+            "uid": meta.uid,
+        }
+        try:
+            await self._kube.create(backup_jobs.job(cluster, job_name, spec, owner))
+        except KubeError as problem:
+            if problem.status not in (400, 403, 422):
+                raise
+            sentence = f"Kubernetes refused the Job: {problem}"
+            return await self._records.write(backup, FAILED, "CannotStart", sentence, fields)
+        fields |= {
+            "backupName": name,
+            "destination": msgspec.to_builtins(wished.destination),
+            "job": job_name,
+            "startedAt": self._now(),
+        }
+        return await self._records.write(backup, RUNNING, RUNNING, _running(job_name), fields)
+
+    async def _follow(
+        self, backup: Backup, by_name: dict[str, Object], backups: Sequence[Backup]
+    ) -> Backup:
+        if phase(backup) != RUNNING:
+            return backup
+        write, name = self._records.write, backup.status["job"]
+        if name not in by_name:
+            return await write(backup, FAILED, "JobDeleted", f"Job {name} was deleted.")
+        match await jobs.read_state(self._kube, by_name[name], self._now()):
+            case job_state.Active(""):
+                return await write(backup, RUNNING, RUNNING, _running(name))
+            case job_state.Active(cause):
+                return await write(backup, RUNNING, "Retrying", f"An attempt failed: {cause}")
+            case job_state.Blocked(cause, waited_s) if waited_s < BLOCKED_S:
+                return await write(backup, RUNNING, "CannotStart", cause)
+            case job_state.Blocked(cause):
+                # The Job goes first: it must not start after the next one.
+                await self._kube.delete("Job", backup.metadata.namespace, name)
+                return await write(backup, FAILED, "CannotStart", cause)
+            case job_state.Failed(reason, cause):
+                return await write(backup, FAILED, reason, cause)
+            case job_state.Succeeded() as state:
+                return await self._complete(backup, state, backups)
+
+    async def _complete(
+        self, backup: Backup, state: job_state.Succeeded, backups: Sequence[Backup]
+    ) -> Backup:
+        reason, sentence = COMPLETED, f"Stored {backup_status.contents(state.result)}."
+        if state.prune_error:
+            reason = backup_status.PRUNE_FAILED
+            sentence += f" Older backups were not deleted: {state.prune_error}"
+        for one in backup_status.pruned(backups, state.removed):
+            await self._delete(one)
+        fields = backup_status.stored_fields(state.result)
+        backup = await self._records.write(backup, COMPLETED, reason, sentence, fields)
+        await self._kube.delete("Job", backup.metadata.namespace, backup.status["job"])
+        return backup
+
+    async def _follow_schedule(
+        self, cluster: Cluster, found: Sequence[Object], backups: Sequence[Backup]
+    ) -> None:
+        """Replace the CronJob's Job by a ContextBackup. It stays while an earlier scheduled backup
+        has not ended, so that the CronJob skips its next times."""
+        if any(_is_scheduled(one) and not backup_status.has_ended(one) for one in backups):
+            return
+        meta = cluster.metadata
+        due = next((job for job in found if names.SCHEDULED in job["metadata"]["labels"]), None)
+        if due is None:
+            return
+        labels = {"app.kubernetes.io/instance": meta.name, names.SCHEDULED: "true"}
+        name = due["metadata"]["name"]
+        # Without an owner: it must outlive the cluster, for `bootstrap.fromBackup`.
+        await self._kube.create(
+            {
+                "apiVersion": f"{GROUP}/{VERSION}",
+                "kind": "ContextBackup",
+                "metadata": {"name": name, "namespace": meta.namespace, "labels": labels},
+                "spec": {"clusterRef": {"name": meta.name}},
+            }
+        )
+        await self._kube.delete("Job", meta.namespace, name, due["metadata"]["uid"])
+
+    async def _forget_surplus(self, backups: Sequence[Backup]) -> None:
+        for ended, kept in ((FAILED, FAILED_KEPT), (COMPLETED, COMPLETED_KEPT)):
+            for one in [one for one in backups if _is_scheduled(one) and phase(one) == ended][
+                :-kept
+            ]:
+                await self._delete(one)
+
+    async def _delete(self, backup: Backup) -> None:
+        meta = backup.metadata
+        await self._kube.delete("ContextBackup", meta.namespace, meta.name, meta.uid)
+
+
+def _wait(
+    cluster: Cluster, observed: Observed, older: Sequence[Backup], backups: Sequence[Backup]
+) -> tuple[str, str] | None:
+    """Why a backup cannot start now, as a reason and a sentence."""
+    name = cluster.metadata.name
+    if running := [one.metadata.name for one in backups if phase(one) == RUNNING]:
+        return "Queued", f"Waiting for the backup {running[0]}."
+    if cluster.spec.paused:
+        return "ClusterPaused", f"spec.paused of {name} is true."
+    if observed.is_restoring:
+        # The backup would be partial, and the newest in its destination.
+        return "ClusterRestoring", f"{name} is not restored yet."
+    if observed.view is None or observed.view.shards_leaderless:
+        return "ClusterUnavailable", f"Waiting until every shard of {name} has a leader."
+    if waiting := [one.metadata.name for one in older if phase(one) == PENDING]:
+        return "Queued", f"Waiting for the backup {waiting[0]}."
+    return None
+
+
+def _is_scheduled(backup: Backup) -> bool:
+    return names.SCHEDULED in backup.metadata.labels
+
+
+def _running(job: str) -> str:
+    return f"See the progress with: kubectl logs --follow job/{job}"

@@ -1,0 +1,65 @@
+"""Reads ContextBackups, and writes their status and events."""
+
+from collections.abc import Callable, Container
+
+import msgspec
+
+from context_operator.applier import suppress_missing
+from context_operator.kube_client import KubeClient
+from context_operator.planning import backup_status
+from context_operator.planning.backup_status import FAILED, PENDING, PRUNE_FAILED, RUNNING
+from context_operator.reporter import create_event
+from context_operator.resources.spec import Backup, Object
+
+
+class Records:
+    """The ContextBackups. `now` returns RFC 3339. Methods raise `KubeError`."""
+
+    def __init__(self, kube: KubeClient, now: Callable[[], str]) -> None:
+        self._kube, self._now = kube, now
+
+    async def read(self, namespace: str | None) -> list[Backup]:
+        """Those of a namespace or of all, oldest first."""
+        found = [
+            msgspec.convert(one, Backup)
+            for one in await self._kube.list("ContextBackup", namespace)
+            if "deletionTimestamp" not in one["metadata"]
+        ]
+        return sorted(found, key=lambda one: (one.metadata.creation_timestamp, one.metadata.name))
+
+    async def write(
+        self, backup: Backup, phase: str, reason: str, sentence: str, fields: Object | None = None
+    ) -> Backup:
+        """Set the phase, the conditions and `fields`, with an event for a new reason. Returns the
+        changed backup."""
+        meta, now = backup.metadata, self._now()
+        status = {
+            **backup.status,
+            **backup_status.build_status(backup, phase, reason, sentence, now),
+            **(fields or {}),
+        }
+        if status != backup.status:
+            with suppress_missing():
+                await self._kube.patch(
+                    "ContextBackup", meta.namespace, meta.name, {"status": status}, "status"
+                )
+        if reason != backup_status.ready(backup).get("reason"):
+            is_bad = phase == FAILED or reason in (PRUNE_FAILED, "Retrying", "CannotStart")
+            kind = "Warning" if is_bad else "Normal"
+            await create_event(self._kube, ("ContextBackup", meta), kind, reason, sentence, now)
+        return msgspec.structs.replace(backup, status=status)
+
+    async def report_orphans(
+        self, namespace: str | None, clusters: Container[tuple[str, str]]
+    ) -> None:
+        """Report missing clusters. `clusters` has the namespace and name of the existing ones."""
+        for backup in await self.read(namespace):
+            meta, cluster = backup.metadata, backup.spec.cluster_ref.name
+            if (meta.namespace, cluster) in clusters or backup_status.has_ended(backup):
+                continue
+            sentence = f"There is no ContextCluster {cluster} in namespace {meta.namespace}."
+            if backup_status.phase(backup) == RUNNING:
+                await self._kube.delete("Job", meta.namespace, backup.status["job"])
+                await self.write(backup, FAILED, "ClusterNotFound", sentence)
+            else:
+                await self.write(backup, PENDING, "ClusterNotFound", sentence)

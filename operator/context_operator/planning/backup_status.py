@@ -1,0 +1,143 @@
+"""The status of a ContextBackup, and what its cluster's status says of all of them. Pure."""
+
+from collections.abc import Sequence
+from datetime import datetime
+
+from context_node.health.cluster_view import bytes_text
+from context_operator.planning import wording
+from context_operator.planning.observed import Observed
+from context_operator.planning.status import merged
+from context_operator.planning.steps import BackupSummary
+from context_operator.resources.spec import Backup, Cluster, Object
+
+PENDING, RUNNING, COMPLETED, FAILED = "Pending", "Running", "Completed", "Failed"
+PRUNE_FAILED = "PruneFailed"
+"""Reason of a complete backup after which the retention could not be applied."""
+
+
+def phase(backup: Backup) -> str:
+    found: str = backup.status.get("phase", PENDING)
+    return found
+
+
+def has_ended(backup: Backup) -> bool:
+    return phase(backup) in (COMPLETED, FAILED)
+
+
+def ready(backup: Backup) -> Object:
+    """The condition Ready; empty before the first status."""
+    return next((one for one in backup.status.get("conditions", ()) if one["type"] == "Ready"), {})
+
+
+def stored_name(backup: Backup) -> str:
+    """The name in the destination. It has the time of creation, because a later resource may have
+    the same name."""
+    created = datetime.fromisoformat(backup.metadata.creation_timestamp)
+    return f"{backup.metadata.name}-{created:%Y%m%d-%H%M%S}"
+
+
+def build_status(backup: Backup, to_phase: str, reason: str, sentence: str, now: str) -> Object:
+    """The fields that every change of the status sets."""
+    generation, has_failed = backup.metadata.generation, to_phase == FAILED
+    found = [
+        ("Ready", to_phase == COMPLETED, reason, sentence),
+        ("Stalled", has_failed, *((reason, sentence) if has_failed else ("AsExpected", ""))),
+    ]
+    return {
+        "observedGeneration": generation,
+        "phase": to_phase,
+        **({"finishedAt": now} if to_phase in (COMPLETED, FAILED) else {}),
+        "conditions": merged(backup.status.get("conditions") or [], found, generation, now),
+    }
+
+
+def result_fields(result: Object) -> Object:
+    """The fields of a status for the JSON of `contextstore backup create` or `restore`."""
+    fields = {
+        "backupName": result.get("name"),
+        "contexts": result.get("contexts"),
+        "messages": result.get("messages"),
+    }
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def stored_fields(result: Object) -> Object:
+    """As `result_fields`, with the times and sizes of a new backup."""
+    if "bytes" not in result:
+        return {}
+    return {
+        **result_fields(result),
+        "startedAt": to_seconds(result["started_at"]),
+        "finishedAt": to_seconds(result["finished_at"]),
+        "bytes": result["bytes"],
+        "size": bytes_text(result["bytes"]),
+        "sentBytes": result["sent_bytes"],
+    }
+
+
+def pruned(backups: Sequence[Backup], removed: Sequence[str]) -> list[Backup]:
+    """The complete backups that are gone if `prune` has removed these: they and the older ones of
+    the same cluster and destination. `backups` has the oldest first."""
+    gone: list[Backup] = []
+    series: list[object] = []
+    for backup in reversed([one for one in backups if phase(one) == COMPLETED]):
+        own = backup.status["clusterId"], backup.status["destination"]
+        if own in series or backup.status["backupName"] in removed:
+            gone.append(backup)
+            series.append(own)
+    return gone
+
+
+def contents(result: Object) -> str:
+    """`3 contexts and 20 messages`."""
+    if "contexts" not in result:
+        return "all contexts"
+    return " and ".join(wording.count(result[f"{one}s"], one) for one in ("context", "message"))
+
+
+def to_seconds(time: str) -> str:
+    """A time in UTC as Kubernetes writes it, so that times compare as text."""
+    return f"{datetime.fromisoformat(time):%Y-%m-%dT%H:%M:%SZ}"
+
+
+def summarize(cluster: Cluster, backups: Sequence[Backup], observed: Observed) -> BackupSummary:
+    """`status.backup` and the condition BackupHealthy.
+
+    `backups`: those of this cluster id. The nodes also know of backups by hand. Deleting a resource
+    changes nothing here.
+    """
+    fields: Object = dict(cluster.status.get("backup") or {})
+    news: list[Object] = []
+    if observed.view is not None and (last := observed.view.last_backup) is not None:
+        news.append({"lastSuccessAt": to_seconds(last.started_at), "lastSuccessName": last.name})
+    for backup in backups:
+        status = backup.status
+        if phase(backup) == COMPLETED:
+            news.append(
+                {"lastSuccessAt": status["startedAt"], "lastSuccessName": status["backupName"]}
+            )
+        elif phase(backup) == FAILED:
+            cause = f"{backup.metadata.name}: {ready(backup)['message']}"
+            news.append({"lastFailureAt": status["finishedAt"], "lastFailure": cause})
+    for one in news:
+        at = "lastSuccessAt" if "lastSuccessAt" in one else "lastFailureAt"
+        if one[at] >= fields.get(at, ""):
+            fields.update(one)
+    return BackupSummary(fields, *_condition(cluster, backups, fields))
+
+
+def _condition(
+    cluster: Cluster, backups: Sequence[Backup], fields: Object
+) -> tuple[bool | None, str, str]:
+    if cluster.spec.backup is None:
+        return None, "NotConfigured", "There are no backups: spec.backup is not set."
+    if fields.get("lastFailureAt", "") > fields.get("lastSuccessAt", ""):
+        return False, "LastBackupFailed", fields["lastFailure"]
+    if "lastSuccessAt" not in fields:
+        return None, "NoBackupYet", "No backup is complete yet."
+    for backup in backups:
+        is_last = backup.status.get("backupName") == fields["lastSuccessName"]
+        if is_last and ready(backup)["reason"] == PRUNE_FAILED:
+            return False, PRUNE_FAILED, ready(backup)["message"]
+    sentence = f"{fields['lastSuccessName']} has all writes until {fields['lastSuccessAt']}."
+    return True, "LastBackupCompleted", sentence

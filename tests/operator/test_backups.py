@@ -1,0 +1,214 @@
+"""ContextBackups run once and one at a time, and their results reach the status."""
+
+import json
+from typing import Any
+
+import pytest
+
+from context_operator.backups.records import Records
+from context_operator.resources import access, backup_jobs, names
+from context_operator.resources.spec import parse_cluster
+from support.kubernetes.emulated_jobs import (
+    active_jobs,
+    add_pod,
+    backup_states,
+    fail,
+    request_backup,
+    succeed,
+    tick,
+    variables,
+)
+from support.kubernetes.emulated_kubernetes import ApiError
+from support.kubernetes.operator_runner import Operator, Run
+
+BACKUP = {"destination": {"url": "s3://backups/demo"}}
+
+
+async def started(operator: Operator, *requested: str, **backup: Any) -> None:
+    operator.wish(replicas=1, backup={**BACKUP, **backup})
+    await operator.rest(1)
+    for name in requested:
+        request_backup(operator, name)
+    await operator.reconcile()
+
+
+def health(operator: Operator) -> tuple[str, str]:
+    found = operator.condition("BackupHealthy")
+    return found["status"], found["reason"]
+
+
+def test_backups_run_once_and_in_turn_also_across_restarts_of_the_operator(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        await started(operator)
+        assert health(operator) == ("Unknown", "NoBackupYet")
+
+        def refuse_status(_method: str, path: str) -> None:
+            if path.endswith("contextbackups/a/status"):
+                raise ApiError(500, "etcd is slow")
+
+        request_backup(operator, "a")
+        request_backup(operator, "b")
+        operator.kubernetes.fails = refuse_status
+        await operator.reconcile()
+        (job,) = active_jobs(operator)
+        add_pod(operator, {"running": {}})
+        operator.kubernetes.fails = lambda _method, _path: None
+        await operator.restart()
+        await operator.reconcile()
+        assert backup_states(operator) == {"a": "Running Running", "b": "Pending Queued"}
+        assert active_jobs(operator) == [job]
+
+        pod = operator.kubernetes.all("Pod")[-1]
+        operator.kubernetes.delete("Pod", "apps", pod["metadata"]["name"])
+        succeed(operator)
+        await operator.reconcile()
+        assert backup_states(operator) == {"a": "Completed Completed", "b": "Running Running"}
+        status = operator.kubernetes.get("ContextBackup", "apps", "a")["status"]
+        assert (status["messages"], status["size"], status["sentBytes"]) == (30, "4.0 KiB", 1024)
+        assert operator.status["backup"] == {
+            "lastSuccessAt": status["startedAt"],
+            "lastSuccessName": variables(job)["NAME"],
+        }
+        assert health(operator) == ("True", "LastBackupCompleted")
+
+    run(check)
+
+
+@pytest.mark.slow
+def test_the_pod_of_a_deleted_backup_ends_before_the_next_starts(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        await started(operator, "a", "b")
+        pod = add_pod(operator, {"running": {}})
+        operator.kubernetes.delete("ContextBackup", "apps", "a")
+        operator.kubernetes.delete("Job", "apps", active_jobs(operator)[0]["metadata"]["name"])
+        pod["metadata"]["deletionTimestamp"] = operator.now()
+        await operator.reconcile()
+        assert backup_states(operator) == {"b": "Pending Queued"}
+        await operator.reconcile_for(20)  # its machine is dead
+        assert backup_states(operator) == {"b": "Running Running"}
+
+    run(check)
+
+
+def test_a_failure_has_its_cause_in_status_and_events_and_leaves_the_cluster_ready(
+    run: Run,
+) -> None:
+    async def check(operator: Operator) -> None:
+        await started(operator, "a")
+        fail(operator, 1, "backup: 10 %\nError: Cannot write to s3://backups: timed out\n")
+        await operator.reconcile()
+        assert backup_states(operator) == {"a": "Running Retrying"}
+        fail(operator, 2, "backup: 10 %\nError: access is denied;\ncheck the credentials.\n")
+        await operator.reconcile_for(10)
+        assert backup_states(operator) == {"a": "Failed Refused"} and active_jobs(operator) == []
+        cause = "access is denied; check the credentials."
+        assert operator.events("Warning")[1:] == [
+            ("Refused", cause),
+            ("BackupFailed", f"a: {cause}"),
+        ]
+        operator.kubernetes.delete("ContextBackup", "apps", "a")
+        await operator.reconcile()
+        assert health(operator) == ("False", "LastBackupFailed") and operator.is_stable(1)
+
+        request_backup(operator, "b")
+        await operator.reconcile()
+        succeed(operator, "Error: Cannot delete: access is denied")
+        await operator.reconcile()
+        assert backup_states(operator) == {"b": "Completed PruneFailed"}
+        assert health(operator) == ("False", "PruneFailed")
+
+    run(check)
+
+
+@pytest.mark.slow
+def test_a_backup_that_cannot_start_fails_and_lets_the_next_begin(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        await started(operator, "a", "b")
+        waiting = {"reason": "ImagePullBackOff", "message": "no such image"}
+        add_pod(operator, {"waiting": waiting}, "Pending")
+        await operator.reconcile_for(700, step_s=100)
+        assert backup_states(operator)["a"] == "Failed CannotStart"
+        assert "no such image" in operator.status["backup"]["lastFailure"]
+
+        (job,) = active_jobs(operator)
+        operator.kubernetes.delete("Job", "apps", job["metadata"]["name"])
+        operator.wish(backup={"destination": {"credentialsSecretRef": {"name": "s3"}}})
+        request_backup(operator, "c")
+        await operator.reconcile()
+        assert backup_states(operator)["b"] == "Failed JobDeleted"
+        assert "c: Secret s3 of destination" in operator.status["backup"]["lastFailure"]
+
+        operator.wish(backup=None)
+        request_backup(operator, "d")
+        request_backup(operator, "e", cluster="other")
+        await operator.reconcile()
+        records = Records(operator.environment.kube, operator.now)
+        await records.report_orphans("apps", {("apps", "demo")})
+        assert backup_states(operator)["d"] == "Failed NotConfigured"
+        assert backup_states(operator)["e"] == "Pending ClusterNotFound"
+
+    run(check)
+
+
+@pytest.mark.slow
+def test_the_schedule_makes_resources_which_end_with_their_backups(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        await started(operator, schedule="@daily", retention={"keepLast": 1, "keepFor": "2d"})
+        tick(operator, 1)
+        await operator.reconcile_for(10)
+        tick(operator, 2)
+        await operator.reconcile_for(10)
+        assert backup_states(operator) == {"demo-backup-1": "Running Running"}
+        (container,) = active_jobs(operator)[0]["spec"]["template"]["spec"]["containers"]
+        assert container["command"][-2:] == ["--keep-last=1", "--keep-for=2d"]
+        succeed(operator)
+        await operator.reconcile_for(10)
+        first = operator.status["backup"]["lastSuccessName"]
+        succeed(operator, json.dumps({"removed": ["older", first], "freed_bytes": 1})[15:])
+        await operator.reconcile()
+        assert backup_states(operator) == {"demo-backup-2": "Completed Completed"}
+
+        for number in range(3, 8):
+            tick(operator, number)
+            await operator.reconcile_for(10)
+            fail(operator, 2, "Error: denied")
+        await operator.reconcile()
+        assert [name[-1] for name in backup_states(operator)] == ["2", "5", "6", "7"]
+        operator.wish(backup={"schedule": None})
+        await operator.reconcile()
+        assert operator.kubernetes.all("CronJob") == []
+
+    run(check)
+
+
+def test_a_job_gets_the_access_that_it_needs_and_is_no_node() -> None:
+    destination = {
+        "url": "az://backups/demo",
+        "endpoint": "https://azurite:10000",
+        "serviceAccountName": "backups",
+        "podLabels": {"azure.workload.identity/use": "true", "app.kubernetes.io/component": "node"},
+    }
+    spec = {
+        "backup": {"destination": destination, "resources": {"limits": {"memory": "1Gi"}}},
+        "imagePullSecrets": [{"name": "registry"}],
+        "networkPolicy": {"clients": [{"podSelector": {"matchLabels": {"app": "web"}}}]},
+        "podTemplate": {"env": [{"name": "HTTPS_PROXY", "value": "http://proxy"}]},
+        "tolerations": [{"key": "storage"}],
+    }
+    cluster = parse_cluster({"metadata": {"name": "demo", "namespace": "apps"}, "spec": spec})
+    assert cluster.spec.backup is not None
+    job = backup_jobs.backup(cluster, cluster.spec.backup, "a", "image:1", assigns_user=True)
+    pod, labels = job["template"]["spec"], job["template"]["metadata"]["labels"].items()
+    api, peers = access.network_policy(cluster, None)["spec"]["ingress"]
+    for rule, is_admitted in ((api, True), (peers, False)):
+        selectors = [one["podSelector"]["matchLabels"].items() for one in rule["from"]]
+        assert any(one <= labels for one in selectors) == is_admitted
+    assert ("azure.workload.identity/use", "true") in labels
+    assert not names.selector("demo").items() <= labels
+    assert (pod["serviceAccountName"], pod["automountServiceAccountToken"]) == ("backups", False)
+    assert all(pod[field] == spec[field] for field in ("imagePullSecrets", "tolerations"))
+    assert "fsGroup" not in pod["securityContext"]
+    assert pod["containers"][0]["resources"] == {"limits": {"memory": "1Gi"}}
+    given = variables({"spec": job})
+    assert given["AZURE_STORAGE_ENDPOINT"] == destination["endpoint"] and "HTTPS_PROXY" in given
+    assert "demo-cluster" not in json.dumps(job)

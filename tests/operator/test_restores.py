@@ -1,0 +1,139 @@
+"""A cluster from a backup serves only after the restore, and is restored only once."""
+
+from typing import Any
+
+import pytest
+
+from support.kubernetes.emulated_jobs import (
+    active_jobs,
+    backup_states,
+    fail,
+    request_backup,
+    succeed,
+    variables,
+)
+from support.kubernetes.emulated_kubernetes import is_selected
+from support.kubernetes.operator_runner import Operator, Run
+
+DESTINATION = {"url": "s3://backups/demo"}
+SOURCE = {"fromBackup": {"destination": DESTINATION}}
+
+
+def is_served(operator: Operator) -> bool:
+    """Whether the clients' Service has a pod."""
+    service = operator.kubernetes.get("Service", "apps", "demo")
+    selector = ",".join(map("=".join, service["spec"]["selector"].items()))
+    return any(is_selected(pod, "apps", selector) for pod in operator.kubernetes.all("Pod"))
+
+
+async def until_job(operator: Operator) -> dict[str, Any]:
+    def has_job() -> bool:
+        assert not is_served(operator) and operator.condition("Ready")["status"] == "False"
+        return bool(active_jobs(operator))
+
+    await operator.until(has_job, "the Job of the restore")
+    return active_jobs(operator)[0]
+
+
+async def create_again(operator: Operator, **spec: Any) -> None:
+    """Delete the resource with its Job, and create it on the kept volumes."""
+    for kind in ("ContextCluster", "Job"):
+        for one in operator.kubernetes.all(kind):
+            operator.kubernetes.delete(kind, "apps", one["metadata"]["name"])
+    await operator.restart()
+    operator.wish(replicas=1, **spec)
+    await operator.reconcile_for(20)
+
+
+def test_apps_policies_and_backups_wait_for_the_restore(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        operator.wish(replicas=3, bootstrap=SOURCE, backup={"destination": DESTINATION})
+        request_backup(operator, "early")
+        policy = {"clusterRef": {"name": "demo"}, "strategy": "manual"}
+        metadata = {"name": "support", "namespace": "apps"}
+        operator.kubernetes.put({"kind": "ContextPolicy", "metadata": metadata, "spec": policy})
+        job = await until_job(operator)
+        assert operator.status["shards"]["replicationFactor"] == 3
+        await operator.restart()
+        await operator.reconcile_for(20)
+        assert await until_job(operator) == job and len(active_jobs(operator)) == 1
+        assert operator.condition("Ready")["reason"] == operator.status["operation"]["type"]
+        assert operator.status["operation"]["type"] == "Restore"
+        assert operator.cluster.policies == {}
+        assert backup_states(operator) == {"early": "Pending ClusterRestoring"}
+
+        succeed(operator)
+        await operator.rest(3)
+        assert is_served(operator)
+        assert operator.status["restore"]["backupName"] == "newest"
+        await operator.reconcile_for(10)
+        assert backup_states(operator) == {"early": "Running Running"}
+        assert list(operator.cluster.policies) == ["support"]
+        assert operator.events("Warning") == []
+
+    run(check)
+
+
+@pytest.mark.slow
+def test_kept_volumes_remember_an_unfinished_and_a_complete_restore(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        operator.wish(replicas=1, bootstrap=SOURCE)
+        await until_job(operator)
+        await create_again(operator)
+        assert operator.stall().startswith("RestoreUnfinished") and not is_served(operator)
+        await create_again(operator, bootstrap=SOURCE)
+        succeed(operator)
+        await operator.rest(1)
+        restore = operator.status["restore"]
+        await create_again(operator, bootstrap=SOURCE)
+        assert operator.is_stable(1) and operator.status["restore"] == restore
+        assert operator.kubernetes.all("Job") == []
+
+    run(check)
+
+
+def test_a_cluster_on_kept_volumes_is_not_restored_and_says_so(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        operator.wish(replicas=1)
+        await operator.rest(1)
+        await create_again(operator, bootstrap=SOURCE)
+        assert operator.is_stable(1) and is_served(operator) and active_jobs(operator) == []
+        assert [reason for reason, _ in operator.events("Warning")] == ["RestoreSkipped"]
+
+    run(check)
+
+
+@pytest.mark.slow
+def test_a_refused_restore_stalls_until_its_secret_or_source_changes(run: Run) -> None:
+    def put_secret(password: str) -> dict[str, Any]:
+        metadata = {"name": "s3", "namespace": "apps"}
+        return {"kind": "Secret", "metadata": metadata, "stringData": {"KEY": password}}
+
+    async def check(operator: Operator) -> None:
+        destination = {**DESTINATION, "credentialsSecretRef": {"name": "s3"}}
+        operator.wish(replicas=1, bootstrap={"fromBackup": {"destination": destination}})
+        await operator.until(operator.stall, "a stall")
+        assert "Secret s3" in operator.stall()
+        operator.kubernetes.put(put_secret("wrong"))
+        await until_job(operator)
+        fail(operator, 2, "Error: access is denied.")
+        await operator.reconcile_for(20)
+        assert operator.stall().startswith("RestoreFailed: The restore failed: access is denied.")
+        assert active_jobs(operator) == []
+        operator.kubernetes.put(put_secret("right"))
+        await until_job(operator)
+        assert operator.stall() == ""
+
+        fail(operator, 2, "Error: It is damaged.")
+        operator.wish(bootstrap={"fromBackup": {"destination": None, "backupRef": {"name": "a"}}})
+        await operator.reconcile()
+        assert operator.stall().startswith("BackupNotFound")
+        request_backup(operator, "a", cluster="other")
+        await operator.reconcile()
+        assert operator.stall() == "" and "waits for" in operator.condition("Ready")["message"]
+        status = {"phase": "Completed", "backupName": "a-1", "destination": {"url": "gs://b/c"}}
+        operator.kubernetes.get("ContextBackup", "apps", "a")["status"] = status
+        given = variables(await until_job(operator))
+        assert (given["DESTINATION"], given["NAME"]) == ("gs://b/c", "a-1")
+
+    run(check)
