@@ -45,6 +45,10 @@ BAD: list[tuple[dict[str, Any], str]] = [
     ({"tls": {"mode": "Sometimes"}}, "Unsupported value"),
     ({"tls": {"mode": "SelfSigned", "hosts": ["not a name"]}}, "spec.tls.hosts"),
     ({"config": {"peer_tls_ca_file": "/x"}}, "sets itself"),
+    ({"backup": {"destination": {}}}, "either url or persistentVolumeClaim"),
+    ({"backup": {"destination": {"url": "/backups"}}}, "spec.backup.destination.url"),
+    ({"backup": {"destination": {"url": "s3://b"}, "schedule": "0 0 3 * * *"}}, "five fields"),
+    ({"bootstrap": {"fromBackup": {"name": "a"}}}, "either backupRef or destination"),
     ({"archive": {"tailKeep": 100}}, "needs archive.postgres"),
     (
         {"archive": {"postgres": {"secretRef": {"name": "pg"}}, "tailKeep": -1}},

@@ -19,6 +19,7 @@ from typing import Protocol
 import programs
 from drivers.faults import Faults, KindFaults, LocalkubeFaults
 from drivers.kubernetes_cli import Failed, run
+from drivers.minio_pod import MINIO_DOCKERFILE
 from drivers.postgres_pod import postgres_dockerfile
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -28,6 +29,7 @@ VERSION = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 IMAGE = f"contextstore:{VERSION}"
 """The chart's default, so that a local cluster needs no values."""
 NEXT_IMAGE, POSTGRES_IMAGE = "contextstore:next", "contextstore-postgres:dev"
+MINIO_IMAGE = "contextstore-minio:dev"
 NEXT_VERSION = "0.1.1"
 MACHINES = int(os.environ.get("E2E_MACHINES", "3"))
 """Number of machines that take pods."""
@@ -43,14 +45,16 @@ class Unavailable(Exception):
 
 
 class Environment(Protocol):
-    """Methods return names of images: `up` ours, `next_image` a newer version, `postgres_image` one
-    built as in `postgres_pod.py`. The last two return an empty string if there is none. `up`
-    keeps a running cluster, and gives this process its kubeconfig, kubectl and helm."""
+    """Methods return names of images: `up` ours, `next_image` a newer version, `postgres_image` and
+    `minio_image` those of `postgres_pod.py` and `minio_pod.py`. The last three return an empty
+    string if there is none. `up` keeps a running cluster, and gives this process its kubeconfig,
+    kubectl and helm."""
 
     def up(self) -> str: ...
     def down(self) -> None: ...
     def next_image(self) -> str: ...
     def postgres_image(self) -> str: ...
+    def minio_image(self) -> str: ...
     def faults(self) -> Faults | None: ...
 
 
@@ -77,8 +81,8 @@ def succeeds(*command: str) -> bool:
 
 
 class Given:
-    """An existing cluster. It must be able to pull `$E2E_IMAGE`, `$E2E_NEXT_IMAGE` for upgrades and
-    `$E2E_POSTGRES_IMAGE` for the archive."""
+    """An existing cluster. It must be able to pull `$E2E_IMAGE`, `$E2E_NEXT_IMAGE` for upgrades,
+    `$E2E_POSTGRES_IMAGE` for the archive and `$E2E_MINIO_IMAGE` for backups."""
 
     def up(self) -> str:
         programs.provide("kubectl", "helm")
@@ -93,6 +97,9 @@ class Given:
 
     def postgres_image(self) -> str:
         return os.environ.get("E2E_POSTGRES_IMAGE", "")
+
+    def minio_image(self) -> str:
+        return os.environ.get("E2E_MINIO_IMAGE", "")
 
     def faults(self) -> Faults | None:
         return None
@@ -128,6 +135,9 @@ class Kind:
     def postgres_image(self) -> str:
         return self._build(POSTGRES_IMAGE, postgres_dockerfile(IMAGE))
 
+    def minio_image(self) -> str:
+        return self._build(MINIO_IMAGE, MINIO_DOCKERFILE, programs.install("minio"))
+
     def faults(self) -> Faults | None:
         return KindFaults(f"{self._name}-control-plane")
 
@@ -144,8 +154,9 @@ class Kind:
         command = ["kind", "create", "cluster", *self._cluster, "--wait=120s", "--config=-"]
         subprocess.run(command, input=json.dumps(config), text=True, check=True)
 
-    def _build(self, tag: str, dockerfile: str) -> str:
-        run("docker", "build", "--tag", tag, "-", stdin=dockerfile, timeout_s=600)
+    def _build(self, tag: str, dockerfile: str, folder: Path | None = None) -> str:
+        source = ("-",) if folder is None else ("--file", "-", str(folder))
+        run("docker", "build", "--tag", tag, *source, stdin=dockerfile, timeout_s=600)
         return self._load(tag)
 
     def _load(self, tag: str) -> str:
@@ -189,6 +200,9 @@ class Localkube:
     def postgres_image(self) -> str:
         return self._build(POSTGRES_IMAGE, postgres_dockerfile(IMAGE))
 
+    def minio_image(self) -> str:
+        return self._build(MINIO_IMAGE, MINIO_DOCKERFILE, programs.install("minio"))
+
     def faults(self) -> Faults | None:
         return LocalkubeFaults(self._run)
 
@@ -202,11 +216,11 @@ class Localkube:
         self._run("build")
         self._run("base-image")
 
-    def _build(self, tag: str, dockerfile: str) -> str:
+    def _build(self, tag: str, dockerfile: str, folder: Path = ROOT) -> str:
         with tempfile.NamedTemporaryFile("w") as file:
             file.write(dockerfile)
             file.flush()
-            built = self._run("build-image", "--tag", tag, "--file", file.name, str(ROOT))
+            built = self._run("build-image", "--tag", tag, "--file", file.name, str(folder))
         self._run("load-image", built.splitlines()[-1])
         return tag
 

@@ -172,7 +172,7 @@ class Cluster:
             "get",
             "pods",
             "-l",
-            f"app.kubernetes.io/instance={self.name}",
+            f"app.kubernetes.io/instance={self.name},app.kubernetes.io/component=node",
             "-o",
             shown,
         )
