@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from context_operator.backups.records import Records
-from context_operator.resources import access, backup_jobs, names
+from context_operator.resources import access, backup_jobs, monitors, names
 from context_operator.resources.spec import parse_cluster
 from support.kubernetes.emulated_jobs import (
     active_jobs,
@@ -212,3 +212,14 @@ def test_a_job_gets_the_access_that_it_needs_and_is_no_node() -> None:
     given = variables({"spec": job})
     assert given["AZURE_STORAGE_ENDPOINT"] == destination["endpoint"] and "HTTPS_PROXY" in given
     assert "demo-cluster" not in json.dumps(job)
+
+
+def test_the_schedule_sets_the_age_at_which_a_backup_is_overdue() -> None:
+    def rules(**backup: str) -> dict[str, str]:
+        spec = {"backup": {**BACKUP, **backup}}
+        cluster = parse_cluster({"metadata": {"name": "demo", "namespace": "apps"}, "spec": spec})
+        (group,) = monitors.rules(cluster)["spec"]["groups"]
+        return {rule.get("alert") or rule["record"]: rule["expr"] for rule in group["rules"]}
+
+    assert "7200" in rules(schedule="@hourly")["contextstore:backup_age_max_seconds"]
+    assert "ContextStoreBackupMissing" in rules(schedule="@hourly").keys() - rules().keys()

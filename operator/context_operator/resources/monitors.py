@@ -1,6 +1,7 @@
 """Objects of the Prometheus operator: scraping and alerts."""
 
 from context_operator.resources import alerts, names
+from context_operator.resources.schedules import backup_age_s_max
 from context_operator.resources.spec import Cluster, Object
 
 
@@ -69,8 +70,11 @@ def rules(cluster: Cluster) -> Object:
 def target(cluster: Cluster) -> alerts.Target:
     """What the alerts and the dashboard need to know of a cluster."""
     meta, spec = cluster.metadata, cluster.spec
+    # Also while it is suspended, which is easily forgotten.
+    schedule = spec.backup and spec.backup.schedule
+    age_s_max = backup_age_s_max(schedule) if schedule else None
     return alerts.Target(
-        meta.namespace, meta.name, spec.replicas, None, spec.monitoring.alert_labels
+        meta.namespace, meta.name, spec.replicas, age_s_max, spec.monitoring.alert_labels
     )
 
 
