@@ -13,6 +13,8 @@ from context_node.backup.sources import Origin
 from context_node.cli.backup.offline import FileSource
 from context_node.contexts.api.requests import Fork
 from context_node.contexts.shard.commands import PatchMetadataCommand, Rules
+from context_node.raft import ConfState
+from context_node.replication.replica import Replica
 from context_node.replication.shards import shard_for
 from context_node.storage.sqlite import PAGE_BYTES
 from context_node.storage.state.state_store import StateStore
@@ -78,11 +80,18 @@ def test_the_directory_of_a_killed_node_has_all_its_writes(tmp_path: Path, maint
     run(check())
 
 
+def has_stored_three_voters(replica: Replica) -> bool:
+    """A change of members that is only in the log makes any survivors too few."""
+    members = ConfState.decode(replica.store.applied().conf_state)
+    return len(members.voters) == 3 and not members.joint
+
+
 @pytest.mark.slow
 def test_the_newest_replica_counts_also_with_entries_that_are_not_committed(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path, shards=1).start(3)
-        await cluster.fill()
+        replicas = [replica for node in cluster.alive for replica in node.replicas]
+        await until(lambda: all(map(has_stored_three_voters, replicas)), "the voters to be stored")
         await cluster.append("chat", "on three")
         leader = await cluster.leader(0)
         behind, other = (node for node in cluster.alive if node is not leader)
