@@ -59,6 +59,7 @@ def minio(tmp_path: Path) -> Iterator[Minio]:
         yield server
 
 
+@pytest.mark.slow
 def test_backups_to_a_folder_are_made_recorded_listed_verified_and_pruned(tmp_path: Path) -> None:
     folder = str(tmp_path / "backups")
     with running_node(tmp_path / "data", "--shards", "2") as node:

@@ -188,6 +188,7 @@ async def test_b2_a_backup_does_not_build_on_one_that_is_being_pruned(node: Node
 
 
 @pytest.mark.generated
+@pytest.mark.slow
 async def test_b2_backups_and_prunes_at_once_damage_no_complete_backup(node: NodeLife) -> None:
     rng, destination = random.Random(1), Unreliable()
 

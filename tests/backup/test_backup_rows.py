@@ -122,6 +122,7 @@ async def test_b1_every_backup_of_a_series_has_the_rows_of_its_time(
 @pytest.mark.generated
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.slow
 async def test_b1_under_writes_each_context_is_that_of_one_moment(
     node: NodeLife, seed: int
 ) -> None:
@@ -182,6 +183,7 @@ async def test_a_source_that_is_purged_during_its_read_keeps_the_shared_rows(
     assert list(rows[0, 1].messages) == [1, 2, 3]
 
 
+@pytest.mark.slow
 async def test_only_new_rows_are_read_and_sent(node: NodeLife) -> None:
     destination = in_memory()
     for number in range(100):
