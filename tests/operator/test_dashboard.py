@@ -157,3 +157,14 @@ def test_a_backup_is_overdue_after_the_longest_gap_of_its_schedule_and_some_grac
     schedule: str, age_s: int | None
 ) -> None:
     assert backup_age_s_max(schedule) == age_s
+
+
+@pytest.mark.parametrize("suspend", [False, True])
+def test_the_alerts_and_the_dashboard_follow_the_schedule_of_backups(suspend: bool) -> None:
+    backup = {"destination": {"url": "s3://bucket"}, "schedule": "@hourly", "suspend": suspend}
+    own, age_s = cluster(backup=backup), 2 * HOUR
+    recorded, *rules = monitors.rules(own)["spec"]["groups"][0]["rules"]
+    assert recorded["expr"].startswith(f"{age_s} *")
+    waits = [rule["for"] for rule in rules if rule["alert"] == "ContextStoreBackupMissing"]
+    assert waits == [f"{age_s}s"]
+    assert f"vector({age_s})" in "".join(dashboard.config_map(own)["data"].values())

@@ -124,23 +124,18 @@ def rules(runbook: str, target: Target | None = None) -> list[Rule]:
         own = {"namespace": target.namespace, "context_cluster": target.name}
         recorded["labels"], labels = own, {**target.labels, **own}
     groups = (_of_nodes, _of_shards, _of_requests, _of_copies)
-    return [
-        recorded,
-        *(
-            {
-                "alert": f"ContextStore{alert.name}",
-                "expr": alert.expression,
-                "for": alert.after,
-                "labels": {**labels, "severity": alert.severity},
-                "annotations": {
-                    "summary": alert.summary,
-                    "runbook_url": f"{runbook}#{alert.section}",
-                },
-            }
-            for group in groups
-            for alert in group(target)
-        ),
+    found: list[Rule] = [
+        {
+            "alert": f"ContextStore{alert.name}",
+            "expr": alert.expression,
+            "for": alert.after,
+            "labels": {**labels, "severity": alert.severity},
+            "annotations": {"summary": alert.summary, "runbook_url": f"{runbook}#{alert.section}"},
+        }
+        for group in groups
+        for alert in group(target)
     ]
+    return [recorded, *found]
 
 
 def _of_nodes(target: Target | None) -> Iterator[Alert]:
