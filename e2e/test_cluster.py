@@ -27,6 +27,8 @@ def test_1_install_and_use(cluster: Cluster) -> None:
         "SHARDS",
         "OPERATION",
         "VERSION",
+        "LAST",
+        "BACKUP",
         "REASON",
         "AGE",
     ]
