@@ -13,6 +13,8 @@ from drivers.store_cluster import Cluster
 
 APPEND = "store.context('{}').append({{'role': 'user', 'content': 'Hello'}})"
 LIST = "print(*[one.id for one in store.list()])"
+WHOLE_IDS = "store = contextstore.Store(prefix=''); "
+"""Makes the client ignore the prefix of its Secret, so that only the nodes keep tenants apart."""
 
 
 def test_two_tenants_see_nothing_of_each_other_and_a_deleted_key_is_revoked(
@@ -31,20 +33,21 @@ def test_two_tenants_see_nothing_of_each_other_and_a_deleted_key_is_revoked(
         for one in (*keys.values(), *apps.values()):
             stack.callback(one.delete)
         cluster.wait_ready(3)
-        for name, app in apps.items():
-            app.run(APPEND.format(f"{name}:chat"))
+        for app in apps.values():
+            app.run(APPEND.format("chat"))
         for name, other in (("acme", "globex"), ("globex", "acme")):
-            assert apps[name].run(LIST) == f"{name}:chat"
+            assert apps[name].run(LIST) == "chat"
+            assert apps[name].run(WHOLE_IDS + LIST) == f"{name}:chat"
             for code in (APPEND, "store.context('{}').window('openai')"):
                 with pytest.raises(Failed, match="AccessDenied"):
-                    apps[name].run(code.format(f"{other}:chat"))
+                    apps[name].run(WHOLE_IDS + code.format(f"{other}:chat"))
 
         before = keys["acme"].variables()
         keys["acme"].apply(scopes=["read"], limits={"requestsPerSecond": 50.5, "storage": "1Gi"})
         keys["acme"].wait()
         assert keys["acme"].variables() == before
         with pytest.raises(Failed, match="AccessDenied"):
-            apps["acme"].run(APPEND.format("acme:chat"))
+            apps["acme"].run(APPEND.format("chat"))
 
         keys["acme"].apply(rotation=1)
         keys["acme"].wait()
@@ -65,7 +68,7 @@ def test_two_tenants_see_nothing_of_each_other_and_a_deleted_key_is_revoked(
         until("both keys are revoked", lambda: all(statuses(key) == {401} for key in both))
         with pytest.raises(Failed, match="AccessDenied"):
             apps["acme"].run(LIST)
-        assert apps["globex"].run(LIST) == "globex:chat"
+        assert apps["globex"].run(LIST) == "chat"
         events = kubectl(*in_namespace, "events", "--for=ctxc/tenants")
         assert events.count("(ContextKey acme) is revoked") == 2
         until("its Secret is gone", lambda: "acme" not in kubectl(*in_namespace, "get", "secrets"))

@@ -106,6 +106,17 @@ def test_a_key_reaches_the_nodes_before_apps_and_keeps_through_changes(run: Run)
     run(check)
 
 
+def test_the_secret_follows_the_prefix(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        operator.wish(replicas=1)
+        for prefix in ("acme:", "globex:", None):
+            wish(operator, prefix=prefix)
+            await ready(operator)
+            assert secret(operator).get("CONTEXTSTORE_PREFIX") == prefix
+
+    run(check)
+
+
 def test_a_replaced_key_ends_with_its_grace_period_and_never_returns(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=1)

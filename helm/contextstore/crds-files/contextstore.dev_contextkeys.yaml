@@ -86,8 +86,9 @@ spec:
                       pattern: '^[0-9]{1,19}(\.[0-9]{1,9})?([KMGTP]i|[kMGTP])?$'
                 secretName:
                   description: >-
-                    Secret that gets `CONTEXTSTORE_URL`, `CONTEXTSTORE_API_KEY`, and with TLS
-                    `CONTEXTSTORE_CA_CERT`. By default the name of the resource. It must not exist yet.
+                    Secret that gets `CONTEXTSTORE_URL`, `CONTEXTSTORE_API_KEY`, with a prefix
+                    `CONTEXTSTORE_PREFIX`, and with TLS `CONTEXTSTORE_CA_CERT`. By default the name of
+                    the resource. It must not exist yet.
                   type: string
                   maxLength: 253
                   pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$'

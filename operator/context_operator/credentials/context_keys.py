@@ -21,7 +21,7 @@ from context_operator.planning.observed import age_s
 from context_operator.planning.status import merged
 from context_operator.planning.steps import Diagnosis
 from context_operator.resources import context_key, identity, names
-from context_operator.resources.context_key import API_KEY, CA_CERT, KIND, URL, ContextKey
+from context_operator.resources.context_key import API_KEY, CA_CERT, KIND, PREFIX, URL, ContextKey
 from context_operator.resources.spec import Cluster, Object
 
 READ_AGAIN_S = 30.0
@@ -147,7 +147,12 @@ class ContextKeyKeeper:
     async def _write_secret(self, one: _Issued, delivery: Delivery) -> Diagnosis | None:
         """Returns why the Secret was not written."""
         key, held = one.key, _entries(one.secret)
-        wanted = {URL: delivery.url, API_KEY: one.plain, CA_CERT: delivery.trust}
+        wanted = {
+            URL: delivery.url,
+            API_KEY: one.plain,
+            PREFIX: key.spec.prefix,
+            CA_CERT: delivery.trust,
+        }
         if all(held.get(name, "") == text for name, text in wanted.items()):
             return None
         self._secrets.pop((key.metadata.uid, key.secret_name), None)

@@ -24,7 +24,8 @@ from context_operator.resources.spec import (
 )
 
 KIND = "ContextKey"
-URL, API_KEY, CA_CERT = "CONTEXTSTORE_URL", "CONTEXTSTORE_API_KEY", "CONTEXTSTORE_CA_CERT"
+URL, API_KEY = "CONTEXTSTORE_URL", "CONTEXTSTORE_API_KEY"
+PREFIX, CA_CERT = "CONTEXTSTORE_PREFIX", "CONTEXTSTORE_CA_CERT"
 """The entries of the Secret. The clients read the variables of these names."""
 
 
