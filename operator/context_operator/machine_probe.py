@@ -35,7 +35,8 @@ class MachineProbe:
             return False
         phase = (found.get("status") or {}).get("phase")
         if wanted is None or phase == "Failed" or _settings(found) != _settings(wanted):
-            await self._kube.delete(*at, found["metadata"]["uid"])
+            # By force: while the probe exists, its anti-affinity keeps nodes off the free machine.
+            await self._kube.delete(*at, found["metadata"]["uid"], is_forced=True)
             return False
         return phase in ("Running", "Succeeded")
 
