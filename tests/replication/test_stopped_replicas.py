@@ -99,7 +99,7 @@ async def check_served(node: NodeLife, shards: Iterable[int], text: str) -> None
 async def check_report(node: NodeLife, hurt: int) -> None:
     samples = {
         sample.name: sample.value
-        for metric in NodeMetrics(node.node).collect()
+        for metric in NodeMetrics(node.node, memory_limit_bytes=2**30).collect()
         for sample in metric.samples
     }
     assert samples["contextstore_shards_stopped"] == 1
