@@ -53,6 +53,28 @@ def test_refused_pods_and_claims_are_named_and_can_be_repaired(
         typo.apply(storage=quota.spec["storage"])
 
 
+def test_a_new_size_together_with_a_new_retention_policy_deletes_no_claim(
+    another: Callable[..., Cluster],
+) -> None:
+    cluster = another("both", storage={"retentionPolicy": {"whenDeleted": "Retain"}})
+    cluster.wait_ready(3)
+    for size, policy in enumerate(("Delete", "Retain", "Delete"), 2):
+        cluster.apply(storage={"size": f"{size}Gi", "retentionPolicy": {"whenDeleted": policy}})
+
+        def is_replaced(size: int = size, policy: str = policy) -> bool:
+            found = get("statefulset", "both", NAMESPACE)
+            (template,) = found["spec"]["volumeClaimTemplates"]
+            claims = [get("pvc", f"data-both-{one}", NAMESPACE)["metadata"] for one in range(3)]
+            assert not any("deletionTimestamp" in one for one in claims)
+            wanted = [found["metadata"]["uid"]] * (policy == "Delete")
+            return template["spec"]["resources"]["requests"]["storage"] == f"{size}Gi" and all(
+                [owner["uid"] for owner in one.get("ownerReferences", [])] == wanted
+                for one in claims
+            )
+
+        until("the new StatefulSet has the size and the policy", is_replaced)
+
+
 @pytest.fixture
 def storage_class(operator: str) -> Iterator[str]:
     """A class with the default's provisioner, which does not allow expansion yet."""

@@ -14,6 +14,7 @@ from typing import Protocol
 from context_operator.kube_client import KubeClient, KubeError
 from context_operator.planning.observed import Observed
 from context_operator.planning.plan import may_lose
+from context_operator.planning.storage import has_outdated_template
 from context_operator.pull_secrets import read_copy
 from context_operator.resources import (
     access,
@@ -156,6 +157,8 @@ class Applier:
                 }
                 for one in found["spec"]["volumeClaimTemplates"]
             ]
+            if has_outdated_template(found, cluster.spec.storage):
+                body["spec"][statefulset.RETENTION]["whenDeleted"] = "Retain"
         return body
 
     async def update_files(self, pods: list[Object], files: str) -> None:

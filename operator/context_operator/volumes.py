@@ -4,7 +4,7 @@
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from context_operator.applier import Applier
 from context_operator.kube_client import KubeClient, KubeError
@@ -12,10 +12,10 @@ from context_operator.planning import storage
 from context_operator.planning.storage import Claim
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
-from context_operator.resources.statefulset import restart_hash, template_hash
+from context_operator.resources.statefulset import RETENTION, restart_hash, template_hash
 
-RELEASE_LOOKS, RELEASE_PAUSE_S = 100, 0.1
-"""Waiting for Kubernetes to release the pods of a deleted StatefulSet."""
+LOOKS_MAX, LOOK_PAUSE_S = 100, 0.1
+"""Waiting for Kubernetes to act on a changed or deleted StatefulSet."""
 
 
 async def keep_template(
@@ -29,15 +29,17 @@ async def keep_template(
     if not storage.has_outdated_template(seen, cluster.spec.storage):
         return True
     at = "StatefulSet", cluster.metadata.namespace, cluster.metadata.name
-    found = await kube.get(*at)
-    if found is None or template_hash(found) != restart_hash(cluster, image):
-        return False  # Kubernetes has refused the pods' template, and would refuse a new set
+    found = await _look(kube, at, lambda one: one is None or _is_observed(one))
+    if found is None or not _is_observed(found):
+        return False
+    if (
+        template_hash(found) != restart_hash(cluster, image)
+        or found["spec"].get(RETENTION, {}).get("whenDeleted") == "Delete"
+    ):
+        return False  # Kubernetes has refused the last change, and would refuse a new set
+    await _release_claims(kube, found)
     await kube.delete(*at, found["metadata"]["uid"], keeps_dependents=True)
-    for _ in range(RELEASE_LOOKS):
-        if await kube.get(*at) is None:
-            break
-        await asyncio.sleep(RELEASE_PAUSE_S)
-    else:
+    if await _look(kube, at, lambda one: one is None) is not None:
         return False
     await applier.stateful_set(cluster, found["spec"]["replicas"], image, None)
     # Without the mark of `kubectl rollout restart`, the pods would count as outdated.
@@ -46,6 +48,39 @@ async def keep_template(
         template = {"metadata": {"annotations": {mark: restarted_at}}}
         await kube.patch(*at, {"spec": {"template": template}})
     return True
+
+
+async def _look(
+    kube: KubeClient, at: tuple[str, str, str], is_done: Callable[[Object | None], bool]
+) -> Object | None:
+    """An object as soon as it `is_done`, or after the last look."""
+    for _ in range(LOOKS_MAX):
+        if is_done(found := await kube.get(*at)):
+            break
+        await asyncio.sleep(LOOK_PAUSE_S)
+    return found
+
+
+def _is_observed(stateful_set: Object) -> bool:
+    """Whether Kubernetes' controller has acted on the present spec."""
+    observed: int = (stateful_set.get("status") or {}).get("observedGeneration", 0)
+    generation: int = stateful_set["metadata"]["generation"]
+    return observed >= generation
+
+
+async def _release_claims(kube: KubeClient, stateful_set: Object) -> None:
+    """Remove the StatefulSet from the owners of its claims.
+
+    An orphaning delete is not enough: Kubernetes 1.35 deletes the claims that got this owner at
+    about the same time. So the set must also have `whenDeleted: Retain` by now (`applier.py`).
+    """
+    kind, meta = "PersistentVolumeClaim", stateful_set["metadata"]
+    for claim in await kube.list(kind, meta["namespace"], names.selector(meta["name"])):
+        owners = claim["metadata"].get("ownerReferences") or []
+        others = [one for one in owners if one["uid"] != meta["uid"]]
+        if others != owners:
+            body = {"metadata": {"ownerReferences": others or None}}
+            await kube.patch(kind, meta["namespace"], claim["metadata"]["name"], body)
 
 
 async def discard_claims(kube: KubeClient, cluster: Cluster, claims: Sequence[Claim]) -> None:

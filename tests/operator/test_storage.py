@@ -5,9 +5,11 @@ from typing import Any
 import pytest
 from kubernetes.utils.quantity import parse_quantity
 
+from context_operator import volumes
 from context_operator.planning import storage
 from context_operator.resources import names
 from context_operator.resources.spec import Storage, parse_bytes, parse_cluster
+from context_operator.resources.statefulset import RETENTION
 from support.kubernetes.emulated_kubernetes import ApiError
 from support.kubernetes.operator_runner import Operator, Run
 
@@ -131,5 +133,37 @@ def test_a_wrong_storage_class_can_be_corrected(run: Run, deleted: tuple[str, ..
         operator.cluster.classes.add("fsat")
         operator.wish(replicas=1, storage={"storageClassName": "fsat" if deleted else "standard"})
         await operator.rest(1)
+
+    run(check)
+
+
+def test_a_stateful_set_is_replaced_only_when_it_neither_has_nor_takes_claims(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(volumes, "LOOKS_MAX", 1)
+
+    async def check(operator: Operator) -> None:
+        kubernetes, at_deletion = operator.kubernetes, []
+        operator.wish(replicas=1, storage={"size": "1Gi"})
+        await operator.rest(1)
+        (old,), (held,) = kubernetes.all("StatefulSet"), kubernetes.all("PersistentVolumeClaim")
+        held["metadata"]["ownerReferences"] = [{"uid": old["metadata"]["uid"]}, {"uid": "other"}]
+
+        def note(method: str, path: str) -> None:
+            if method == "DELETE" and "/statefulsets/" in path:
+                owners = held["metadata"]["ownerReferences"]
+                at_deletion.append((old["spec"][RETENTION]["whenDeleted"], owners))
+
+        kubernetes.fails, kubernetes.is_controller_late = note, True
+        retention = {"whenDeleted": "Delete", "whenScaled": "Retain"}
+        operator.wish(
+            {names.RESTARTED_AT: "now"}, storage={"size": "2Gi", "retentionPolicy": retention}
+        )
+        await operator.reconcile()
+        assert at_deletion == []
+        kubernetes.is_controller_late = False
+        await operator.reconcile()
+        assert at_deletion == [("Retain", [{"uid": "other"}])]
+        assert kubernetes.get("StatefulSet", "apps", "demo")["spec"][RETENTION] == retention
 
     run(check)

@@ -14,6 +14,8 @@ from context_operator.resources.spec import Cluster, Object, PodTemplate
 GROUP_ID = 10001
 """Group of the image's user. Without it, the user could not write to the volumes."""
 
+RETENTION = "persistentVolumeClaimRetentionPolicy"
+
 
 @dataclass(frozen=True, slots=True)
 class Chosen:
@@ -48,7 +50,7 @@ def stateful_set(cluster: Cluster, chosen: Chosen) -> Object:
             "serviceName": names.peers(meta.name),
             "podManagementPolicy": "Parallel",
             "updateStrategy": {"type": "OnDelete"},
-            "persistentVolumeClaimRetentionPolicy": {
+            RETENTION: {
                 "whenDeleted": retention.when_deleted,
                 "whenScaled": retention.when_scaled,
             },

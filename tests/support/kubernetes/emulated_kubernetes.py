@@ -85,6 +85,8 @@ class EmulatedKubernetes:
         self.fails: Callable[[str, str], None] = lambda _method, _path: None
         self.refuses: Callable[[Object], str] = lambda _body: ""
         """Admission of a new pod or claim: why it is refused, or an empty string."""
+        self.is_controller_late = False
+        """Whether an applied StatefulSet keeps its old `observedGeneration`."""
         self.now: Callable[[], str] = lambda: "2030-01-01T00:00:00Z"
         self._applied: dict[Key, set[str]] = {}
         self._numbers = itertools.count(1)
@@ -133,7 +135,10 @@ class EmulatedKubernetes:
             old["template"]["spec"] = {}  # fields that are no longer applied go
         if key[0] == "Service" and key in self.objects:
             self.objects[key]["spec"].pop("selector", None)
-        return self.put(body)
+        found = self.put(body)
+        if key[0] == "StatefulSet" and not self.is_controller_late:
+            found["status"] = {"observedGeneration": found["metadata"]["generation"]}
+        return found
 
     def record(self, about: Object, kind: str, reason: str, message: str) -> None:
         """Add an event of an object, as a controller does."""
@@ -303,6 +308,8 @@ class EmulatedCluster:
         stateful_set = kube.objects.get(("StatefulSet", self._namespace, self._name))
         if stateful_set is None:
             return
+        if not kube.is_controller_late:
+            stateful_set["status"] = {"observedGeneration": stateful_set["metadata"]["generation"]}
         world.size = stateful_set["spec"]["replicas"]
         template = stateful_set["spec"]["template"]
         wanted_hash = template["metadata"]["annotations"][names.RESTART_HASH]
