@@ -1,5 +1,6 @@
 """The scripts of the Jobs, with real nodes: the operator understands what the commands print."""
 
+import asyncio
 import os
 import subprocess
 import sys
@@ -8,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from context_node.backup.destination import open_destination
+from context_node.backup.verification import survey
 from context_operator.planning import backup_status, job_state
 from context_operator.resources import backup_jobs
 from context_operator.resources.spec import parse_cluster
@@ -46,8 +49,8 @@ def test_a_job_backs_up_prunes_and_restores_and_may_be_repeated(tmp_path: Path) 
     assert wished is not None
     with running_node(tmp_path / "data", "--shards=2") as node:
 
-        def backup(name: str) -> job_state.JobState:
-            job = backup_jobs.backup(cluster, wished, name, "image", assigns_user=False)
+        def backup(name: str, cluster_id: str = "another") -> job_state.JobState:
+            job = backup_jobs.backup(cluster, wished, name, "image", cluster_id, assigns_user=False)
             return run_job(job, tmp_path, node.url)
 
         def restore(name: str) -> job_state.JobState:
@@ -60,7 +63,11 @@ def test_a_job_backs_up_prunes_and_restores_and_may_be_repeated(tmp_path: Path) 
         assert isinstance(first, job_state.Succeeded) and not first.prune_error
         assert backup_status.stored_fields(first.result)["backupName"] == "a"
         assert backup("a") == first
-        second = backup("b")
+        assert backup("b").removed == (), "the retention of another cluster"
+        entries = asyncio.run(
+            survey(open_destination(f"{tmp_path}{backup_jobs.FOLDER}", {}))
+        ).entries
+        second = backup("b", entries[0].manifest.cluster_id)
         assert isinstance(second, job_state.Succeeded) and second.removed == ("a",)
         missing = restore("a")
         assert isinstance(missing, job_state.Failed) and "has no backup a" in missing.cause

@@ -160,7 +160,11 @@ def test_the_schedule_makes_resources_which_end_with_their_backups(run: Run) -> 
         await operator.reconcile_for(10)
         assert backup_states(operator) == {"demo-backup-1": "Running Running"}
         (container,) = active_jobs(operator)[0]["spec"]["template"]["spec"]["containers"]
-        assert container["command"][-2:] == ["--keep-last=1", "--keep-for=2d"]
+        assert container["command"][-3:] == [
+            f"--cluster={operator.status['clusterId']}",
+            "--keep-last=1",
+            "--keep-for=2d",
+        ]
         succeed(operator)
         await operator.reconcile_for(10)
         first = operator.status["backup"]["lastSuccessName"]
@@ -197,7 +201,7 @@ def test_a_job_gets_the_access_that_it_needs_and_is_no_node() -> None:
     }
     cluster = parse_cluster({"metadata": {"name": "demo", "namespace": "apps"}, "spec": spec})
     assert cluster.spec.backup is not None
-    job = backup_jobs.backup(cluster, cluster.spec.backup, "a", "image:1", assigns_user=True)
+    job = backup_jobs.backup(cluster, cluster.spec.backup, "a", "image:1", "id", assigns_user=True)
     pod, labels = job["template"]["spec"], job["template"]["metadata"]["labels"].items()
     api, peers = access.network_policy(cluster, None)["spec"]["ingress"]
     for rule, is_admitted in ((api, True), (peers, False)):

@@ -44,13 +44,22 @@ class Pruned:
 
 
 async def prune(
-    destination: Destination, retention: Retention, now_ms: int, name: str | None = None
+    destination: Destination,
+    retention: Retention,
+    now_ms: int,
+    name: str | None = None,
+    cluster: str = "",
 ) -> Pruned:
-    """Remove the backups that have expired, or those with this name or id. Raises `BackupRefused`
-    if there is none of that name or a remaining manifest is unreadable, and `BackupFailed`."""
+    """Remove the backups that have expired, or those with this name or id. Only backups of clusters
+    whose id begins with `cluster` expire. Raises `BackupRefused` if there is none of that name or a
+    remaining manifest is unreadable, and `BackupFailed`."""
     found = await survey(destination)
     if name is None:
-        doomed = expired(found.entries, retention, now_ms)
+        doomed = [
+            entry
+            for entry in expired(found.entries, retention, now_ms)
+            if (entry.manifest.cluster_id if entry.manifest else "").startswith(cluster)
+        ]
     elif not (doomed := [entry for entry in found.entries if name in (entry.name, entry.id)]):
         raise BackupRefused(f"{destination.url} has no backup {name}.")
     if doomed:  # They may be the only ones whose `seen` has some of the others.

@@ -90,7 +90,9 @@ class BackupKeeper:
             if job_state.is_working(pod, self._now()) and jobs.name_of(pod) != job_name:
                 sentence = f"Waiting for pod {pod['metadata']['name']} to end."
                 return await self._records.write(backup, PENDING, "Queued", sentence)
-        spec = backup_jobs.backup(cluster, wished, name, image, assigns_user=self._assigns_user)
+        spec = backup_jobs.backup(
+            cluster, wished, name, image, observed.cluster_id, assigns_user=self._assigns_user
+        )
         owner = {
             **names.owner(cluster),
             "kind": "ContextBackup",

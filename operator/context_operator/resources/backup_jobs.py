@@ -68,16 +68,23 @@ def schedule(cluster: Cluster, image: str, *, assigns_user: bool) -> Object:
 
 
 def backup(
-    cluster: Cluster, wished: BackupSpec, name: str, image: str, *, assigns_user: bool
+    cluster: Cluster,
+    wished: BackupSpec,
+    name: str,
+    image: str,
+    cluster_id: str,
+    *,
+    assigns_user: bool,
 ) -> Object:
-    """The `spec` of a Job that stores the backup `name`, and then applies the retention."""
+    """The `spec` of a Job that stores the backup `name`, and then applies the retention to the
+    backups of `cluster_id`. Other clusters may use the same destination."""
     meta = cluster.metadata
     container = _container(
         cluster,
         wished.destination,
         f"{meta.name}.{meta.namespace}.svc",
         name,
-        [BACKUP, *_prune_options(wished.retention)],
+        [BACKUP, *_prune_options(wished.retention, cluster_id)],
     )
     container.update(image=image, **({"resources": wished.resources} if wished.resources else {}))
     return {
@@ -115,9 +122,10 @@ def location(destination: Destination) -> str:
     return f"volume claim {claim.claim_name}/{claim.path}".rstrip("/")
 
 
-def _prune_options(retention: Retention) -> list[str]:
+def _prune_options(retention: Retention, cluster_id: str) -> list[str]:
     given = {"--keep-last": retention.keep_last, "--keep-for": retention.keep_for}
-    return [f"{option}={value}" for option, value in given.items() if value is not None]
+    rules = [f"{option}={value}" for option, value in given.items() if value is not None]
+    return [f"--cluster={cluster_id}", *rules] if rules else []
 
 
 def _container(

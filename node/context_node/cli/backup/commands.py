@@ -195,10 +195,18 @@ def verify_command(destination: str, name: str | None, as_json: bool, quiet: boo
     metavar="DURATION",
     help="Keep those up to this age, such as 12h or 30d.",
 )
+@click.option(
+    "--cluster", default="", metavar="ID", help="Remove only backups of this cluster, as in `list`."
+)
 @click.option("--name", metavar="NAME", help="Remove only this backup, even if it is the last.")
 @json_option
 def prune_command(
-    destination: str, keep_last: int | None, keep_for: int | None, name: str | None, as_json: bool
+    destination: str,
+    keep_last: int | None,
+    keep_for: int | None,
+    cluster: str,
+    name: str | None,
+    as_json: bool,
 ) -> None:
     """Remove old backups, and the objects that no other backup needs.
 
@@ -212,11 +220,11 @@ def prune_command(
         contextstore backup prune s3://backups/chat --keep-last 7 --keep-for 30d
         contextstore backup prune s3://backups/chat --name before-upgrade
     """
-    if name is not None and (keep_last, keep_for) != (None, None):
-        raise click.UsageError("Give either --name, or --keep-last and --keep-for.")
+    if name is not None and (keep_last, keep_for, cluster) != (None, None, ""):
+        raise click.UsageError("Give either --name, or --keep-last, --keep-for and --cluster.")
     from context_node.cli.backup.upkeep import run_prune
 
     interruptible(
-        lambda: run_prune(destination, keep_last, keep_for, name, as_json=as_json),
+        lambda: run_prune(destination, keep_last, keep_for, name, cluster, as_json=as_json),
         "Stopped. Run the same command to continue.",
     )

@@ -46,13 +46,19 @@ async def run_verify(url: str, name: str | None, *, as_json: bool, quiet: bool) 
 
 
 async def run_prune(
-    url: str, keep_last: int | None, keep_for_s: int | None, name: str | None, *, as_json: bool
+    url: str,
+    keep_last: int | None,
+    keep_for_s: int | None,
+    name: str | None,
+    cluster: str,
+    *,
+    as_json: bool,
 ) -> None:
     """Remove backups, and print which."""
     retention = Retention(keep_last, None if keep_for_s is None else keep_for_s * 1000)
     with exit_codes():
         destination = open_destination(url, os.environ)
-        pruned = await prune(destination, retention, time.time_ns() // 1_000_000, name)
+        pruned = await prune(destination, retention, time.time_ns() // 1_000_000, name, cluster)
     finished = [entry for entry in pruned.kept if entry.is_finished]
     lines = [f"Removed {entry.name} ({_state(entry)})." for entry in pruned.removed]
     lines += [
