@@ -202,6 +202,10 @@ def test_a_deleted_namespace_returns_with_other_nodes_and_shards(
         until("the restore runs", lambda: new.get()["status"]["restore"]["phase"] == "Running")
         assert endpoints(new) == [] and condition(new.get(), "Ready")["reason"] == "Restore"
         assert condition(get("ctxb", "early", namespace), "Ready")["reason"] == "ClusterRestoring"
+        key = base64.b64decode(
+            get("secret", "chats-api-key", namespace)["data"]["api-key"]
+        ).decode()
+        assert new.ask("PUT", "/contexts/early", {}, key=key)[0] == 401
         if fault == "killed midway":
             kubectl("-n", "ctx", "delete", "pods", "--all", "--wait=false")
             kill_pod(new, 0)
@@ -214,6 +218,7 @@ def test_a_deleted_namespace_returns_with_other_nodes_and_shards(
     )
     assert new.get()["status"]["shards"]["total"] == shards
     assert_equal(new, before)
+    assert new.ask("GET", "/contexts", key=key)[0] == 200
     until("the Service has all pods", lambda: len(endpoints(new)) == replicas)
     assert ended(new, "early")["messages"] == status["messages"]
 

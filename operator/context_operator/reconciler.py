@@ -164,9 +164,9 @@ class ClusterReconciler:
             outcome = outcome.with_stall(*kept_nodes)
         if stateful_set is not None:
             errors += await self._applier.budget(cluster, observed)
-        if kept is None:
+        if kept is None or observed.is_restoring:
             await report_delay(self._kube, cluster, self._environment.now())
-        else:
+        if kept is not None:
             try:
                 # Apart from the rest, so that a revocation and a repair never delay each other.
                 waiting = await self._hand_out(cluster, kept, observed, pods)
@@ -239,9 +239,12 @@ class ClusterReconciler:
             known = await self._identity(cluster, stateful_set, pods)
             await self._pin_image(cluster, known)
             known = await self._restorer.record_wish(cluster, known)
-            has_begun = (known.get("data") or {}).get(names.BOOTSTRAPPED) == "true"
+            data = known.get("data") or {}
             kept = await self._credentials.keep(
-                cluster, has_begun=has_begun, is_plain=serves_plain(stateful_set, pods)
+                cluster,
+                has_begun=data.get(names.BOOTSTRAPPED) == "true",
+                is_plain=serves_plain(stateful_set, pods),
+                is_restoring=data.get(names.RESTORE) == names.RESTORE_PENDING,
             )
             await self._connect(kept.known)
             for sentence in kept.news:

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from context_operator.resources import identity
 from support.kubernetes.emulated_jobs import (
     active_jobs,
     backup_states,
@@ -135,5 +136,25 @@ def test_a_refused_restore_stalls_until_its_secret_or_source_changes(run: Run) -
         operator.kubernetes.get("ContextBackup", "apps", "a")["status"] = status
         given = variables(await until_job(operator))
         assert (given["DESTINATION"], given["NAME"]) == ("gs://b/c", "a-1")
+
+    run(check)
+
+
+def test_apps_that_know_the_pods_cannot_write_before_the_restore(run: Run) -> None:
+    def key_ids(operator: Operator) -> set[str]:
+        lines = "\n".join(operator.cluster.key_files()).split("\n")
+        return {identity.parse_line(line).id.partition("-")[0] for line in lines if line}
+
+    async def check(operator: Operator) -> None:
+        operator.wish(replicas=1, bootstrap=SOURCE)
+        metadata, spec = {"name": "acme", "namespace": "apps"}, {"clusterRef": {"name": "demo"}}
+        key = operator.kubernetes.put({"kind": "ContextKey", "metadata": metadata, "spec": spec})
+        await until_job(operator)
+        of_apps = {identity.CLIENT_KEY_ID, identity.CONTEXT_KEY_ID}
+        assert key_ids(operator) and not key_ids(operator) & of_apps
+        assert key["status"]["conditions"][0]["reason"] == "ClusterNotReady"
+        succeed(operator)
+        await operator.rest(1)
+        assert key_ids(operator) >= of_apps and key["status"]["conditions"][0]["status"] == "True"
 
     run(check)

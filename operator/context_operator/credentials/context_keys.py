@@ -100,6 +100,10 @@ class ContextKeyKeeper:
             found += lines
         return found
 
+    def forget(self) -> None:
+        """In place of `lines`: the key file has none of them, so nothing is published."""
+        self._issued = []
+
     async def publish(self, delivery: Delivery) -> None:
         """Write the Secrets whose keys work on all nodes that get requests, and each status."""
         is_usable = bool(delivery.ready) and not set(delivery.ready) & set(delivery.late)
@@ -207,7 +211,7 @@ async def report_delay(kube: KubeClient, cluster: Cluster, now: str) -> None:
     """Report in the status of new and changed keys that their cluster takes no changes. Raises
     `KubeError`."""
     meta = cluster.metadata
-    why = "is paused" if cluster.spec.paused else "takes no changes; see its status"
+    why = "is paused" if cluster.spec.paused else "takes no keys now; see its status"
     state = Diagnosis("ClusterNotReady", f"ContextCluster {meta.name} {why}.")
     for key in await list_keys(kube, meta.namespace, meta.name):
         if not _is_ready(key):

@@ -67,9 +67,12 @@ class CredentialKeeper:
         self._tls = TlsKeeper(kube, now, apply, crash)
         self.context_keys = ContextKeyKeeper(kube, now)
 
-    async def keep(self, cluster: Cluster, *, has_begun: bool, is_plain: bool) -> Kept:
+    async def keep(
+        self, cluster: Cluster, *, has_begun: bool, is_plain: bool, is_restoring: bool
+    ) -> Kept:
         """Create and update all credentials. `is_plain`: the cluster runs, and no pod has TLS for
-        clients. Raises `Unusable` if some are invalid and pods cannot run without them."""
+        clients. While it `is_restoring`, the nodes get no keys of apps. Raises `Unusable` if some
+        are invalid and pods cannot run without them."""
         operator_key = await self._secret(cluster, has_begun)
         errors: list[str] = []
         news: list[str] = []
@@ -98,7 +101,7 @@ class CredentialKeeper:
             else:
                 await tolerate(problem, names.tls)
         before = await self._key_file(cluster)
-        errors += await self._keys(cluster, operator_key, has_begun, before, news)
+        errors += await self._keys(cluster, operator_key, has_begun, is_restoring, before, news)
         name, postgres = cluster.metadata.name, cluster.spec.archive.postgres
         mounted = [
             names.keys(name),
@@ -212,6 +215,7 @@ class CredentialKeeper:
         cluster: Cluster,
         operator_key: str,
         has_begun: bool,
+        is_restoring: bool,
         before: list[str],
         news: list[str],
     ) -> list[str]:
@@ -227,7 +231,13 @@ class CredentialKeeper:
                 await self._apply(identity.backup_key(cluster, operator_key))
         except Foreign as problem:
             errors.append(str(problem))
-        lines += await self.context_keys.lines(cluster, operator_key, before)
+        if is_restoring:
+            # Apps of an earlier cluster know the pods' addresses. One write would make the restore
+            # impossible.
+            lines = []
+            self.context_keys.forget()
+        else:
+            lines += await self.context_keys.lines(cluster, operator_key, before)
         await self._apply(identity.keys(cluster, identity.with_operator(lines, operator_key)))
         return errors
 
