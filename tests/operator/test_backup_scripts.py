@@ -50,7 +50,9 @@ def test_a_job_backs_up_prunes_and_restores_and_may_be_repeated(tmp_path: Path) 
     with running_node(tmp_path / "data", "--shards=2") as node:
 
         def backup(name: str, cluster_id: str = "another") -> job_state.JobState:
-            job = backup_jobs.backup(cluster, wished, name, "image", cluster_id, assigns_user=False)
+            job = backup_jobs.backup(
+                cluster, wished, name, "image", cluster_id, is_tls=False, assigns_user=False
+            )
             return run_job(job, tmp_path, node.url)
 
         def restore(name: str) -> job_state.JobState:

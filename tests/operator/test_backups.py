@@ -201,7 +201,15 @@ def test_a_job_gets_the_access_that_it_needs_and_is_no_node() -> None:
     }
     cluster = parse_cluster({"metadata": {"name": "demo", "namespace": "apps"}, "spec": spec})
     assert cluster.spec.backup is not None
-    job = backup_jobs.backup(cluster, cluster.spec.backup, "a", "image:1", "id", assigns_user=True)
+    job = backup_jobs.backup(
+        cluster,
+        cluster.spec.backup,
+        "a",
+        "image:1",
+        "id",
+        is_tls=cluster.spec.is_tls,
+        assigns_user=True,
+    )
     pod, labels = job["template"]["spec"], job["template"]["metadata"]["labels"].items()
     api, peers = access.network_policy(cluster, None)["spec"]["ingress"]
     for rule, is_admitted in ((api, True), (peers, False)):
@@ -227,3 +235,18 @@ def test_the_schedule_sets_the_age_at_which_a_backup_is_overdue() -> None:
 
     assert "7200" in rules(schedule="@hourly")["contextstore:backup_age_max_seconds"]
     assert "ContextStoreBackupMissing" in rules(schedule="@hourly").keys() - rules().keys()
+
+
+def test_a_backup_fits_the_running_pods_while_they_lack_the_spec(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        operator.use_the_real_date()
+        await started(operator)
+        held = {"type": "OnDelete"}
+        operator.wish(version="no-such-tag", tls={"mode": "SelfSigned"}, updateStrategy=held)
+        request_backup(operator, "a")
+        await operator.until(lambda: active_jobs(operator), "the Job")
+        (job,) = active_jobs(operator)
+        assert job["spec"]["template"]["spec"]["containers"][0]["image"] == "image:1"
+        assert variables(job)["CONTEXTSTORE_URL"] == "http://demo.apps.svc:4000"
+
+    run(check)

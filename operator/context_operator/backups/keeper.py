@@ -13,7 +13,7 @@ from context_operator.backups.records import Records
 from context_operator.kube_client import KubeClient, KubeError
 from context_operator.planning import backup_status, job_state
 from context_operator.planning.backup_status import COMPLETED, FAILED, PENDING, RUNNING, phase
-from context_operator.planning.observed import Observed
+from context_operator.planning.observed import Observed, offers_tls, working_image
 from context_operator.planning.steps import BackupSummary
 from context_operator.resources import backup_jobs, identity, names
 from context_operator.resources.spec import GROUP, VERSION, Backup, Cluster, Object
@@ -91,7 +91,13 @@ class BackupKeeper:
                 sentence = f"Waiting for pod {pod['metadata']['name']} to end."
                 return await self._records.write(backup, PENDING, "Queued", sentence)
         spec = backup_jobs.backup(
-            cluster, wished, name, image, observed.cluster_id, assigns_user=self._assigns_user
+            cluster,
+            wished,
+            name,
+            working_image(observed, image),
+            observed.cluster_id,
+            is_tls=offers_tls(cluster, observed),
+            assigns_user=self._assigns_user,
         )
         owner = {
             **names.owner(cluster),

@@ -71,6 +71,7 @@ class Pod:
     """Whether it cannot be scheduled because no machine that reaches its volume is left."""
     staying: str = ""
     """Its annotation `names.STAYING`."""
+    image: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,6 +173,7 @@ def parse_pod(
         return None
     own = self_views.get(ordinal)
     conditions = {one["type"]: one for one in status.get("conditions") or []}
+    containers = (pod.get("spec") or {}).get("containers") or []
     error = _error(status, conditions)
     is_restarting = _is_restarting(meta, status, conditions, now, error)
     return Pod(
@@ -188,6 +190,7 @@ def parse_pod(
         is_machine_lost=_is_machine_lost(meta, conditions, now),
         is_volume_stranded=not is_restarting and _is_volume_stranded(conditions),
         staying=(meta.get("annotations") or {}).get(names.STAYING, ""),
+        image=next((one["image"] for one in containers if one["name"] == names.CONTAINER), ""),
     )
 
 
@@ -288,6 +291,12 @@ def offers_tls(cluster: Cluster, observed: Observed) -> bool:
     pod is ready with the new setting."""
     offered = {pod.is_tls for pod in observed.pods if pod.is_ready}
     return offered.pop() if len(offered) == 1 else cluster.spec.is_tls
+
+
+def working_image(observed: Observed, wanted: str) -> str:
+    """The image of a ready pod, preferably the wanted one, which may not exist."""
+    images = [pod.image for pod in observed.pods if pod.is_ready and pod.image]
+    return images[0] if images and wanted not in images else wanted
 
 
 def without_tls(cluster: Cluster) -> Cluster:

@@ -74,10 +74,12 @@ def backup(
     image: str,
     cluster_id: str,
     *,
+    is_tls: bool,
     assigns_user: bool,
 ) -> Object:
     """The `spec` of a Job that stores the backup `name`, and then applies the retention to the
-    backups of `cluster_id`. Other clusters may use the same destination."""
+    backups of `cluster_id`. Other clusters may use the same destination. `is_tls`: as the pods
+    serve now."""
     meta = cluster.metadata
     container = _container(
         cluster,
@@ -85,6 +87,7 @@ def backup(
         f"{meta.name}.{meta.namespace}.svc",
         name,
         [BACKUP, *_prune_options(wished.retention, cluster_id)],
+        is_tls=is_tls,
     )
     container.update(image=image, **({"resources": wished.resources} if wished.resources else {}))
     return {
@@ -101,7 +104,7 @@ def restore(
     meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
     # The clients' Service has no pods yet, and certificates lack the name of the headless one.
     host = names.host(meta.name, meta.namespace, 0)
-    container = _container(cluster, source, host, name, [RESTORE])
+    container = _container(cluster, source, host, name, [RESTORE], is_tls=cluster.spec.is_tls)
     resources = None if wished is None else wished.resources
     container.update(image=image, **({"resources": resources} if resources else {}))
     return _job_spec(cluster, source, container, assigns_user, is_read_only=True)
@@ -129,11 +132,17 @@ def _prune_options(retention: Retention, cluster_id: str) -> list[str]:
 
 
 def _container(
-    cluster: Cluster, destination: Destination, host: str, name: str, words: list[str]
+    cluster: Cluster,
+    destination: Destination,
+    host: str,
+    name: str,
+    words: list[str],
+    *,
+    is_tls: bool,
 ) -> Object:
     """`words`: the script and its arguments."""
     claim, secret = destination.persistent_volume_claim, destination.credentials_secret_ref
-    scheme = "https" if cluster.spec.is_tls else "http"
+    scheme = "https" if is_tls else "http"
     values = {
         "DESTINATION": destination.url if claim is None else f"{FOLDER}/{claim.path}",
         "NAME": name,
@@ -142,7 +151,7 @@ def _container(
     }
     key = {"name": names.backup_key(cluster.metadata.name), "key": identity.API_KEY_ENTRY}
     sources = {"CONTEXTSTORE_API_KEY": {"secretKeyRef": key}}
-    if cluster.spec.is_tls:
+    if is_tls:
         authority = {"name": names.authority(cluster.metadata.name), "key": "ca.crt"}
         sources["CONTEXTSTORE_CA_CERT"] = {"configMapKeyRef": authority}
     return {

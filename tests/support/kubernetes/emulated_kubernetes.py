@@ -398,7 +398,8 @@ class EmulatedCluster:
             "podIP": self._addresses[ordinal],
             "conditions": [{"type": "Ready", "status": "True"}],
         }
-        kube.put({"kind": "Pod", "metadata": about, "status": status})
+        spec = copy.deepcopy(template["spec"])
+        kube.put({"kind": "Pod", "metadata": about, "spec": spec, "status": status})
         if error is not None:
             self.world.broken.add(ordinal)
             return
