@@ -49,3 +49,18 @@ def test_a_scale_up_whose_pods_never_ran_can_be_undone(run: Run) -> None:
         await operator.rest(1)
 
     run(check)
+
+
+def test_the_factor_stays_while_the_nodes_report_no_shard_yet(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        operator.wish(replicas=3)
+        await operator.rest(3)
+        world = operator.cluster.world
+        world.shards = {
+            shard: (held if shard == SYSTEM else (None, {})) for shard, held in world.shards.items()
+        }
+        operator.wish(replicas=2)
+        await operator.reconcile()
+        assert world.factor == 3
+
+    run(check)

@@ -1,5 +1,5 @@
 """The credentials of a cluster: secrets, API keys and certificates.
 
-kept = await keeper.keep(cluster, has_begun=True)  # a CredentialKeeper creates or renews them
+kept = await keeper.keep(cluster, ...)  # a CredentialKeeper creates or renews them
 kept.errors  # sentences about invalid Secrets of the user
 """

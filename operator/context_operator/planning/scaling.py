@@ -70,9 +70,10 @@ def smallest_size(desired: Desired, observed: Observed) -> int:
 
 
 def _is_replicated(view: ClusterView) -> bool:
-    # A shard whose only replica moves has two voters for a moment.
+    # A shard whose only replica moves has two voters for a moment. One that no node reports yet may
+    # have any number.
     return view.replication_factor > 1 and any(
-        sum(one.is_voter for one in shard.replicas) > 1 + shard.is_joint
+        not shard.replicas or sum(one.is_voter for one in shard.replicas) > 1 + shard.is_joint
         for shard in view.shards
         if not shard.is_system
     )
