@@ -95,6 +95,9 @@ def test_backups_to_a_folder_are_made_recorded_listed_verified_and_pruned(tmp_pa
     [
         (("list", "/no/such/folder"), "There is no folder"),
         (("list", "ftp://host/path"), "A destination is a folder, s3://"),
+        (("list", "s3:/bucket/path"), "A destination is a folder, s3://"),
+        (("list", "gs//bucket"), "A destination is a folder, s3://"),
+        (("list", ""), "A destination is a folder, s3://"),
         (("list", "s3://user:hunter2@bucket"), "come from the environment"),
         (("prune", ".", "--keep-for", "7"), "such as 12h or 30d"),
         (("prune", ".", "--name", "a", "--keep-last", "1"), "Give either"),

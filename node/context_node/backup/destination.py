@@ -30,6 +30,8 @@ FIRST_RETRY_S: Final = 3.0
 """The same until it has responded once. A wrong endpoint or certificate is so reported soon."""
 
 _SCHEMES: Final = ("s3", "gs", "az")
+_MISTYPED: Final = re.compile(r"(?i)(s3|gs|az)(:|//)|\s*$")
+"""As a folder, these would put a backup on the local disk unnoticed. An unset variable is empty."""
 _ENDPOINTS: Final = (
     "AWS_ENDPOINT_URL_S3",
     "AWS_ENDPOINT_URL",
@@ -169,7 +171,8 @@ def open_destination(
     `environment` must be. Raises `BackupRefused`.
     """
     scheme, is_url, rest = url.partition("://")
-    if not is_url or scheme == "file":
+    is_folder = scheme == "file" if is_url else not _MISTYPED.match(url)
+    if is_folder:
         return _folder(Path(rest if is_url else url).absolute(), create)
     if scheme not in _SCHEMES or re.search(r"[@?#]", rest) or not urlsplit(url).netloc:
         raise BackupRefused(
