@@ -82,6 +82,10 @@ def test_a_restore_continues_after_kills_of_the_command_a_node_and_the_s3_server
                 first.kill()
             proxy.let_go()
             assert call(f"{nodes[1].url}/v1/contexts/chat-0")[0] == 503
+            status = run_command("cluster", "status", "--url", nodes[1].url)
+            assert status.returncode == 1
+            assert status.stdout.startswith(b"Not serving. The restore of a backup is not complete")
+            assert b"runbook#a-restore-is-not-complete" in status.stdout
             # The repeat must not take this newer backup.
             say(old, "later", "Hello")
             run_command("backup", "create", DESTINATION, "--url", old.url, **environment)
@@ -96,6 +100,7 @@ def test_a_restore_continues_after_kills_of_the_command_a_node_and_the_s3_server
         assert second.returncode == 0
         assert json.loads(output)["messages"] == 160
         assert contents(nodes[1]) == expected
+        assert not call(f"{nodes[1].url}/v1/cluster")[1]["is_restoring"]
         for shard in range(4):
             compared = call(f"{nodes[0].url}/v1/cluster/shards/{shard}/compare", "POST")[1]
             assert compared["is_equal"], compared

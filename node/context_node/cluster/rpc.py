@@ -82,6 +82,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True, array_like=True):
     followers: tuple[Follower, ...]
     """Empty unless this replica leads."""
     is_corrupt: bool = False
+    is_restoring: bool = False
 
 
 class NodeHealth(msgspec.Struct, frozen=True, array_like=True):

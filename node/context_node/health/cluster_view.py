@@ -114,7 +114,8 @@ class ClusterView(msgspec.Struct, frozen=True):
     newest revision of commands that the cluster uses. `archive` covers all nodes together.
     `headline` says whether the cluster serves, and what is wrong. `runbook`: the sections of the
     page `/runbook` that help, the worst condition first. `last_backup` is null if there was
-    none."""
+    none. `is_restoring`: the restore of a backup has begun and is not complete, so requests for
+    contexts get 503."""
 
     cluster_id: str
     node: int
@@ -131,6 +132,7 @@ class ClusterView(msgspec.Struct, frozen=True):
     headline: str = ""
     runbook: tuple[str, ...] = ()
     last_backup: BackupView | None = None
+    is_restoring: bool = False
 
     def node_name(self, number: int) -> str:
         """The name of a node; its number if it is no longer a member."""

@@ -94,9 +94,10 @@ RUNBOOK = {
 }
 """The section of the runbook for each condition. Every node serves the page at `/runbook`."""
 
-QUORUM_LOST, ARCHIVE, UNDER_REPLICATED = (
+QUORUM_LOST, ARCHIVE, RESTORING, UNDER_REPLICATED = (
     "shards-have-lost-their-quorum",
     "the-archive-is-not-healthy",
+    "a-restore-is-not-complete",
     "shards-are-under-replicated",
 )
 """Sections for conditions that belong to no single node."""

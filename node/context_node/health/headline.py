@@ -71,6 +71,8 @@ def headline(view: ClusterView) -> str:
         return f"Not serving yet. {'; '.join(clauses)}."
     if view.archive is not None and not view.archive.is_healthy:
         clauses.append(_ARCHIVE_PHRASES.get(view.archive.cause, "the archive is not healthy"))
+    if view.is_restoring:
+        clauses.append("the restore of a backup is not complete")
     if not clauses:
         count = len(view.nodes)
         clauses = ["all nodes are ready" if count > 1 else f"{view.nodes[0].name} is ready"]
@@ -82,7 +84,7 @@ def headline(view: ClusterView) -> str:
 
 def _state(view: ClusterView) -> str:
     led = view.shards_total - view.shards_leaderless
-    if not led:
+    if not led or view.is_restoring:
         return "Not serving"
     if view.shards_leaderless:
         return f"Serving {led} of {view.shards_total} shards"
@@ -191,6 +193,8 @@ def sections(view: ClusterView) -> list[str]:
     found += [RUNBOOK[condition] for condition in _by_condition(view)]
     if view.archive is not None and not view.archive.is_healthy:
         found.append(conditions.ARCHIVE)
+    if view.is_restoring:
+        found.append(conditions.RESTORING)
     is_under_replicated = view.shards_under_replicated > view.shards_leaderless
     if is_under_replicated and not any(
         MISSING.intersection(node.conditions) for node in view.nodes

@@ -108,12 +108,12 @@ async def finish_rotation(url: str, key: str | None, file: Path, *, checked: boo
 
 
 async def show_status(url: str, key: str | None, *, as_json: bool, with_shards: bool) -> bool:
-    """Print the state of the cluster. Returns False if a shard is not healthy."""
+    """Print the state of the cluster. Returns False if a shard is not healthy, or is restoring."""
     async with connected(url, key) as admin:
         view = await admin.get_cluster()
     value = msgspec.to_builtins(view)
     click.echo(json.dumps(value, indent=1) if as_json else status_text(view, url, with_shards))
-    return view.shards_healthy >= view.shards_total
+    return view.shards_healthy >= view.shards_total and not view.is_restoring
 
 
 async def wait_until_healthy(url: str, key: str | None, timeout_s: float) -> bool:

@@ -132,7 +132,7 @@ def status(
     """Show in one sentence whether the cluster serves and what is wrong, then its nodes, shards and
     archive. Also for a node without a cluster.
 
-    The exit code is 1 if a shard has no leader or too few replicas.
+    The exit code is 1 if a shard has no leader or too few replicas, or a restore is not complete.
 
     Examples:
 

@@ -56,6 +56,11 @@ def cluster_view(
         shards=shards,
         archive=combined_archive({node.name: node.archive for node in nodes if node.is_alive}),
         last_backup=_last_backup(alive.values()),
+        is_restoring=any(
+            one.is_leader and one.is_restoring
+            for status in alive.values()
+            for one in status.replicas
+        ),
     )
     return msgspec.structs.replace(view, headline=headline(view), runbook=tuple(sections(view)))
 

@@ -143,6 +143,7 @@ def describe_replica(replica: Replica) -> ReplicaStatus:
         replica.failure,
         followers,
         replica.store.corruption is not None,
+        replica.machine.restore.is_running,
     )
 
 
