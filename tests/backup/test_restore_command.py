@@ -88,7 +88,12 @@ def test_a_restore_continues_after_kills_of_the_command_a_node_and_the_s3_server
             assert b"runbook#a-restore-is-not-complete" in status.stdout
             # The repeat must not take this newer backup.
             say(old, "later", "Hello")
-            run_command("backup", "create", DESTINATION, "--url", old.url, **environment)
+            run_command(
+                "backup", "create", DESTINATION, "--name=b", "--url", old.url, **environment
+            )
+            refused = run_command(*words[len(COMMAND) :], "--name=b", **environment)
+            first_name = made.stdout.split()[1]
+            assert refused.returncode == 2 and b"restore of %b into" % first_name in refused.stderr
 
             with halted_restore(2_000_000) as second:
                 nodes[2].stop(signal.SIGKILL)

@@ -103,8 +103,9 @@ def check_takes(found: ClusterRestore, backup: str) -> None:
 
 def _other_restore(backup: str) -> Unprocessable:
     """The error of a shard that is in the middle of another restore."""
+    name = backup.partition("/")[0]  # as `--name` takes it
     return Unprocessable(
-        f"The restore of {backup} into this cluster is not complete. Repeat that one, or restore"
+        f"The restore of {name} into this cluster is not complete. Repeat that one, or restore"
         " into a new cluster.",
         backup=backup,
     )
