@@ -58,9 +58,9 @@ def strictly(name: str, key: str) -> list[dict[str, object]]:
     return [rule]
 
 
-def healthy_machines() -> None:
-    """Wait until every machine is ready and takes pods. Pods created before would never run on
-    it."""
+def healthy_machines(*names: str) -> None:
+    """Wait until each of these machines, by default of all, is ready and takes pods. Pods created
+    before would never run on it."""
 
     def are_healthy() -> bool:
         nodes = json.loads(kubectl("get", "nodes", "-o", "json"))["items"]
@@ -72,6 +72,7 @@ def healthy_machines() -> None:
         return all(
             condition(one, "Ready").get("status") == "True" and not one["spec"].get("taints")
             for one in workers
+            if not names or one["metadata"]["name"] in names
         )
 
     until("every machine is ready and takes pods", are_healthy)

@@ -56,7 +56,7 @@ def powered_off(faults: Faults, machine: str) -> Iterator[None]:
     finally:
         faults.boot(machine)
         until(f"{machine} is back", lambda: machine in workers())
-        healthy_machines()
+        healthy_machines(machine)
 
 
 @contextmanager
