@@ -28,6 +28,7 @@ from context_node.contexts.shard.commands import (
 )
 from context_node.contexts.shard.context import ContextMeta, read_record
 from context_node.contexts.window.extents import Edited
+from context_node.contexts.window.items import info_decoder, info_encoder
 from support.contexts.random_commands import POLICIES, Step, logs, perform
 from support.contexts.window_messages import (
     RULES,
@@ -83,6 +84,18 @@ def shown(shard: StoredShard, context_id: str) -> dict[str, Any]:
     }
 
 
+def without_records(view: dict[str, Any], sizes: dict[int, int]) -> dict[str, Any]:
+    """A result of `shown` whose sizes leave out window records, which `sizes` has by version."""
+    messages = {}
+    for seq, (body, data) in view["messages"].items():
+        info = info_decoder.decode(data)
+        less = sum(size for version, size in sizes.items() if version < info.version)
+        info = msgspec.structs.replace(info, bytes_before=info.bytes_before - less)
+        messages[seq] = body, info_encoder.encode(info)
+    history_bytes = view["history_bytes"] - sum(sizes.values())
+    return {**view, "history_bytes": history_bytes, "messages": messages}
+
+
 def restored_copy(
     old: StoredShard, rng: Random | None = None, sizes: tuple[int, ...] = (3,)
 ) -> StoredShard:
@@ -116,6 +129,14 @@ def test_a_restored_shard_equals_the_old_one_and_behaves_like_it(
     new = restored_copy(old, rng, (rng.randint(1, 9), rng.randint(1, 3)))
     for context_id in old.records:
         assert shown(new, context_id) == shown(old, context_id)
+    # A restore records the window. If that has an open message, each growth of it is recorded too.
+    records_more = {
+        new.records[context_id][0]
+        for context_id in old.records
+        if context_meta(new, context_id).has_recorded_open
+        and not context_meta(old, context_id).has_recorded_open
+    }
+    restored = set(new.rewrites)
     for step in after:
         step = without_key(step)
         if step.name == "policy":
@@ -125,8 +146,17 @@ def test_a_restored_shard_equals_the_old_one_and_behaves_like_it(
         if rng.random() < 0.2:
             rng.choice((new.flush, new.forget, new.restart))()
     old.flush()
-    for context_id in old.records:
-        assert shown(new, context_id) == shown(old, context_id)
+    new.flush()
+    for context_id, (old_ordinal, _) in old.records.items():
+        more = {
+            version: len(record)
+            for (ordinal, version), record in new.rewrites.items()
+            if ordinal == new.records[context_id][0]
+            and ordinal in records_more
+            and (ordinal, version) not in restored
+            and (old_ordinal, version) not in old.rewrites
+        }
+        assert without_records(shown(new, context_id), more) == shown(old, context_id)
 
 
 @settings(deadline=None)
