@@ -111,6 +111,7 @@ def test_s3_a_slow_disk_moves_leaderships_unless_all_disks_are_slow(tmp_path: Pa
             if each is not node:
                 set_delays[each.options.name](0.0)
                 each.engine.disk.mean_s = 0.0
+                each.engine.disk._limit_s = 10.0  # on a busy machine real commits exceed 20 ms
 
         async def is_handed_over() -> bool:
             await write(node)

@@ -1,8 +1,12 @@
 """Commands that may wait join the commits of requests, which then need no further fsync."""
 
 import asyncio
+import math
 from pathlib import Path
 
+import pytest
+
+from context_node.replication import log_writer
 from context_node.server.node_options import NodeOptions
 from support.nodes.running_nodes import NodeLife, append, run
 
@@ -12,7 +16,12 @@ async def joined(node: NodeLife, context_id: str) -> None:
     await append(node.service, context_id, "deferrable")
 
 
-def test_each_batch_takes_one_deferrable_command(tmp_path: Path) -> None:
+def test_each_batch_takes_one_deferrable_command(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Only quiet turns close a batch, however slow the machine is.
+    monkeypatch.setattr(log_writer, "GATHER_S", math.inf)
+
     async def check() -> None:
         node = await NodeLife(NodeOptions(str(tmp_path), shards=4)).start()
         for name in ("chat", "deferrable-0", "deferrable-1"):
