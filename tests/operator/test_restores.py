@@ -46,6 +46,7 @@ async def create_again(operator: Operator, **spec: Any) -> None:
     await operator.reconcile_for(20)
 
 
+@pytest.mark.slow
 def test_apps_policies_and_backups_wait_for_the_restore(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=3, bootstrap=SOURCE, backup={"destination": DESTINATION})
