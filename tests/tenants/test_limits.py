@@ -1,18 +1,22 @@
 """The rate limit and the storage limit of a key, on three nodes and through the clients."""
 
+import asyncio
 import gzip
 import itertools
 import json
 import re
 import signal
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 import contextstore
+from context_node.admission.storage_limits import StorageLimits
 from context_node.contexts.api.views import Totals
 from support.machine.waiting import wait_until
 from support.nodes.clusters import TestCluster
@@ -154,6 +158,29 @@ def test_requests_that_hold_back_their_bodies_do_not_all_get_the_same_room(
 
     assert used(tenant) < LIMIT
     assert tenant.say(f"{tenant.prefix}chat", TEXT).is_success
+
+
+async def test_a_write_that_is_stored_but_not_finished_does_not_count_twice() -> None:
+    measured = asyncio.Event()
+    stored = 0
+
+    async def measure(_prefix: str) -> int:
+        measured.set()
+        return stored
+
+    async def room_for(size: int) -> int:
+        request = SimpleNamespace(body_bytes=size)
+        async with limits.write(request, "acme:", 100_000, size):
+            return request.room_bytes
+
+    limits = StorageLimits(measure, time.monotonic)
+    async with limits.write(SimpleNamespace(body_bytes=40_000), "acme:", 100_000, 40_000):
+        stored = 40_000
+        limits.expire("acme:")
+        measured.clear()
+        second = asyncio.create_task(room_for(40_000))
+        await measured.wait()
+    assert await second == 60_000
 
 
 def test_the_storage_limit_holds_after_the_death_of_a_node_and_a_restart(tmp_path: Path) -> None:

@@ -25,6 +25,9 @@ UNMEASURED_SHARE = 0.01
 """Share of the limit that a node admits between two measurements."""
 WRITE_BYTES = 1024
 """What a write counts without its body until the next measurement."""
+RECOUNTS_MAX = 20
+RECOUNT_PAUSE_S = 0.1
+"""How often, and after how long, a write that fits only without those in progress asks again."""
 
 Reserve = Callable[[int], Awaitable[None]]
 """Gives a request its room again, for a body of this size."""
@@ -71,6 +74,12 @@ class StorageLimits:
             nonlocal reserved
             usage.writing_bytes, reserved = usage.writing_bytes - reserved, 0
             await self._measure_if_unsure(usage, prefix, limit, WRITE_BYTES + size)
+            for _ in range(RECOUNTS_MAX):
+                # A write in progress may be in the measurement already, and then counts twice.
+                if not usage.room_bytes(limit) < size <= limit - usage.measured_bytes:
+                    break
+                await asyncio.sleep(RECOUNT_PAUSE_S)
+                await self._measure_if_unsure(usage, prefix, limit, WRITE_BYTES + size)
             room = usage.room_bytes(limit)
             request.room_bytes, reserved = (room, size) if size <= room else (0, 0)
             usage.writing_bytes += reserved
