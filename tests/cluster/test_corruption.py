@@ -3,13 +3,17 @@
 import asyncio
 import os
 from collections.abc import Awaitable
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from context_node.contexts.api.errors import Unavailable
 from context_node.health.conditions import NodeCondition
+from context_node.raft import ConfState
 from context_node.replication.maintenance.scrub import ScrubOptions
+from context_node.replication.replica import Replica
+from context_node.replication.shards import SYSTEM_SHARD
 from support.disks.damage import change_text
 from support.disks.stored_text import change_messages, files_with
 from support.fault_runs.corruption_run import (
@@ -25,6 +29,11 @@ from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, un
 from support.nodes.running_nodes import BY_HAND, NodeLife, append, history, message_texts, run
 
 PAY = "Pay 100 euros"
+
+
+async def has_three_voters(replica: Replica) -> bool:
+    members = ConfState.decode(replica.conf_state)
+    return len(members.voters) == 3 and not members.joint
 
 
 def falsify(node: NodeLife, pattern: str) -> Path:
@@ -95,6 +104,11 @@ def test_h7_a_node_whose_log_has_lost_entries_does_not_vote(tmp_path: Path) -> N
     async def check() -> None:
         async with balanced_cluster(tmp_path, shards=1, maintenance=BY_HAND) as cluster:
             healthy, damaged, behind = cluster.nodes
+            for node in cluster.nodes:
+                # Otherwise a node may restart with older voters, whose majority needs `damaged`.
+                system = node.engine.replicas[SYSTEM_SHARD]
+                await until(partial(has_three_voters, system))
+                await until(partial(node.maintenance.checkpoint, system))
             await cluster.append("chat", "first")
             await behind.kill()
             await cluster.append("chat", PAY)
