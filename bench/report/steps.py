@@ -142,7 +142,9 @@ class Player:
         before_s = self.stack.cpu_s()
         with self.stack.awake():
             end = time.monotonic() + seconds
-            while len(times_s) < steps and (self.way.is_ours or time.monotonic() < end):
+            while (
+                len(times_s) < steps and (self.way.is_ours or time.monotonic() < end)
+            ) or self.stack.cpu_s() == before_s:  # CPU time comes in hundredths of a second.
                 chat = self.chats[self.steps % len(self.chats)]
                 message = next(chat.next_messages).message
                 begun_cpu_s, begun = self._nodes_cpu_s(), time.perf_counter()
