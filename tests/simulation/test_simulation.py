@@ -4,11 +4,11 @@ run exactly."""
 import json
 from collections import Counter
 from contextlib import closing
+from typing import Any
 
 import pytest
 
 from simulation.__main__ import EVENTS, HASH_SEEDS, read_lines, worker
-from simulation.run import simulate
 from support.machine.effort import EFFORT
 
 SEEDS = 150 if EFFORT == 1 else 30
@@ -74,9 +74,14 @@ def test_rare_situations_are_reached() -> None:
 
 @pytest.mark.slow
 def test_a_run_completes_and_acknowledges_writes() -> None:
-    seen = simulate(3, 8_000)
-    assert seen.violation is None
-    assert seen.events >= 8_000
-    assert seen.acknowledged > 20
-    assert simulate(3, 8_000).trace == seen.trace
-    assert simulate(4, 8_000).trace != seen.trace
+    """Not in this process: the coroutines of killed nodes may be collected during a later test."""
+
+    def simulate(first: int, count: int) -> list[dict[str, Any]]:
+        working = worker(["work", str(first), str(count), "8000"], HASH_SEEDS[0])
+        return [line for _, line in read_lines([working]) if line is not None]
+
+    (_, seen, other), (again,) = simulate(2, 3), simulate(3, 1)
+    assert not seen["failure"]
+    assert seen["events"] >= 8_000
+    assert seen["acknowledged"] > 20
+    assert again["trace"] == seen["trace"] != other["trace"]
