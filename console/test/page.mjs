@@ -61,7 +61,7 @@ export async function find(page, words) {
   await page.locator(".list li").nth(1).waitFor();
   await page.keyboard.press("/");
   await page.keyboard.type(words);
-  await page.locator(".list li").nth(1).waitFor({ state: "detached" });
+  await page.locator(".list li:only-child").waitFor(); // The first letters may match nothing.
   await page.keyboard.press("Tab");
   await page.keyboard.press("Enter");
   await page.locator(".scroll:focus").waitFor();
