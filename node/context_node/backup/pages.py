@@ -23,7 +23,7 @@ from context_node.storage.state.packing import CHECKSUM_BYTES
 from context_node.storage.state.rows import ContextRow, PolicyRow
 from context_node.storage.state.tables import CONTEXTS, read_applied
 
-PAGE_BYTES: Final = 256 << 10
+PAGE_BYTES: Final = 32 << 10
 """A page ends with the row that brings it to this size."""
 
 WANTS_MAX: Final = 256
