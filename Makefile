@@ -62,7 +62,7 @@ TEST_PYTHON := $(WITH) postgres,helm,node,minio $(BIN)/python
 test: setup ## Run the tests, in about five minutes (ARGS="tests/contexts -k pins")
 	$(TEST_PYTHON) $(TESTS)
 
-e2e: setup ## Test the operator on a local Kubernetes (ARGS="-m core" for ten minutes instead of ninety)
+e2e: setup ## Test the operator on a local Kubernetes (ARGS="-m core" for ten minutes instead of hours)
 	cd e2e && ../$(BIN)/python -m pytest -c pytest.ini $(ARGS)
 
 lint: setup ## Check format, types, layers, locks, workflows and the Rust crate

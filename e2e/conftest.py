@@ -24,7 +24,7 @@ def pytest_configure() -> None:
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
-    """Print failures at once, because a run takes most of an hour, and stop the test's apps."""
+    """Print failures at once, because a run takes hours, and stop the test's apps."""
     if report.failed:
         print(
             f"\nFAILED in {report.when}: {report.nodeid}\n{report.longreprtext[-3000:]}", flush=True
