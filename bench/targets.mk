@@ -24,7 +24,7 @@ bench-memory: setup ## Measure the memory of a node with 100,000 contexts, and d
 bench-disk: setup ## Compare the size of the state files with that of the messages (DATA=FILE for your conversations; 3 min)
 	$(BIN)/python bench/node/disk.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 
-bench-backup: setup ## Compare a restore with an import, and appends during a backup with others (DATA=FILE for your conversations; 15 min, or ARGS=--quick)
+bench-backup: setup ## Compare a restore with an import, and appends during a backup with others (DATA=FILE for your conversations; ARGS=--quick)
 	PYTHONPATH=tests $(WITH) minio $(BIN)/python bench/node/backup.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 
 bench-growth: setup ## Measure whether requests cost more with more messages, contexts or shards (ARGS="messages"; 20 min; needs wrk)

@@ -51,12 +51,14 @@ def test_all_nodes_share_the_rate_of_a_key(cluster: TenantCluster) -> None:
     slow, other = cluster.tenant("slow:", requests_per_second=0.01), cluster.tenant("slow:")
     first, second, third = (f"{url}/v1/key" for url in cluster.urls)
 
-    def refusals(url: str) -> int:
+    def rate_limited(url: str) -> int:
         keys = cluster.http.get(f"{url}s", headers=cluster.admin.headers).json()["keys"]
         return int(next(key["refused"]["rate_limited"] for key in keys if key["id"] == slow.id))
 
     assert [cluster.http.get(first, headers=slow.headers).status_code for _ in "12"] == [200, 429]
-    wait_until(lambda: refusals(second) == refusals(third) == 1, "the report of the first node")
+    wait_until(
+        lambda: rate_limited(second) == rate_limited(third) == 1, "the report of the first node"
+    )
 
     for _ in cluster.urls:
         refused = slow.say("slow:chat", "Hi")

@@ -128,7 +128,7 @@ def run(folder: Path, *, is_quick: bool, say: Callable[[str], None] = print) -> 
         }
         first.expect("Healthy, with an open stream", {**well, **used}, set())
         first.expect_no_empty_panel()
-        # Their durations are no latency, whatever they are.
+        # Their durations do not count as latency.
         long = 'route=~".*/(stream|compactions|backup)"'
         assert source.query(f"contextstore_http_requests_total{{{long}}}")
         assert not source.query(f"contextstore_http_request_duration_seconds_count{{{long}}}")

@@ -7,7 +7,7 @@ transactions, and ordinals are never reused. `shares` has the ordinals of forks,
 and version they share the rows of another context. Such rows stay when that one is deleted; its
 grave `waits` for the forks. `preambles` has the instructions and tools of contexts, because the
 row in `contexts` is written at each append. `totals` has one row with the sums over `contexts`.
-Triggers keep it, so it is right whatever writes the rows, and needs no scan after a start.
+Triggers update it at every write of the rows, so it needs no scan after a start.
 """
 
 from typing import Any, Final
