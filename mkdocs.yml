@@ -40,6 +40,7 @@ nav:
       - Formats: using/formats.md
       - Self-hosted models: using/self-hosted.md
       - Policies: using/policies.md
+      - A whole chat product: using/chat.md
       - Agents: using/agents.md
       - Python client: clients/python.md
       - TypeScript client: clients/typescript.md
