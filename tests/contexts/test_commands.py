@@ -74,10 +74,10 @@ GOLDEN: list[tuple[Command, str]] = [
         AppendMessages(
             "c", 1, RULES, (PREPARED,), True, 2, 3, Defaults(4, 0.5, 0.25, "t", "p"), KEY
         ),
-        "9ba8617070656e642f31a1630194010203049199a475736572c40d22726f6c65223a2275736572220991"
-        "9b00a47465787405a0a0c2c200c20090c41064646464646464646464646464646464a16dc308c3c30203"
-        "9804cb3fe0000000000000cb3fd0000000000000a174a170a0a00092a16bc4106b6b6b6b6b6b6b6b6b6b"
-        "6b6b6b6b6b6b90",
+        "9ba8617070656e642f31a163019401020304919aa475736572c40d22726f6c65223a2275736572220991"
+        "9b00a47465787405a0a0c2c200c20090c41064646464646464646464646464646464a16dc308c390c302"
+        "039804cb3fe0000000000000cb3fd0000000000000a174a170a0a00092a16bc4106b6b6b6b6b6b6b6b6b"
+        "6b6b6b6b6b6b6b90",
     ),
     (
         PutConfig(
@@ -110,9 +110,9 @@ GOLDEN: list[tuple[Command, str]] = [
     ),
     (
         GrowMessage("c", 1, RULES, 2, 3, PREPARED, (b"a", (4, 5)), b"d", True),
-        "9ba667726f772f31a163019401020304020399a475736572c40d22726f6c65223a22757365722209919b"
-        "00a47465787405a0a0c2c200c20090c41064646464646464646464646464646464a16dc308c392c40161"
-        "920405c40164c390",
+        "9ba667726f772f31a16301940102030402039aa475736572c40d22726f6c65223a22757365722209919b"
+        "00a47465787405a0a0c2c200c20090c41064646464646464646464646464646464a16dc308c39092c401"
+        "61920405c40164c390",
     ),
     (
         CountCuts("c", 1, RULES, 2, 3, PREPARED.marks),
@@ -255,7 +255,7 @@ def test_every_type_of_command_has_golden_bytes() -> None:
 def test_the_bytes_of_an_info_never_change() -> None:
     info = Info("assistant", 9, (Mark(CALL, "tool_call", 5, "a", "search"),), 3)
     expected = (
-        "96a9617373697374616e7409919b02a9746f6f6c5f63616c6c05a161a6736561726368c2c200c2009003c200"
+        "97a9617373697374616e7409919b02a9746f6f6c5f63616c6c05a161a6736561726368c2c200c2009003c20090"
     )
     assert info_encoder.encode(info).hex() == expected
     assert info_decoder.decode(bytes.fromhex(expected)) == info

@@ -290,7 +290,13 @@ def _record_message(
         meta.history_tokens -= former.row.estimate
     body = b'{"seq":%d,%b,"inserted_at":"%b"}' % (seq, fields, state.timestamp())
     info = Info(
-        message.role, message.tokens, message.marks, meta.version, is_prompt, meta.history_bytes
+        message.role,
+        message.tokens,
+        message.marks,
+        meta.version,
+        is_prompt,
+        meta.history_bytes,
+        message.files,
     )
     meta.newest_bytes = len(body)
     meta.history_bytes += len(body)

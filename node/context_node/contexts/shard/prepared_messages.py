@@ -9,7 +9,7 @@ from hashlib import blake2b
 import msgspec
 
 from context_node.contexts.api.requests import NewMessage
-from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
+from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, FileRef
 from context_node.contexts.window.parts import (
     CALL_AND_RESULT,
     Mark,
@@ -37,6 +37,8 @@ class PreparedMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):
     open: bool = False
     """Whether a message with the same id may replace this one while it is the newest. A message
     with an unfinished UI part is open without it."""
+    files: tuple[FileRef, ...] = ()
+    """The files that `fields` refers to, each once."""
 
     def stays_open(self) -> bool:
         """Whether the message is open as the newest."""

@@ -149,6 +149,16 @@ def _is_plain(marks: tuple[Mark, ...]) -> bool:
     return True
 
 
+class FileRef(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A file of a message. Its content is stored outside the message, once for each digest."""
+
+    digest: bytes
+    """The SHA-256 of the content: 32 bytes."""
+    size_bytes: int
+    media_type: str
+    """As the content or its message states it, so not to be trusted."""
+
+
 class Info(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """Stored with a message's body, so that a window can be read back without parsing bodies.
     `version` is the context's version after the append of the message."""
@@ -161,6 +171,8 @@ class Info(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """Whether it is a system message before the first message of another role (W3)."""
     bytes_before: int = 0
     """`ContextMeta.history_bytes` before this message: the size of a fork that ends there."""
+    files: tuple[FileRef, ...] = ()
+    """The files that the body refers to, each once."""
 
 
 def are_alone(infos: Iterable[Info]) -> bool:
