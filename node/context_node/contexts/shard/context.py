@@ -17,6 +17,7 @@ from context_node.contexts.api.results import CommandResult
 from context_node.contexts.compaction.fitting import Fitting
 from context_node.contexts.compaction.plan import Plan
 from context_node.contexts.compaction.run_state import Run
+from context_node.contexts.shard.branches import Branch, Tree
 from context_node.contexts.shard.commands import PolicySpec
 from context_node.contexts.shard.sources import Source
 from context_node.contexts.window.extents import (
@@ -92,9 +93,10 @@ class ContextMeta(msgspec.Struct, array_like=True):
     """Messages up to here are only in the archive, except those in the window."""
     archive_epoch: int = 0
     """The archive that the marks refer to: the shard's present one if the epochs are equal."""
+    tree: Tree = Tree()
     prompt_seq: int = 0
-    """The last message before the first one that is not a system message. Messages without anything
-    for a model do not count."""
+    """The last message of the active branch before the first one that is not a system message.
+    Messages without anything for a model do not count."""
     open_revision: int | None = None
     """How often the newest message was replaced, if it is open; None if it is sealed."""
     has_recorded_open: bool = False
@@ -122,6 +124,16 @@ class ContextMeta(msgspec.Struct, array_like=True):
     """The part of `history_bytes` that is the newest message, for the time when it is replaced."""
     history_tokens: int = 0
     """The tokens of all messages. A fork begins with those of its first window."""
+
+    @property
+    def head_seq(self) -> int:
+        """The last message of the active branch; 0 if it has none."""
+        return self.last_seq if self.tree.head is None else self.tree.head
+
+    @property
+    def branch(self) -> Branch:
+        """The active branch."""
+        return self.tree.branch(self.head_seq)
 
     @property
     def sealed_seq(self) -> int:
