@@ -10,7 +10,15 @@ from typing import Any
 
 import pytest
 
-from context_node.formats import FORMATS, FormatError, read, recognise, write_history, write_window
+from context_node.formats import (
+    FORMATS,
+    FormatError,
+    read,
+    recognise,
+    trace_history,
+    write_history,
+    write_window,
+)
 from support.formats.stored_messages import stored
 
 MESSAGES: dict[str, list[Any]] = json.loads(
@@ -69,6 +77,46 @@ def test_a_history_in_another_format_has_every_message(format: str) -> None:
     written = json.dumps(write_history(stored(messages), format))
 
     assert all(text in written for text in ("Be brief.", "Is it warm?", "21 degrees", "It is."))
+
+
+@pytest.mark.parametrize(
+    ("format", "seqs"),
+    [
+        ("openai", [1, 2, 4, 5, 6]),
+        ("langchain", [1, 2, 4, 5, 6]),
+        ("openai-responses", [1, 2, 3, 4, 5, 6]),
+        ("anthropic", [1, 2, 4, 6]),
+        ("gemini", [1, 2, 4, 6]),
+        ("bedrock", [1, 2, 4, 6]),
+        ("ai-sdk", [1, 2, 6]),
+    ],
+)
+def test_each_message_in_another_format_names_its_origin(format: str, seqs: list[int]) -> None:
+    items = [
+        {"role": "user", "content": "Is it warm in both?"},
+        *({"type": "function_call", "call_id": n, "name": "f", "arguments": "{}"} for n in "ab"),
+        *({"type": "function_call_output", "call_id": n, "output": "21"} for n in "ab"),
+        {"role": "assistant", "content": "It is."},
+    ]
+
+    traced = trace_history(stored(items, "openai-responses"), format)
+
+    assert [each.origin["seq"] for each in traced] == seqs
+
+
+def test_the_steps_of_one_ui_message_have_one_origin() -> None:
+    call = {"type": "tool-f", "toolCallId": "a", "state": "output-available", "input": {}}
+    parts = [{**call, "output": "21"}, {"type": "step-start"}, {"type": "text", "text": "It is."}]
+    said = [{"role": "user", "content": "Warm?"}, {"id": "m", "role": "assistant", "parts": parts}]
+
+    traced = trace_history(stored(said), "openai")
+
+    assert [(each.origin["seq"], each.message["role"]) for each in traced] == [
+        (1, "user"),
+        (2, "assistant"),
+        (2, "tool"),
+        (2, "assistant"),
+    ]
 
 
 def test_messages_of_openai_may_have_marks_for_anthropics_cache() -> None:

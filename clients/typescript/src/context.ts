@@ -74,6 +74,13 @@ export interface PageOptions<F extends Format = "parts"> {
 /** Messages in chronological order. `previous` and `next` lead to the neighbouring pages. */
 export type Page<F extends Format = "parts"> = Omit<MessagesResponse, "messages"> & {
   messages: Formatted<F>[];
+  /**
+   * The seq of each of `messages`. In the format of another SDK, a stored message may become
+   * several with the same seq, and several may become one with the seq of the first.
+   */
+  seqs: number[];
+  /** By seq, the metadata of the messages that have any. */
+  metadata: Record<number, Record<string, unknown>>;
 };
 
 /**
@@ -344,10 +351,10 @@ export class Context {
     const path = beforeSeq === undefined && afterSeq === undefined ? "/tail" : "/messages";
     const query = { before_seq: beforeSeq, after_seq: afterSeq, limit, format };
     try {
-      return withBytes(read(await this.send("GET", path, { query })), format);
+      return toPage(withBytes(read(await this.send("GET", path, { query })), format));
     } catch (error) {
       if (!isMissing(error)) throw error;
-      return { messages: [], last_seq: 0, previous: null, next: null };
+      return toPage({ messages: [], last_seq: 0, previous: null, next: null });
     }
   }
 
@@ -498,7 +505,7 @@ export class Context {
 
   /** The newest messages. `offset` skips some from the end. For a chat screen, `page` is better. */
   async getTail(options: { offset?: number; limit?: number } = {}): Promise<Page> {
-    return read(await this.send("GET", "/tail", { query: { ...options } }));
+    return toPage(read(await this.send("GET", "/tail", { query: { ...options } })));
   }
 
   /** @internal */
@@ -556,6 +563,17 @@ export class Context {
 export function buildQuery(fields: Record<string, string | number | undefined>): string {
   const given = Object.entries(fields).filter(([, value]) => value !== undefined);
   return given.length ? `?${new URLSearchParams(given as [string, string][])}` : "";
+}
+
+/** Messages in the format `parts` have their seqs and metadata. */
+function toPage<F extends Format>(body: any): Page<F> {
+  if (body.seqs) return body;
+  const page = { ...body, seqs: [], metadata: {} };
+  for (const { seq, metadata = {} } of body.messages) {
+    page.seqs.push(seq);
+    if (hasAny(metadata)) page.metadata[seq] = metadata;
+  }
+  return page;
 }
 
 function toWindow<F extends Format>(format: F, body: object): Window<F> {

@@ -12,17 +12,10 @@ the parts of all dialects into one shape, `arrangement` puts them into turns by 
 Everything here is a function of its arguments: no I/O, clock or randomness.
 """
 
-from collections.abc import Sequence
-from itertools import groupby
 from typing import Any
 
-from context_node.formats.acceptance import HISTORY
-from context_node.formats.arrangement import Target, arrange
-from context_node.formats.dialects import (
-    ai_sdk,
-    langchain,
-    openai,
-)
+from context_node.formats.dialects import langchain, openai
+from context_node.formats.history import trace_history, write_history
 from context_node.formats.messages import (
     NO_ID,
     FormatError,
@@ -35,21 +28,15 @@ from context_node.formats.messages import (
     string_or_empty,
 )
 from context_node.formats.originals import counted_members
-from context_node.formats.pieces import CALL, to_pieces
 from context_node.formats.recognition import recognise
 from context_node.formats.registry import (
     DIALECTS,
     FORMATS,
-    LISTS,
     PARTS,
     WITH_CONTENT,
     find_dialect,
-    is_text,
-    is_text_alone,
 )
-from context_node.formats.seams import Seam
 from context_node.formats.source import build_source, rebuild_original
-from context_node.formats.turns import Omissions
 from context_node.formats.writer import Step, Writer, Written, begin, write_window
 
 __all__ = [
@@ -67,6 +54,7 @@ __all__ = [
     "read",
     "recognise",
     "sent_beside",
+    "trace_history",
     "write_history",
     "write_window",
 ]
@@ -126,52 +114,9 @@ def _metadata(given: dict[str, Any]) -> dict[str, Any]:
     return {"model": model, **metadata} if isinstance(model, str) else metadata
 
 
-def write_history(messages: Sequence[Message], format: str) -> list[Any]:
-    """The messages as their clients wrote them. One that came in another format is derived, and
-    may become several."""
-    if format == PARTS:
-        return list(messages)
-    originals = [_original(message, format) for message in messages]
-    if None not in originals:
-        return originals
-    dialect = find_dialect(format)
-    target = Target(HISTORY, tool_names=_tool_names(messages))
-    written: list[Any] = []
-    runs = groupby(zip(messages, originals, strict=True), lambda each: each[1] is None)
-    for is_foreign, run in runs:
-        if is_foreign:
-            omitted = Omissions()
-            arranged = arrange([message for message, _ in run], target, Seam(), omitted)
-            written += dialect.build_body(arranged, HISTORY, omitted)[LISTS.get(format, "messages")]
-        else:
-            written += [original for _, original in run]
-    return written
-
-
 def as_it_came(message: Message) -> dict[str, Any]:
     """A message with a `source` as its client wrote it, in the format that the source names."""
     return rebuild_original(message, DIALECTS[message["source"]["format"]].build_message)
-
-
-def _tool_names(messages: Sequence[Message]) -> dict[str, str]:
-    """The names of the called tools by call id."""
-    pieces = (piece for message in messages for piece in to_pieces(message))
-    return {piece.call_id: piece.name for piece in pieces if piece.kind == CALL}
-
-
-def _original(message: Message, format: str) -> dict[str, Any] | None:
-    """The message as it came, if it came in this format or in a shape that is the same in both."""
-    source = message.get("source")
-    if source is None:
-        if format in WITH_CONTENT and is_text(message):
-            named = {name: message[name] for name in ("id", "metadata") if message.get(name)}
-            return {"role": message["role"], "content": message["parts"][0]["text"], **named}
-        return ai_sdk.shown_message(message) if format == "ai-sdk" else None
-    came_in = source["format"]
-    if came_in != format and not (came_in in WITH_CONTENT and format in WITH_CONTENT):
-        return None
-    original = rebuild_original(message, DIALECTS[came_in].build_message)
-    return original if came_in == format or is_text_alone(original, came_in, format) else None
 
 
 def sent_beside(message: Message) -> list[tuple[int, Any, str]]:

@@ -26,6 +26,7 @@ from contextstore.core.responses import (
     PolicyPreview,
     Window,
     WindowChange,
+    parse_page,
     parse_response,
 )
 from contextstore.core.windows import Key, WindowCache
@@ -269,7 +270,7 @@ class ContextCalls:
             if error.code != "context_not_found":
                 raise
             return Page([], 0, None, None)
-        return parse_response(Page, with_bytes(response.json(), format))
+        return parse_page(with_bytes(response.json(), format))
 
     def info(self) -> Steps[ContextInfo]:
         yield from self._configure()

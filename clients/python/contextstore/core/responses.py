@@ -79,6 +79,11 @@ class Page:
     """`before_seq` of the page with older messages; None if there are none."""
     next: int | None
     """`after_seq` of the page with newer messages; None if there are none."""
+    seqs: list[int] = dataclasses.field(default_factory=list)
+    """The seq of each of `messages`. In the format of another SDK, a stored message may become
+    several with the same seq, and several may become one with the seq of the first."""
+    metadata: dict[int, dict[str, Any]] = dataclasses.field(default_factory=dict)
+    """By seq, the metadata of the messages that have any."""
 
 
 @dataclass(frozen=True)
@@ -106,6 +111,16 @@ class PolicyPreview:
     last_seq: int
     before: dict[str, Any]
     after: dict[str, Any]
+
+
+def parse_page(body: Mapping[str, Any]) -> Page:
+    """A page from a response. Messages in the format `parts` have their seqs and metadata."""
+    if "seqs" in body:
+        metadata = {int(seq): each for seq, each in body["metadata"].items()}
+        return parse_response(Page, {**body, "metadata": metadata})
+    seqs = [each["seq"] for each in body["messages"]]
+    metadata = {each["seq"]: each["metadata"] for each in body["messages"] if each.get("metadata")}
+    return parse_response(Page, {**body, "seqs": seqs, "metadata": metadata})
 
 
 def parse_response(kind: type[A], body: Mapping[str, Any]) -> A:

@@ -27,7 +27,7 @@ from context_node.http.responses import encode_error, json_response
 from context_node.http.schema import json_body
 from context_node.http.schema.bodies import AppendBody, WindowBody
 from context_node.http.schema.fields import SEQ_MAX
-from context_node.http.schema.formatted import check_format, history_as, message_as
+from context_node.http.schema.formatted import check_format, history_as, message_as, page_as
 from context_node.http.schema.queries import (
     AppendQuery,
     ExportQuery,
@@ -205,11 +205,13 @@ async def _page_response(
     format: str,
 ) -> web.Response:
     ends = sorted((_read_seq(messages[0]), _read_seq(messages[-1]))) if messages else [1, last_seq]
-    if format != "parts":
-        messages = await in_thread(history_as, messages, format)
-    # Messages are stored as JSON, so a page only joins them.
-    body = b'{"messages":[%b],"last_seq":%d,"previous":%b,"next":%b}' % (
-        b",".join(messages),
+    if format == "parts":
+        # Messages are stored as JSON, so a page only joins them.
+        members = b'"messages":[%b]' % b",".join(messages)
+    else:
+        members = await in_thread(page_as, messages, format)
+    body = b'{%b,"last_seq":%d,"previous":%b,"next":%b}' % (
+        members,
         last_seq,
         b"%d" % ends[0] if ends[0] > 1 else b"null",
         b"%d" % ends[1] if ends[1] < last_seq else b"null",

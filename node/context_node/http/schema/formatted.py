@@ -29,6 +29,19 @@ def history_as(messages: Sequence[bytes], format: str) -> list[bytes]:
     return [_encode(message) for message in formats.write_history(stored, format)]
 
 
+def page_as(messages: Sequence[bytes], format: str) -> bytes:
+    """The members `messages`, `seqs` and `metadata` of a page in another format, as JSON without
+    braces."""
+    stored = _decode(b"[%b]" % b",".join(messages))
+    traced = formats.trace_history(stored, format)
+    page = {
+        "messages": [each.message for each in traced],
+        "seqs": [each.origin["seq"] for each in traced],
+        "metadata": {each["seq"]: each["metadata"] for each in stored if each.get("metadata")},
+    }
+    return _encode(page)[1:-1]
+
+
 def message_as(message: bytes, format: str) -> bytes:
     """The JSON of one stored message in another format: `{"seq", "messages"}`, with
     `revision` if the message has grown."""

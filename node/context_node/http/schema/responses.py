@@ -221,9 +221,15 @@ class FormattedMessage(msgspec.Struct, frozen=True):
 
 class FormattedMessagesResponse(msgspec.Struct, frozen=True):
     """A page of messages as the SDK of `format` has them. A message from another SDK may become
-    several."""
+    several, and several may become one."""
 
     messages: list[JsonObject]
+    seqs: Annotated[
+        list[Seq], Meta(description="For each of `messages`, the seq at which it begins.")
+    ]
+    metadata: Annotated[
+        dict[str, JsonObject], Meta(description="By seq, for the messages that have any.")
+    ]
     last_seq: Count
 
 
