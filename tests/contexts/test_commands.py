@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from context_node.contexts.api.backup_parts import Piece, PieceEnd
 from context_node.contexts.api.requests import NewMessage, RestoredMessage, RestoreEnd
+from context_node.contexts.shard.audit import Actor, AuditEvent, NoteCall
 from context_node.contexts.shard.cluster_state import (
     AdvanceEpoch,
     BackupRecord,
@@ -119,8 +120,15 @@ GOLDEN: list[tuple[Command, str]] = [
         "97a6637574732f31a1630194010203040203919b00a47465787405a0a0c2c200c20090",
     ),
     (Tombstone("c", 1, RULES), ("94ab746f6d6273746f6e652f31a163019401020304")),
-    (Purge("c", 1, RULES), ("94a770757267652f31a163019401020304")),
-    (PurgeEverywhere("c", 1, RULES), ("94af70757267652d617263686976652f31a163019401020304")),
+    (Purge("c", 1, RULES), ("96a770757267652f31a16301940102030495a0a0a0a0a772657175657374c0")),
+    (
+        PurgeEverywhere("c", 1, RULES),
+        ("96af70757267652d617263686976652f31a16301940102030495a0a0a0a0a772657175657374c0"),
+    ),
+    (
+        NoteCall(1, AuditEvent(2, "a", Actor("i", "n", "p", "r"), "s", "t", "o", 3, 4, 5, 6)),
+        "93a761756469742f31019a02a16195a169a16ea170a172a772657175657374a173a174a16f03040506",
+    ),
     (UseArchive(1, "a"), ("93a9617263686976652f3101a161")),
     (
         NoteArchived(1, (Archived("c", 2, 3, 4, 1),), (("d", 4),)),

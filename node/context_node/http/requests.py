@@ -13,6 +13,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 from context_node.admission.scheduler import hold_body, take_turn
 from context_node.admission.storage_limits import Reserve
 from context_node.contexts.api.errors import InvalidRequest, TooLarge
+from context_node.contexts.shard.audit import Actor, Cause
 from context_node.http.compression import REQUEST_CODINGS, decompress
 from context_node.http.environment import ENVIRONMENT
 from context_node.http.responses import ExpectationFailed, UnsupportedMediaType
@@ -38,6 +39,12 @@ Q = TypeVar("Q", bound=msgspec.Struct)
 def read_query(request: web.Request, query_type: type[Q]) -> Q:
     """The query string as `query_type`. Raises `InvalidRequest`."""
     return parse_query(request.rel_url.raw_query_string, query_type)
+
+
+def read_actor(request: web.Request, cause: Cause = "request") -> Actor:
+    """The sender, for audit events."""
+    identity = request[IDENTITY]
+    return Actor(identity.key_id, identity.name, identity.prefix, request[REQUEST_ID], cause)
 
 
 def read_context_id(request: web.Request) -> str:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 
+from context_node.contexts.shard.audit import NoteCall
 from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.commands import (
     AppendMessages,
@@ -39,11 +40,12 @@ MakesRoom = (
     | UseArchive
     | ClusterCommand
     | Compare
+    | NoteCall
     | CountCuts
 )
 """Commands that a full disk still takes: they let data go, or need almost no space."""
 
-WithoutContext = PolicyCommand | ClusterCommand | RestoreCommand | Compare | UseArchive
+WithoutContext = PolicyCommand | ClusterCommand | RestoreCommand | Compare | UseArchive | NoteCall
 """Commands that name no context."""
 
 WithoutKey = (

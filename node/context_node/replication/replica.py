@@ -46,11 +46,12 @@ from context_node.raft import (
     ReplicaPanicked,
     Role,
 )
+from context_node.replication.audit_log import log_erasure
 from context_node.replication.command_needs import MakesRoom, added_bytes, found_for
 from context_node.replication.held_messages import HeldMessages, SnapshotAnnouncements
 from context_node.replication.proposals import Proposal, Proposals
 from context_node.replication.read_index import PendingReads
-from context_node.replication.shards import NotShardLeader, host_node
+from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader, host_node
 from context_node.storage.errors import StorageCorrupt, StorageError
 from context_node.storage.state.mapping import state_changes
 from context_node.storage.state.state_store import StateStore
@@ -336,7 +337,12 @@ class Replica:
                 return False
             self.flush()
         found = found_for(command, self.context, self.store)
+        audit = self.machine.changes.audit
+        recorded = len(audit)
         result, event = self.machine.apply(index, command, found)
+        if len(audit) > recorded and is_own and self.shard != SYSTEM_SHARD:
+            for erasure in audit[recorded:]:
+                log_erasure(*erasure)
         if event is not None:
             self._on_event(self, event)
         elif type(command) is PutConfig or type(command) is PatchMetadataCommand:

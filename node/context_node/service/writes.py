@@ -24,6 +24,7 @@ from context_node.contexts.api.results import Put, Rewritten
 from context_node.contexts.api.views import ContextView, StoredContext
 from context_node.contexts.apply.checks import check_whole, conflict
 from context_node.contexts.apply.evicted_units import UNIT_REACH, find_unit
+from context_node.contexts.shard.audit import NO_ACTOR, Actor
 from context_node.contexts.shard.commands import (
     PatchMetadataCommand,
     PinMessage,
@@ -202,16 +203,20 @@ class Writes(Operations):
         accepted(await replica.propose(Tombstone(context_id, self._now_ms(), self._rules)))
 
     @write(On.SHARD_LEADER)
-    async def purge_context(self, context_id: str) -> None:
+    async def purge_context(self, context_id: str, actor: Actor = NO_ACTOR) -> None:
         """Erase a context permanently. When this returns, reads no longer find it; its bytes are
         removed from the files soon after."""
         replica = self._shards.replica_for(context_id)
-        context = replica.context(context_id)
+        accepted(await replica.propose(self._purge_command(replica, context_id, actor)))
+
+    def _purge_command(
+        self, replica: Replica, context_id: str, actor: Actor, incarnation: int | None = None
+    ) -> Purge | PurgeEverywhere:
         is_archived = self._parts.has_archive or (
-            context is not None and context.meta.archived_seq > 0
+            (context := replica.context(context_id)) is not None and context.meta.archived_seq > 0
         )
         kind = PurgeEverywhere if is_archived else Purge
-        accepted(await replica.propose(kind(context_id, self._now_ms(), self._rules)))
+        return kind(context_id, self._now_ms(), self._rules, actor, incarnation)
 
     @write(On.SHARD_LEADER)
     async def compact(self, context_id: str, request: Compact) -> Rewritten:

@@ -73,6 +73,8 @@ class Repair:
         ):
             if not _copy_rows(source, target, "policies", "1"):
                 self.losses.append(f"Shard {self._old.shard} has lost its copies of the policies.")
+            if not _copy_rows(source, target, "audit", "1"):
+                self.losses.append(f"Shard {self._old.shard} has lost records of erasures.")
             broken = [
                 row.ordinal
                 for row in self._contexts()

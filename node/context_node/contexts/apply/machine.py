@@ -10,6 +10,8 @@ same records, byte for byte); a command adds at most 1 to a context's version.
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from context_node.contexts.api.errors import ApiError, MessageNotFound, TooLarge, to_result
 from context_node.contexts.api.results import CommandResult, Done, Put, Rewritten
 from context_node.contexts.apply import pins
@@ -33,6 +35,7 @@ from context_node.contexts.apply.deltas import count_cuts, grow
 from context_node.contexts.apply.forks import fork, keep
 from context_node.contexts.apply.restores import restore
 from context_node.contexts.compaction.plan import compact
+from context_node.contexts.shard.audit import NoteCall
 from context_node.contexts.shard.cluster_state import (
     AdvanceEpoch,
     MarkNode,
@@ -83,7 +86,7 @@ from context_node.contexts.shard.context import (
 from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found
 from context_node.contexts.shard.policies import copy_policy, deleted_policy, numbered_policy
 from context_node.contexts.shard.restore_state import BeginRestore, EndRestore, RestoreRows
-from context_node.contexts.shard.shard_state import Event, ShardState
+from context_node.contexts.shard.shard_state import Event, ShardState, not_found
 from context_node.contexts.window.items import LIVE, SUMMARY, Item, edited, recounted_summary
 from context_node.contexts.window.preambles import NO_PREAMBLE, changed_preamble
 from context_node.contexts.window.provider_summaries import discounted
@@ -177,6 +180,9 @@ class Machine(ShardState):
                 | NoteBackup()
             ):
                 return self.cluster.apply(command), None
+            case NoteCall():
+                self.changes.audit.append((replace(command.event, at_ms=self.clock_ms), ""))
+                return Done(), None
             case Compare():
                 return Done(), None
         raise AssertionError(f"no rule for {type(command).__name__}")
@@ -314,6 +320,9 @@ class Machine(ShardState):
 
     def _purge(self, command: Purge | PurgeEverywhere) -> tuple[CommandResult, Event | None]:
         context = self.existing(command)
+        if command.incarnation not in (None, context.meta.incarnation):
+            raise not_found(context.id)
+        self.record_erasure(context, command.actor)
         if type(command) is PurgeEverywhere:
             self.erasures[context.id, context.meta.incarnation] = None
         self.follow(context.meta.config.tokenizer, context.meta.config.policy.ref, None)

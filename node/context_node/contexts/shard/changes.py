@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
 from context_node.contexts.api.backup_parts import Piece
+from context_node.contexts.shard.audit import AuditEvent
 from context_node.contexts.shard.context import Context, ContextMeta, IdRow, MessageRow
 
 Row = TypeVar("Row")
@@ -57,6 +58,8 @@ class Changes:
     preambles: set[int] = field(default_factory=set)
     """Ordinals of those `contexts` whose own preamble has changed."""
     restored: list[RestoredPiece] = field(default_factory=list)
+    audit: list[tuple[AuditEvent, str]] = field(default_factory=list)
+    """Events, each with the id of its context, which is not stored. A call has none."""
     pending_bytes: int = 0
 
     def touch(self, context: Context) -> None:

@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 
 from context_node.contexts.api.requests import RestoredMessage, RestoreEnd
+from context_node.contexts.shard.audit import Actor, NoteCall
 from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.restore_state import RestoreCommand
@@ -197,11 +198,13 @@ class Tombstone(msgspec.Struct, frozen=True, array_like=True, tag="tombstone/1")
 
 
 class Purge(msgspec.Struct, frozen=True, array_like=True, tag="purge/1"):
-    """Erase a context for good."""
+    """Erase a context for good. With `incarnation`, another one counts as not found."""
 
     context_id: str
     at_ms: int
     rules: Rules
+    actor: Actor = Actor()
+    incarnation: int | None = None
 
 
 class PurgeEverywhere(msgspec.Struct, frozen=True, array_like=True, tag="purge-archive/1"):
@@ -211,6 +214,8 @@ class PurgeEverywhere(msgspec.Struct, frozen=True, array_like=True, tag="purge-a
     context_id: str
     at_ms: int
     rules: Rules
+    actor: Actor = Actor()
+    incarnation: int | None = None
 
 
 class Archived(msgspec.Struct, frozen=True, array_like=True):
@@ -436,6 +441,7 @@ Command = (
     | ClusterCommand
     | RestoreCommand
     | Compare
+    | NoteCall
     | NoteArchived
     | UseArchive
 )

@@ -13,6 +13,7 @@ from context_node.contexts.api.results import CommandResult
 from context_node.contexts.compaction.explanations import UNCHANGED, Why, diff_extents
 from context_node.contexts.compaction.plan import NOTHING, Outcome, Plan, compact, resolve_ratios
 from context_node.contexts.shard import idempotency
+from context_node.contexts.shard.audit import ERASE_MESSAGE, PURGE, Actor, AuditEvent, subject_hash
 from context_node.contexts.shard.changes import Changes
 from context_node.contexts.shard.cluster_state import ClusterState
 from context_node.contexts.shard.commands import ContextCommand, KeyUse, Rules
@@ -277,6 +278,22 @@ class ShardState:
         record = rewrite_record(context, why)
         context.meta.history_bytes += len(record)
         self.changes.rewrites.append((context.ordinal, context.meta.version, record))
+
+    def record_erasure(self, context: Context, actor: Actor, seq: int = 0) -> None:
+        """Record that a context is purged, or that it loses message `seq`. A restore repeats this
+        for the one context, so each fork that loses the message needs its own record."""
+        meta = context.meta
+        event = AuditEvent(
+            self.clock_ms,
+            ERASE_MESSAGE if seq else PURGE,
+            actor,
+            subject_hash(context.id),
+            count=None if seq else meta.last_seq,
+            seq=seq,
+            incarnation=meta.incarnation,
+            created_at_ms=meta.created_at_ms,
+        )
+        self.changes.audit.append((event, context.id))
 
     def touch(self, context: Context) -> None:
         """Count a change of the context, and note that its record must be stored."""

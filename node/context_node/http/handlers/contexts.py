@@ -28,6 +28,7 @@ from context_node.http.handlers.restores import read_msgpack
 from context_node.http.requests import (
     IDENTITY,
     check_content_type,
+    read_actor,
     read_body,
     read_context_id,
     read_idempotency_key,
@@ -234,7 +235,7 @@ async def delete(request: web.Request) -> web.Response:
     context_id = read_context_id(request)
     query = read_query(request, DeleteQuery)
     if query.purge:
-        await environment.service.purge_context(context_id)
+        await environment.service.purge_context(context_id, read_actor(request))
     else:
         await environment.service.delete_context(context_id)
     return web.Response(

@@ -96,6 +96,7 @@ def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) ->
         ],
         rewrites=[*changes.rewrites],
         shares=[*changes.shares],
+        audit=[event for event, _ in changes.audit],
         keys_below=[(ordinal, number, at) for ordinal, (number, at) in changes.keys_below.items()],
     )
     for context in changes.contexts.values():

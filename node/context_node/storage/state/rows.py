@@ -6,6 +6,8 @@ Records, bodies and results are packed by `contexts/` and opaque here.
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from context_node.contexts.shard.audit import AuditEvent
+
 
 @dataclass(frozen=True, slots=True)
 class Applied:
@@ -140,6 +142,7 @@ class StateChanges:
     """As `PolicyRow`."""
     preambles: list[tuple[int, bytes]] = field(default_factory=list)
     """(ordinal, record)."""
+    audit: list[AuditEvent] = field(default_factory=list)
     restored: RestoredRows = field(default_factory=RestoredRows)
 
 

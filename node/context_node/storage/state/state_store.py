@@ -62,6 +62,7 @@ from context_node.storage.sqlite import (
     pages_written,
 )
 from context_node.storage.state import tables as sql
+from context_node.storage.state.audit import add_events
 from context_node.storage.state.listing import Order, listing
 from context_node.storage.state.packing import name_hash, pack, unpack
 from context_node.storage.state.rows import (
@@ -261,6 +262,10 @@ class StateStore:
             if row is not None:
                 return RewriteRow(*row)
         return None
+
+    def query(self, statement: str, values: Sequence[Any] = ()) -> list[Any]:
+        """The rows of a query that another module of this package has built."""
+        return self._all(statement, values)
 
     def policies(self) -> list[PolicyRow]:
         """All named policies, ordered by name."""
@@ -518,6 +523,8 @@ class StateStore:
         ):
             if rows:
                 many(statement, rows)
+        if changes.audit:
+            add_events(self._database, changes.audit)
         self._put_applied(changes.applied)
 
     def _put_applied(self, applied: Applied) -> None:

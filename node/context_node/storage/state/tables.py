@@ -56,6 +56,9 @@ CREATE TABLE policies(
     name TEXT PRIMARY KEY, generation INTEGER NOT NULL, deleted INTEGER NOT NULL,
     record BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE preambles(ordinal INTEGER PRIMARY KEY, record BLOB NOT NULL);
+CREATE TABLE audit(
+    number INTEGER PRIMARY KEY, at INTEGER NOT NULL, action TEXT NOT NULL, key_name TEXT NOT NULL,
+    request_id TEXT NOT NULL, subject TEXT NOT NULL, prefix TEXT NOT NULL, event BLOB NOT NULL);
 CREATE TABLE graves(ordinal INTEGER PRIMARY KEY, waits INTEGER NOT NULL DEFAULT 0);
 CREATE TABLE shares(
     source INTEGER NOT NULL, fork INTEGER NOT NULL, seq INTEGER NOT NULL, version INTEGER NOT NULL,
@@ -135,6 +138,7 @@ DIGESTED: Final = (
     f"SELECT * FROM keys WHERE ordinal NOT IN {_GONE} ORDER BY ordinal, key",
     f"SELECT * FROM rewrites WHERE ordinal NOT IN {_GONE} ORDER BY ordinal, version",
     "SELECT * FROM policies ORDER BY name",
+    "SELECT number, event FROM audit ORDER BY number",
     "SELECT * FROM preambles ORDER BY ordinal",
     "SELECT * FROM shares ORDER BY source, fork",
 )
