@@ -56,6 +56,7 @@ from context_node.contexts.shard.commands import (
     decode_command,
     encode_command,
 )
+from context_node.contexts.shard.file_state import EndUpload, MoveFile, StoreChunk
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
 from context_node.contexts.shard.restore_state import BeginRestore, EndRestore, RestoreRows
 from context_node.contexts.window.extents import Unchanged
@@ -240,6 +241,9 @@ GOLDEN: list[tuple[Command, str]] = [
     ),
     (EndRestore(1, "b", 2, True), "95ac6261636b75702d656e642f3101a16202c3"),
     (RestorePolicies(1, "b", []), "94b16261636b75702d706f6c69636965732f3101a16290"),
+    (StoreChunk(1, b"u", "c", b"d", 2, 3, b"x"), "98a76368756e6b2f3101c40175a163c401640203c40178"),
+    (EndUpload(1, b"u", "c"), "94ac75706c6f61642d656e642f3101c40175a163"),
+    (MoveFile(1, b"d", "n"), "94ab66696c652d6d6f76652f3101c40164a16e"),
     (Compare(1, "m"), "93a9636f6d706172652f3101a16d"),
     (MarkNode(1, 2, 3, True, False, True), "97ab6e6f64652d6d61726b2f31010203c3c2c3"),
     (SetReplication(1, 2, 3), "94b17265706c69636174696f6e2d7365742f31010203"),

@@ -216,6 +216,11 @@ class Settings:
         MIB, group=LIMITS, unit="bytes", low=KIB, high=16 * MIB,
         reason="maximum size of a message; larger messages take longer to count and replicate",
     )
+    file_bytes_max: int = setting(
+        32 * MIB, group=LIMITS, unit="bytes", low=KIB, high=128 * MIB,
+        reason="maximum size of a file in a message, such as an image; the body of an append may "
+        "exceed `batch_bytes_max` by the base64 of this size, and is held in memory",
+    )
     batch_messages_max: int = setting(
         1000, group=LIMITS, unit="messages", low=1, high=10_000,
         reason="maximum number of messages in one append; they are applied in one step",

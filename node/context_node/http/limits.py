@@ -13,6 +13,8 @@ class HttpLimits:
     """Maximum length of a context id, policy name, message id or idempotency key."""
     message_bytes_max: int = MIB
     """Maximum size of a message as compact JSON."""
+    file_bytes_max: int = 32 * MIB
+    """Maximum size of a file in a message."""
     batch_messages_max: int = 1000
     """Maximum number of messages in one append or one replacement."""
     batch_bytes_max: int = 8 * MIB
@@ -50,3 +52,8 @@ class HttpLimits:
     """Whether to compress responses for clients that accept it."""
     compression_bytes_min: int = KIB
     """Minimum size of a compressed response."""
+
+    @property
+    def append_bytes_max(self) -> int:
+        """Maximum size of the body of an append, which has its files as base64."""
+        return self.batch_bytes_max + self.file_bytes_max * 4 // 3

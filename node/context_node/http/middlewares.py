@@ -250,7 +250,7 @@ def _body_bytes(request: web.Request, limits: HttpLimits) -> int:
     if request.content.is_eof():
         return request.content.total_bytes if request.body_exists else 0
     announced = request.content_length
-    return UNKNOWN_BODY_BYTES if announced is None else min(announced, limits.batch_bytes_max)
+    return UNKNOWN_BODY_BYTES if announced is None else min(announced, limits.append_bytes_max)
 
 
 def _may_add_data(route: Route) -> bool:

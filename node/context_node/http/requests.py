@@ -16,6 +16,7 @@ from context_node.contexts.api.errors import InvalidRequest, TooLarge
 from context_node.contexts.shard.audit import Actor, Cause
 from context_node.http.compression import REQUEST_CODINGS, decompress
 from context_node.http.environment import ENVIRONMENT
+from context_node.http.limits import HttpLimits
 from context_node.http.responses import ExpectationFailed, UnsupportedMediaType
 from context_node.http.schema.queries import parse_query
 from context_node.http.tickets import Ticket
@@ -145,6 +146,19 @@ async def read_body(request: web.Request, bytes_max: int) -> bytes:
             await reserve(len(data))
         await take_turn()
     return data
+
+
+async def read_append_body(request: web.Request, limits: HttpLimits) -> bytes:
+    """`read_body` for messages that may have files."""
+    try:
+        return await read_body(request, limits.append_bytes_max)
+    except TooLarge as error:
+        raise TooLarge(
+            f"The body exceeds {limits.append_bytes_max} bytes. Its files may have"
+            f" {limits.file_bytes_max} bytes together; split the request, or raise the setting"
+            " file_bytes_max.",
+            **error.details,
+        ) from None
 
 
 async def _read_chunks(content: StreamReader, bytes_max: int) -> bytes:

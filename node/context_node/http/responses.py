@@ -63,6 +63,7 @@ ERROR_STATUS: Mapping[str, int] = {
     Forbidden.code: 403,
     errors.ContextNotFound.code: 404,
     errors.MessageNotFound.code: 404,
+    errors.FileNotFound.code: 404,
     errors.PolicyNotFound.code: 404,
     RouteNotFound.code: 404,
     errors.VersionGone.code: 404,

@@ -26,6 +26,7 @@ from context_node.contexts.shard.commands import (
     UseArchive,
 )
 from context_node.contexts.shard.context import Context, IdRow
+from context_node.contexts.shard.file_state import EndUpload, FileCommand, MoveFile, StoreChunk
 from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found, find_form, known_rows
 from context_node.contexts.shard.restore_state import RestoreCommand
 from context_node.contexts.shard.shard_state import ShardState
@@ -42,10 +43,14 @@ MakesRoom = (
     | Compare
     | NoteCall
     | CountCuts
+    | EndUpload
+    | MoveFile
 )
 """Commands that a full disk still takes: they let data go, or need almost no space."""
 
-WithoutContext = PolicyCommand | ClusterCommand | RestoreCommand | Compare | UseArchive | NoteCall
+WithoutContext = (
+    PolicyCommand | ClusterCommand | RestoreCommand | FileCommand | Compare | UseArchive | NoteCall
+)
 """Commands that name no context."""
 
 WithoutKey = (
@@ -80,6 +85,9 @@ def found_for(
         for mark in command.archived:
             context_of(mark.context_id)
         return NOTHING_FOUND
+    elif isinstance(command, EndUpload):
+        context_of(command.context_id)
+        return NOTHING_FOUND
     elif isinstance(command, WithoutContext):
         return NOTHING_FOUND
     elif not isinstance(command, WithoutKey):
@@ -107,6 +115,8 @@ def added_bytes(
     `IdempotencyConflict`."""
     if isinstance(command, MakesRoom):
         return 0
+    if isinstance(command, StoreChunk):
+        return command.size_bytes
     if not isinstance(command, WithoutContext | WithoutKey | GrowMessage) and (
         context := context_of(command.context_id)
     ):
@@ -121,7 +131,14 @@ def added_bytes(
             ):
                 return 0
     if isinstance(command, ForkContext):
-        return max(command_bytes, command.history_bytes)
+        source = context_of(command.source_id)
+        shared = [] if source is None else source.files.values()
+        file_bytes = sum(file.size_bytes for file in shared if file.seqs[0] <= command.seq)
+        return max(command_bytes, command.history_bytes) + file_bytes
+    if isinstance(command, AppendMessages):
+        held = {} if (context := context_of(command.context_id)) is None else context.files
+        sizes = {file.digest: file.size_bytes for one in command.messages for file in one.files}
+        return command_bytes + sum(size for digest, size in sizes.items() if digest not in held)
     return command_bytes
 
 

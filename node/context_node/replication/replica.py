@@ -475,6 +475,8 @@ class Replica:
             context = read_context(context_id, row.ordinal, row.record, self.rows(row.ordinal))
             if context.meta.preamble_revision:
                 context.preamble = self.store.preamble(row.ordinal)
+            if context.meta.file_bytes:
+                context.files = self.store.files.held(row.ordinal)
             self.machine.contexts[context_id] = context
         return context
 

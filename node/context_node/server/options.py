@@ -214,6 +214,7 @@ def http_limits(settings: Settings, connections_max: int) -> HttpLimits:
     return HttpLimits(
         id_bytes_max=settings.id_bytes_max,
         message_bytes_max=settings.message_bytes_max,
+        file_bytes_max=settings.file_bytes_max,
         batch_messages_max=settings.batch_messages_max,
         batch_bytes_max=settings.batch_bytes_max,
         metadata_bytes_max=settings.metadata_bytes_max,

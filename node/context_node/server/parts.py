@@ -231,6 +231,9 @@ class NodeParts:
     # --- events of replicas -------------------------------------------------------------------
 
     def _on_event(self, replica: Replica, event: Event) -> None:
+        if event.kind == "discarded":
+            self._note_purge()
+            return
         if event.kind == "purged" or event.kind == "erased":
             # Every replica vacuums its files. After an erasure in the archive, the bytes to remove
             # are those of the context's id.

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from context_node.compactors.leases import Leases
 from context_node.contexts.shard.commands import Defaults, Rules
 from context_node.replication.shard_directory import ShardDirectory
+from context_node.service.file_contents import Bucket
 from context_node.service.history import HistoryReader
 from context_node.service.open_forms import OpenForms
 from context_node.service.preparation import MessagePreparer
@@ -36,6 +37,8 @@ class ServiceParts:
     cluster_id: Callable[[], str]
     now_ms: Callable[[], int]
     random_bytes: Callable[[int], bytes]
+    bucket: Bucket | None = None
+    """The object storage of files, if there is one."""
 
 
 class Operations:

@@ -52,6 +52,12 @@ class MessageNotFound(ApiError):
     code = "message_not_found"
 
 
+class FileNotFound(ApiError):
+    """No message of the context has a file with this digest."""
+
+    code = "file_not_found"
+
+
 class PolicyNotFound(ApiError):
     """There is no named policy with this name."""
 

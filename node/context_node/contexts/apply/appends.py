@@ -16,6 +16,7 @@ from context_node.contexts.apply.checks import (
     check_whole,
 )
 from context_node.contexts.apply.evicted_units import calls, missing_calls, with_unit
+from context_node.contexts.apply.files import add_files, check_files, drop_files
 from context_node.contexts.apply.open_messages import (
     Growth,
     Thinking,
@@ -41,6 +42,9 @@ def append(
     """Apply an append. Raises an `ApiError`; the state is then unchanged."""
     context = state.contexts.get(command.context_id)
     check_messages_to_append(command.messages)
+    for message in command.messages:
+        if message.files:
+            check_files(state, command.context_id, message.files)
     if context is None:
         if command.create is None:
             raise not_found(command.context_id)
@@ -288,6 +292,9 @@ def _record_message(
         state.changes.drop_form(context)
         meta.history_bytes -= meta.newest_bytes
         meta.history_tokens -= former.row.estimate
+        drop_files(state, context, seq, kept=message.files)
+    if message.files:
+        add_files(state, context, seq, message.files)
     body = b'{"seq":%d,%b,"inserted_at":"%b"}' % (seq, fields, state.timestamp())
     info = Info(
         message.role,

@@ -55,6 +55,8 @@ def grow(
         return first, None
     assert found.opened is not None
     message = replace(command.message, fields=spliced(found.opened.body, command.fields))
+    if context.files and not message.files:  # a delta adds only text
+        message = replace(message, files=info_decoder.decode(found.opened.info).files)
     whole = AppendMessages(
         context.id, command.at_ms, command.rules, (message,), found=command.found
     )

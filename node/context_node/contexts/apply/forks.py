@@ -12,6 +12,7 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.api.results import CommandResult, Done, Put
 from context_node.contexts.apply.checks import check_whole
+from context_node.contexts.apply.files import share_files
 from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import ForkContext, KeepMessages
@@ -58,6 +59,7 @@ def fork(
     state.changes.shares += [
         (each.ordinal, context.ordinal, each.last_seq, each.last_version) for each in meta.sources
     ]
+    share_files(state, source, context)
     meta.kept_seq = seq
     if old.kept_seq < seq:
         old.kept_seq = seq

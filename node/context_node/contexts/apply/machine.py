@@ -32,6 +32,7 @@ from context_node.contexts.apply.compaction import (
     replace_messages,
 )
 from context_node.contexts.apply.deltas import count_cuts, grow
+from context_node.contexts.apply.files import apply_file_command
 from context_node.contexts.apply.forks import fork, keep
 from context_node.contexts.apply.restores import restore
 from context_node.contexts.compaction.plan import compact
@@ -83,6 +84,7 @@ from context_node.contexts.shard.context import (
     adopt_preamble,
     messages_budget,
 )
+from context_node.contexts.shard.file_state import EndUpload, MoveFile, StoreChunk
 from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found
 from context_node.contexts.shard.policies import copy_policy, deleted_policy, numbered_policy
 from context_node.contexts.shard.restore_state import BeginRestore, EndRestore, RestoreRows
@@ -165,6 +167,8 @@ class Machine(ShardState):
                 return fork(self, index, command, found)
             case KeepMessages():
                 return keep(self, command), None
+            case StoreChunk() | EndUpload() | MoveFile():
+                return apply_file_command(self, command)
             case CopyPolicy():
                 return self._copy_policy(command), None
             case PutPolicyCommand():

@@ -12,6 +12,7 @@ from typing import NamedTuple, TypeVar
 from context_node.contexts.api.backup_parts import Piece
 from context_node.contexts.shard.audit import AuditEvent
 from context_node.contexts.shard.context import Context, ContextMeta, IdRow, MessageRow
+from context_node.contexts.shard.file_state import FileChanges
 
 Row = TypeVar("Row")
 
@@ -60,6 +61,7 @@ class Changes:
     restored: list[RestoredPiece] = field(default_factory=list)
     audit: list[tuple[AuditEvent, str]] = field(default_factory=list)
     """Events, each with the id of its context, which is not stored. A call has none."""
+    files: FileChanges = field(default_factory=FileChanges)
     pending_bytes: int = 0
 
     def touch(self, context: Context) -> None:
@@ -76,6 +78,11 @@ class Changes:
         """Store rows of a backup."""
         self.restored.append(restored)
         self.pending_bytes += restored.piece.size_bytes()
+
+    def add_chunk(self, digest: bytes, number: int, data: bytes) -> None:
+        """Store a chunk of a content, unless the database has it."""
+        self.files.chunks[digest, number] = data
+        self.pending_bytes += len(data)
 
     def drop_form(self, context: Context) -> None:
         """Drop the pending row of the context's newest message, which gets another one. So a flush

@@ -19,6 +19,7 @@ import msgspec
 from context_node.contexts.api.requests import RestoredMessage, RestoreEnd
 from context_node.contexts.shard.audit import Actor, NoteCall
 from context_node.contexts.shard.cluster_state import ClusterCommand
+from context_node.contexts.shard.file_state import FileCommand
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.restore_state import RestoreCommand
 from context_node.contexts.shard.splices import Splice
@@ -440,6 +441,7 @@ Command = (
     | PolicyCommand
     | ClusterCommand
     | RestoreCommand
+    | FileCommand
     | Compare
     | NoteCall
     | NoteArchived

@@ -19,6 +19,7 @@ from context_node.contexts.compaction.plan import Plan
 from context_node.contexts.compaction.run_state import Run
 from context_node.contexts.shard.branches import Branch, Tree
 from context_node.contexts.shard.commands import PolicySpec
+from context_node.contexts.shard.file_state import HeldFile
 from context_node.contexts.shard.sources import Source
 from context_node.contexts.window.extents import (
     Extent,
@@ -124,6 +125,8 @@ class ContextMeta(msgspec.Struct, array_like=True):
     """The part of `history_bytes` that is the newest message, for the time when it is replaced."""
     history_tokens: int = 0
     """The tokens of all messages. A fork begins with those of its first window."""
+    file_bytes: int = 0
+    """Size of its files, each counted once."""
 
     @property
     def head_seq(self) -> int:
@@ -320,6 +323,8 @@ class Context:
     to which they just came back from the archive."""
     preamble: Preamble = NO_PREAMBLE
     """Its own instructions and tools. They have a row of their own."""
+    files: dict[bytes, HeldFile] = field(default_factory=dict)
+    """The files of its messages, by digest. They have rows of their own."""
 
     @property
     def status(self) -> Status:
@@ -451,7 +456,7 @@ def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:
     """The size of a context with its `own` preamble, for storage limits and metrics. It is that of
     one uncompressed copy, so all replicas agree on it, and a restore keeps it."""
     settings = meta.metadata, meta.config.policy.config, own.instructions, own.tools
-    return CONTEXT_BYTES + meta.history_bytes + sum(map(len, settings))
+    return CONTEXT_BYTES + meta.history_bytes + meta.file_bytes + sum(map(len, settings))
 
 
 def archived_upto(meta: ContextMeta, archive_epoch: int) -> int:

@@ -25,6 +25,7 @@ from context_node.contexts.shard.context import (
     adopt_preamble,
     messages_budget,
 )
+from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.past_windows import rewrite_record
 from context_node.contexts.shard.policies import Policy, policy_preamble, strategy_for
@@ -40,6 +41,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     `restored` (without an id) when the shard has the contexts of a backup."""
 
     kind: str
+    """Also `discarded` (without an id), when an upload ends without its message."""
     context_id: str
     first_seq: int = 0
     """The seq of the first message in `bodies`."""
@@ -83,6 +85,8 @@ class ShardState:
         self.has_trimmed = False
         """Whether messages have left the hot store. The present archive is then their only copy."""
         self.restore = RestoreProgress()
+        self.uploads: dict[bytes, Upload] = {}
+        """The uploads that have not ended, by name."""
         self.changes = Changes()
         self._stamp = (-1, b"")
 

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from context_node.contexts.api.errors import Unavailable
+from context_node.contexts.shard.file_state import CHUNK_BYTES
 from context_node.replication.engine import Engine
 from context_node.replication.maintenance.checkpoint_schedule import CheckpointSchedule, wal_limit
 from context_node.replication.maintenance.context_cache import ContextCache
@@ -31,6 +32,9 @@ from context_node.storage.worker import Worker
 MARK_SYNC_S = 0.5
 """Minimum time between two syncs of the log's commit mark. After a power cut, damage to later
 commits looks like a torn write."""
+
+SWEPT_CHUNKS = 24
+"""Number of chunks of files that one round deletes: more than uploads add in that time."""
 
 IDLE_INTERVALS = 5
 """Intervals between two rounds of an idle node. Waking up costs it more than the round."""
@@ -115,9 +119,25 @@ class Maintenance:
             await self._flush_due()
             await self._checkpoint_due()
             await self._truncate_due()
+        await self._sweep_files()
         self.cache.shrink()
         await self.vacuum.step()
         await self._sync_mark()
+
+    async def _sweep_files(self) -> None:
+        """Delete unused contents of files. Ends with the first shard that has some."""
+        due = [one for one in self._engine.replicas.values() if one.store.has_file_graves]
+        due = [one for one in due if one.is_healthy and not one.storing.locked()]
+        for replica in due:
+            written = 0
+            async with replica.storing:
+                if replica.failure is None:
+                    job = partial(replica.store.sweep_files, SWEPT_CHUNKS)
+                    written = await self._worker.run(job)
+            if written >= CHUNK_BYTES:
+                self._is_idle = False
+                await self.make_durable(replica)
+                return
 
     async def _sync_mark(self) -> None:
         log, now = self._engine.log, self._loop.time()

@@ -19,6 +19,7 @@ from context_node.contexts.shard.context import (
     is_over_budget,
     saved_tokens,
 )
+from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.policies import (
     StoredPolicy,
     parse_policy,
@@ -51,6 +52,7 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
     archive_epoch: int = 0
     has_trimmed: bool = False
     restore: RestoreProgress = RestoreProgress()
+    uploads: dict[bytes, Upload] = {}
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -73,6 +75,7 @@ def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Ap
         machine.archive_epoch,
         machine.has_trimmed,
         machine.restore,
+        machine.uploads,
     )
     return Applied(index, term, conf_state, machine.clock_ms, _encode(record))
 
@@ -90,6 +93,7 @@ def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) ->
             for first, last in gone
         ],
         messages=changes.messages,
+        files=changes.files,
         message_ids=[
             (ordinal, message_id, row.seq, row.version, row.estimate, row.digest)
             for ordinal, message_id, row in changes.message_ids
@@ -161,6 +165,7 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
     machine.erasures = dict.fromkeys(kept.erasures)
     machine.archive_id, machine.archive_epoch = kept.archive_id, kept.archive_epoch
     machine.has_trimmed, machine.restore = kept.has_trimmed, kept.restore
+    machine.uploads = kept.uploads
     for row in policies:
         stored = policy_decoder.decode(row.record)
         machine.policies[row.name] = parse_policy(stored.record, stored.users, stored.sizes)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from context_node.contexts.shard.audit import AuditEvent
+from context_node.contexts.shard.file_state import FileChanges
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,6 +145,7 @@ class StateChanges:
     """(ordinal, record)."""
     audit: list[AuditEvent] = field(default_factory=list)
     restored: RestoredRows = field(default_factory=RestoredRows)
+    files: FileChanges = field(default_factory=FileChanges)
 
 
 @dataclass(frozen=True, slots=True)

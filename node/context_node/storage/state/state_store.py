@@ -20,6 +20,7 @@ continue in the meantime, but the owner must not flush during `checkpoint` or `v
 
 import hashlib
 import os
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -61,6 +62,7 @@ from context_node.storage.sqlite import (
     open_second_connection,
     pages_written,
 )
+from context_node.storage.state import files
 from context_node.storage.state import tables as sql
 from context_node.storage.state.audit import add_events
 from context_node.storage.state.listing import Order, listing
@@ -85,6 +87,8 @@ SWEEP_ROWS_PER_FLUSH: Final = 2_000
 holds the event loop."""
 
 _VACUUM_ROWS: Final = 20_000
+_VACUUM_CHUNKS: Final = 512
+_DROPPED_OBJECTS_MAX: Final = 10_000
 _MESSAGES: Final = (
     "SELECT row_id & 4294967295, packed FROM messages WHERE row_id BETWEEN ? AND ? ORDER BY row_id"
 )
@@ -132,10 +136,15 @@ class StateStore:
         )
         self._execute = self._database.execute
         self.totals = PrefixTotals(self._all)
+        self.files = files.StoredFiles(self._all)
+        self.dropped_objects: deque[str] = deque(maxlen=_DROPPED_OBJECTS_MAX)
+        """Names of objects that may be deleted. A later search for orphans finds forgotten ones."""
         try:
             self._applied = self._initialize()
             self.shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
             """As of the last flush."""
+            self.has_file_graves = bool(self._execute(files.HAS_GRAVES).get)
+            """Whether `sweep_files` may have work."""
             self.file_bytes = options.disk.size(path)
             """Size of the database without its WAL, as of the last checkpoint."""
         except (
@@ -316,6 +325,10 @@ class StateStore:
         try:
             with self._transaction(self._database):
                 self._write(changes)
+                replaced = []
+                if changes.files or changes.deleted_contexts:
+                    replaced = files.write(self._database, changes.files, changes.deleted_contexts)
+                has_file_graves = bool(self._execute(files.HAS_GRAVES).get)
                 sql.sweep(self._database, SWEEP_ROWS_PER_FLUSH)
                 shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
         except (
@@ -327,6 +340,8 @@ class StateStore:
         ) as error:
             raise self._fail("flush", error) from error
         self._applied, self.shard_totals = changes.applied, shard_totals
+        self.has_file_graves = has_file_graves
+        self.dropped_objects += replaced
         self.totals.add(growth)
         self._pages = pages_written(self._database)
 
@@ -352,13 +367,27 @@ class StateStore:
             self._wal_start = written
         return CheckpointResult(complete, applied_index)
 
+    def sweep_files(self, rows_max: int) -> int:
+        """Delete about `rows_max` chunks that nothing needs. The owner must not flush during
+        the call. Returns the number of bytes that it has added to the WAL."""
+        self._check_usable()
+        with self._worker_connection("sweep") as connection:
+            connection.pragma("secure_delete", True)
+            before = pages_written(connection)
+            with self._transaction(connection):
+                self.has_file_graves, objects = files.sweep(connection, rows_max)
+            self.dropped_objects += objects
+            return (pages_written(connection) - before) * WAL_FRAME_BYTES
+
     def vacuum(self) -> bool:
         """Remove the bytes of deleted rows from the files; `secure_delete` overwrote them when they
         were freed.
 
-        Returns False if a reader was in the way. Try again then.
+        Returns False if a reader was in the way, or many chunks of files are left. Try again then.
         """
         self._check_usable()
+        if self.has_file_graves:
+            self.sweep_files(_VACUUM_CHUNKS)
         written = self._pages
         with self._worker_connection("vacuum") as connection:
             try:
@@ -372,7 +401,7 @@ class StateStore:
             complete = self._mark.checkpoint(connection, truncate=True)
         if complete:
             self._wal_start = written
-        return complete
+        return complete and not self.has_file_graves
 
     def scrub(self, first: int, count: int) -> int | None:
         """Check pages [first, first + count) of the file, counted from 0. Returns the number of all

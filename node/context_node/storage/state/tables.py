@@ -7,7 +7,8 @@ transactions, and ordinals are never reused. `shares` has the ordinals of forks,
 and version they share the rows of another context. Such rows stay when that one is deleted; its
 grave `waits` for the forks. `preambles` has the instructions and tools of contexts, because the
 row in `contexts` is written at each append. `totals` has one row with the sums over `contexts`.
-Triggers update it at every write of the rows, so it needs no scan after a start.
+Triggers update it at every write of the rows, so it needs no scan after a start. `files.py`
+describes the tables of files.
 """
 
 from typing import Any, Final
@@ -64,6 +65,14 @@ CREATE TABLE shares(
     source INTEGER NOT NULL, fork INTEGER NOT NULL, seq INTEGER NOT NULL, version INTEGER NOT NULL,
     PRIMARY KEY(source, fork)) WITHOUT ROWID;
 CREATE INDEX shares_by_fork ON shares(fork);
+CREATE TABLE file_holders(
+    ordinal INTEGER NOT NULL, digest BLOB NOT NULL, record BLOB NOT NULL,
+    PRIMARY KEY(ordinal, digest)) WITHOUT ROWID;
+CREATE INDEX file_holders_by_digest ON file_holders(digest);
+CREATE TABLE file_chunks(
+    digest BLOB NOT NULL, number INTEGER NOT NULL, data BLOB NOT NULL, UNIQUE(digest, number));
+CREATE TABLE file_objects(digest BLOB PRIMARY KEY, name TEXT NOT NULL) WITHOUT ROWID;
+CREATE TABLE file_graves(digest BLOB PRIMARY KEY) WITHOUT ROWID;
 """
 
 CONTEXT_COLUMNS: Final = ", ".join(ContextRow._fields)
@@ -128,6 +137,7 @@ SWEEPS: Final = (
 `version`."""
 
 _GONE: Final = "(SELECT ordinal FROM graves)"
+_HELD: Final = "(SELECT digest FROM file_holders)"
 DIGESTED: Final = (
     "SELECT * FROM contexts ORDER BY ordinal",
     (
@@ -141,6 +151,12 @@ DIGESTED: Final = (
     "SELECT number, event FROM audit ORDER BY number",
     "SELECT * FROM preambles ORDER BY ordinal",
     "SELECT * FROM shares ORDER BY source, fork",
+    "SELECT * FROM file_holders ORDER BY ordinal, digest",
+    f"SELECT * FROM file_objects WHERE digest IN {_HELD} ORDER BY digest",
+    (  # A scrub checks the bytes. To hash them would hold the database for seconds.
+        f"SELECT digest, number, length(data) AS size FROM file_chunks WHERE digest IN {_HELD}"
+        " AND digest NOT IN (SELECT digest FROM file_objects) ORDER BY digest, number"
+    ),
 )
 """All logical rows, ordered by key. Equal on replicas that applied the same log, even if their
 files differ."""

@@ -1,0 +1,176 @@
+"""Stores and reads the contents of files.
+
+    async with service.upload(context_id, {digest: content}):
+        await service.append(context_id, request)  # its messages name the files
+    content = await service.read_file(context_id, digest)
+
+A content goes through the shard's log in chunks, slowly enough that other writes do not notice.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+
+from context_node.admission.scheduler import next_slice
+from context_node.contexts.api.errors import (
+    ApiError,
+    ContextNotFound,
+    FileNotFound,
+    OutcomeUnknown,
+    Overloaded,
+    Unavailable,
+    accepted,
+)
+from context_node.contexts.apply.files import INTERRUPTED
+from context_node.contexts.shard.file_state import CHUNK_BYTES, EndUpload, StoreChunk, chunk_count
+from context_node.contexts.window.items import FileRef
+from context_node.service.contexts import find_context
+from context_node.service.file_contents import read_content
+from context_node.service.operations import Operations, ServiceParts
+from context_node.service.routing import On, read, write
+
+UPLOAD_BYTES_PER_S = 12 << 20
+"""Rate at which a node proposes chunks, for all uploads and shards together."""
+
+UNSTORED_BYTES_MAX = 4 << 20
+"""Size of a shard's changes in memory at which a chunk waits for their flush."""
+
+CHUNK_TRIES = 4
+CHUNK_RETRY_S = 0.5
+"""How often, and after how long, a chunk is sent while its shard has no leader."""
+
+PIECE_BYTES = 8 * CHUNK_BYTES
+"""Maximum size of one read of a content."""
+
+
+class Files(Operations):
+    """The operations on files. A digest is a SHA-256 of 32 bytes."""
+
+    def __init__(self, parts: ServiceParts) -> None:
+        super().__init__(parts)
+        self._next_chunk_at_s = 0.0
+
+    @asynccontextmanager
+    async def upload(self, context_id: str, contents: Mapping[bytes, bytes]) -> AsyncIterator[None]:
+        """Store contents, by their digest, for the messages that the block adds to a context. The
+        context need not exist yet. Contents that no message has taken by the end of the block are
+        removed. The caller has computed the digests, and no content is empty.
+
+        Raises `Unavailable`, `Overloaded` and `StorageLimitExceeded`; nothing is written then.
+        """
+        held = await self.find_files(context_id, list(contents)) if contents else []
+        new = sorted(contents.keys() - {file.digest for file in held})
+        if not new:
+            yield
+            return
+        name = self._parts.random_bytes(12)
+        try:
+            for digest in new:
+                await self.send_content(context_id, name, digest, contents[digest])
+            yield
+        except asyncio.CancelledError:
+            name = b""  # There is no time for more. The leader ends an idle upload by itself.
+            raise
+        finally:
+            if name:
+                with suppress(ApiError):
+                    await self.end_upload(context_id, name)
+
+    @read(On.SHARD_REPLICA)
+    async def find_files(self, context_id: str, digests: Sequence[bytes]) -> list[FileRef]:
+        """Those of the files that a message of the context has; none without such a context."""
+        try:
+            _, context = await find_context(self._shards, context_id, None)
+        except ContextNotFound:
+            return []
+        return [
+            FileRef(digest, held.size_bytes, held.media_type)
+            for digest in digests
+            if (held := context.files.get(digest)) is not None
+        ]
+
+    async def read_file(
+        self, context_id: str, digest: bytes, start: int = 0, stop: int | None = None
+    ) -> bytes:
+        """The bytes [start, stop) of a file of a context; `stop` may be beyond its end. Raises
+        `FileNotFound` and `Unavailable`."""
+        return b"".join([one async for one in self.file_pieces(context_id, digest, start, stop)])
+
+    async def file_pieces(
+        self, context_id: str, digest: bytes, start: int = 0, stop: int | None = None
+    ) -> AsyncIterator[bytes]:
+        """`read_file` in pieces of at most `PIECE_BYTES`."""
+        while stop is None or start < stop:
+            size = PIECE_BYTES if stop is None else min(PIECE_BYTES, stop - start)
+            piece = await self.file_piece(context_id, digest, start, size)
+            yield piece
+            if len(piece) < size:
+                return
+            start += size
+            await next_slice()
+
+    @read(On.SHARD_REPLICA)
+    async def file_piece(self, context_id: str, digest: bytes, start: int, size: int) -> bytes:
+        """At most `size` bytes of a file from `start` on."""
+        replica = self._shards.replica_for(context_id)
+        # A content never changes, so only a miss needs a replica that is up to date.
+        for is_current in (False, True):
+            if is_current:
+                await replica.read_barrier()
+            context = replica.context(context_id)
+            if context is None or (held := context.files.get(digest)) is None:
+                continue
+            stop = min(start + size, held.size_bytes)
+            piece = await read_content(replica, self._parts.bucket, digest, start, stop)
+            if piece is not None:
+                return piece
+            if is_current:
+                raise Unavailable("The content of the file is missing; retry.", retry_after_s=1)
+        raise file_not_found(digest)
+
+    async def send_content(
+        self, context_id: str, upload: bytes, digest: bytes, content: bytes
+    ) -> None:
+        """Add a content to an upload, one chunk after the other."""
+        for number in range(chunk_count(len(content))):
+            data = content[number * CHUNK_BYTES : (number + 1) * CHUNK_BYTES]
+            for tries_left in reversed(range(CHUNK_TRIES)):
+                try:
+                    await self.store_chunk(context_id, upload, digest, len(content), number, data)
+                    break
+                except OutcomeUnknown:
+                    if not tries_left:
+                        raise Unavailable(INTERRUPTED, retry_after_s=1) from None
+                except (Unavailable, Overloaded) as error:
+                    if not tries_left or not number or "why" in error.details:
+                        raise
+                await asyncio.sleep(CHUNK_RETRY_S)
+
+    @write(On.SHARD_LEADER)
+    async def store_chunk(
+        self, context_id: str, upload: bytes, digest: bytes, size: int, number: int, data: bytes
+    ) -> None:
+        """See `StoreChunk`. May be repeated."""
+        now_s = asyncio.get_running_loop().time()
+        at_s = max(now_s, self._next_chunk_at_s)
+        self._next_chunk_at_s = at_s + len(data) / UPLOAD_BYTES_PER_S
+        await asyncio.sleep(at_s - now_s)
+        replica = self._shards.replica_for(context_id)
+        replica.machine.check_serves()
+        if replica.machine.changes.pending_bytes > UNSTORED_BYTES_MAX:
+            await replica.stored()
+        command = StoreChunk(self._now_ms(), upload, context_id, digest, size, number, data)
+        accepted(await replica.propose(command))
+
+    @write(On.SHARD_LEADER)
+    async def end_upload(self, context_id: str, upload: bytes) -> None:
+        """See `EndUpload`. May be repeated."""
+        replica = self._shards.replica_for(context_id)
+        accepted(await replica.propose(EndUpload(self._now_ms(), upload, context_id)))
+
+
+def file_not_found(digest: bytes) -> FileNotFound:
+    """The error for a file that a context does not have."""
+    return FileNotFound(
+        "No message of this context has a file with this SHA-256.", sha256=digest.hex()
+    )
