@@ -268,7 +268,7 @@ class Context:
 
         Args:
             messages: As an SDK has them: its objects, dictionaries, lists, or a whole response. A
-                message with an `id` is never appended twice.
+                message with an `id` is never appended twice. The `usage` of a response is kept.
             window: The window that the model answered. Claude's thinking is only valid with it.
             format: The format of the messages, as in `window`. By default their shape tells it.
             if_version: The version that the window must have.

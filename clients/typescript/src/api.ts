@@ -119,6 +119,7 @@ export interface components {
             metadata: Record<string, unknown>;
             token_count: number;
             covers?: number[];
+            usage?: components["schemas"]["MessageUsage"];
             /** @description Long parts lack their middle. The history has it. */
             shortened?: boolean;
             /** @description Version of the window. */
@@ -144,6 +145,19 @@ export interface components {
             type: string;
         } & {
             [key: string]: unknown;
+        };
+        /**
+         * MessageUsage
+         * @description What the provider counted for the response that had this message. `input_tokens` includes
+         *         the tokens of the cache, and `output_tokens` includes the reasoning.
+         */
+        MessageUsage: {
+            input_tokens: number;
+            output_tokens: number;
+            cache_read_tokens: number;
+            cache_write_tokens: number;
+            reasoning_tokens: number;
+            model: string;
         };
         /**
          * FormattedWindow
@@ -278,6 +292,10 @@ export interface components {
              * @description RFC 3339, UTC, with milliseconds.
              */
             tombstoned_at: string | null;
+            /** @description By model, the sum of the `usage` of its messages on all branches. */
+            usage: {
+                [key: string]: components["schemas"]["UsageSum"];
+            };
             model?: string;
             model_family?: string;
             model_known?: boolean;
@@ -302,6 +320,18 @@ export interface components {
             ref?: string;
             generation?: number;
             deleted?: boolean;
+        };
+        /**
+         * UsageSum
+         * @description Tokens as providers counted them. `input_tokens` includes those of the cache, and
+         *         `output_tokens` includes the reasoning.
+         */
+        UsageSum: {
+            input_tokens: number;
+            output_tokens: number;
+            cache_read_tokens: number;
+            cache_write_tokens: number;
+            reasoning_tokens: number;
         };
         /**
          * CompactionResponse
@@ -374,6 +404,7 @@ export interface components {
             revision?: number;
             id?: string;
             pinned?: boolean;
+            usage?: components["schemas"]["MessageUsage"];
         };
         /**
          * MessagesResponse
@@ -509,12 +540,14 @@ export type Segment = components['schemas']['Segment'];
 export type Explained = components['schemas']['Explained'];
 export type WindowItem = components['schemas']['WindowItem'];
 export type Part = components['schemas']['Part'];
+export type MessageUsage = components['schemas']['MessageUsage'];
 export type FormattedWindow = components['schemas']['FormattedWindow'];
 export type Omission = components['schemas']['Omission'];
 export type WaitingCall = components['schemas']['WaitingCall'];
 export type Problem = components['schemas']['Problem'];
 export type ContextResponse = components['schemas']['ContextResponse'];
 export type PolicyResponse = components['schemas']['PolicyResponse'];
+export type UsageSum = components['schemas']['UsageSum'];
 export type CompactionResponse = components['schemas']['CompactionResponse'];
 export type DryRunResponse = components['schemas']['DryRunResponse'];
 export type Message = components['schemas']['Message'];

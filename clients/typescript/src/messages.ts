@@ -31,22 +31,45 @@ function open(given: any): JsonObject[] {
   if (typeof given.toDict === "function") return [given.toDict()]; // LangChain
   if (!("role" in given)) {
     // A choice of answers has one: the first.
-    if (given.choices) return [signed(given.choices[0]?.message, given.model)]; // OpenAI
+    const { usage, model } = given;
+    if (given.choices) return charged([signed(given.choices[0]?.message, model)], usage); // OpenAI
     if (given.candidates) {
       // Gemini. Without a word, there are no parts.
       const content = given.candidates[0]?.content;
       const parts = content?.parts ?? [{ text: "" }];
-      return [signed(content && { ...content, parts }, given.modelVersion)];
+      const message = signed(content && { ...content, parts }, given.modelVersion);
+      return charged([message], given.usageMetadata);
     }
     if (given.stopReason && given.output?.message) {
       const { message } = given.output; // Bedrock
-      return [message.content?.length ? message : { ...message, content: [{ text: "" }] }];
+      const content = message.content?.length ? message.content : [{ text: "" }];
+      return charged([{ ...message, content }], usage);
     }
-    if (given.object === "response") return open(given.output); // OpenAI Responses
-    if (given.responseMessages) return open(given.responseMessages); // AI SDK
-    if (given.response?.messages) return open(given.response.messages); // AI SDK up to version 6
+    if (given.object === "response") return charged(open(given.output), usage, model); // OpenAI
+    // The AI SDK; the second is that up to version 6.
+    const messages = given.responseMessages ?? given.response?.messages;
+    if (messages) return ofSteps(open(messages), given);
   }
   return [given];
+}
+
+/** The messages of a response, with its usage on the last one of the model. */
+function charged(messages: JsonObject[], usage: object | undefined, model?: string): JsonObject[] {
+  const last = messages.filter((each) => each.role !== "tool").pop();
+  const counted = usage && { usage: model ? { ...usage, model } : usage };
+  return messages.map((each) => (each === last ? { ...each, ...counted } : each));
+}
+
+/** The messages of the AI SDK's result. Its steps may have different models. */
+function ofSteps(messages: JsonObject[], result: JsonObject): JsonObject[] {
+  const steps = [...(result.steps ?? [])];
+  if (steps.length !== messages.filter((each) => each.role === "assistant").length) {
+    return charged(messages, result.totalUsage ?? result.usage, result.response?.modelId);
+  }
+  return messages.flatMap((each) => {
+    const step = each.role === "assistant" ? steps.shift() : undefined;
+    return charged([each], step?.usage, step?.response?.modelId);
+  });
 }
 
 /** The message with the model that wrote it: signatures are only valid for that one. */

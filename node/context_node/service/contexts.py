@@ -112,6 +112,7 @@ def context_view(
         tools_tokens=meta.preamble.sizes.tools,
         instructions=own.instructions,
         tools=own.tools,
+        usage=meta.usage,
     )
 
 

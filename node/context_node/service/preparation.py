@@ -11,6 +11,7 @@ import msgspec
 from context_node import formats, tokens
 from context_node.admission.scheduler import next_slice, thread_job
 from context_node.contexts.api.requests import NewMessage
+from context_node.contexts.api.usage import UNKNOWN_MODEL
 from context_node.contexts.shard.commands import Recount
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
 from context_node.contexts.window.cuts import WHOLE_TOKENS_MAX, all_cuts, cut_texts
@@ -91,6 +92,9 @@ def prepare_all(
 
 def _prepare(message: NewMessage, tokenizer: str, has_key: bool, model: str) -> PreparedMessage:
     """A client's `token_count` wins over the server's count and is spread over the parts."""
+    if message.usage is not None and not message.usage.model:
+        named = msgspec.structs.replace(message.usage, model=model or UNKNOWN_MODEL)
+        message = msgspec.structs.replace(message, usage=named)
     parts = message.parts
     outputs = arguments = None
     for part in parts:

@@ -78,7 +78,8 @@ def _response(number: int, text: str, calls: list[tuple[str, str]]) -> dict[str,
         for id, name in calls
     ]
     facts = {"object": "response", "created_at": 1, "model": "gpt-5.5", "status": "completed"}
-    return {"id": f"resp_{number}", **facts, "output": output}
+    usage = {"input_tokens": 100, "output_tokens": 10, "total_tokens": 110}
+    return {"id": f"resp_{number}", **facts, "output": output, "usage": usage}
 
 
 def _completion(
@@ -97,7 +98,8 @@ def _completion(
             for at, (id, name) in enumerate(calls)
         ]
     choice = {"index": 0, "finish_reason": "tool_calls" if calls else "stop"}
-    facts = {"id": f"chatcmpl-{number}", "created": 1, "model": "gpt-5.5"}
+    usage = {"prompt_tokens": 100, "completion_tokens": 10, "total_tokens": 110}
+    facts = {"id": f"chatcmpl-{number}", "created": 1, "model": "gpt-5.5", "usage": usage}
     if not is_streamed:
         choices = [{**choice, "message": message}]
         return httpx2.Response(200, json={**facts, "object": "chat.completion", "choices": choices})

@@ -147,3 +147,14 @@ async def test_a_call_has_a_result_after_the_model_failed_inside_a_run(
     await agent.run("Are you there?", session=session)
     for given in provider.inputs[2:]:
         assert [each["role"] for each in given[:4]] == ["user", "assistant", "tool", "user"]
+
+
+@pytest.mark.parametrize("saves_each_call", [True, False])
+async def test_each_call_of_the_model_is_counted_once(
+    async_store: AsyncStore, chat_id: str, saves_each_call: bool
+) -> None:
+    history = ContextStoreHistoryProvider(async_store, model="gpt-5.5")
+    agent = build_agent(ScriptedOpenAI(steps=2), history, saves_each_call=saves_each_call)
+    await agent.run("Is it warm?", session=agent.create_session(session_id=chat_id))
+    usage = (await async_store.context(chat_id).info()).usage["gpt-5.5"]
+    assert (usage["input_tokens"], usage["output_tokens"]) == (300, 30)

@@ -56,7 +56,9 @@ class Scripted(BaseLlm):
             said = types.Content(role="model", parts=[types.Part(text="Y")])
             yield LlmResponse(content=said, partial=True)
         yield LlmResponse(
-            content=types.Content(role="model", parts=parts or [types.Part(text=text)])
+            content=types.Content(role="model", parts=parts or [types.Part(text=text)]),
+            usage_metadata=types.GenerateContentResponseUsageMetadata(prompt_token_count=100),
+            model_version="gemini-3-pro",
         )
 
 
@@ -166,6 +168,8 @@ async def test_the_budget_holds_inside_a_run(async_store: AsyncStore, chat_id: s
     ]
     assert 1500 < max(sizes) <= 2000
     assert all("function_response" in str(each[-1]) for each in model.inputs[1:13])
+    (info,) = [each async for each in async_store.list(metadata={"adk_app": chat_id})]
+    assert info.usage["gemini-3-pro"]["input_tokens"] == 100 * len(model.inputs)
 
 
 async def test_what_the_window_has_shortened_is_shortened_for_the_model(

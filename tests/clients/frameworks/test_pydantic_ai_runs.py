@@ -150,6 +150,8 @@ async def test_a_streamed_run_is_stored(async_store: AsyncStore, chat_id: str) -
     async with agent.run_stream("Go on.", capabilities=[history]) as result:
         await result.get_output()
     assert plain(await history.load()) == plain(result.all_messages())
+    usage = (await async_store.context(chat_id).info()).usage["gpt-5.5"]
+    assert (usage["input_tokens"], usage["output_tokens"]) == (200, 20)
 
 
 async def test_requests_do_not_grow_with_the_turns(chat_id: str) -> None:

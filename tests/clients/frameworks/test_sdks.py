@@ -7,7 +7,7 @@ from anthropic.types import Message as ClaudeMessage
 from google.genai.types import GenerateContentResponse
 from langchain_core.messages import AIMessage, HumanMessage, messages_from_dict
 from openai.types.chat import ChatCompletion
-from openai.types.responses import Response
+from openai.types.responses import Response, ResponseUsage
 
 from contextstore import Store
 
@@ -19,6 +19,7 @@ OPENAI = ChatCompletion.model_validate(
         "object": "chat.completion",
         "created": 1,
         "model": "gpt-5.2",
+        "usage": {"prompt_tokens": 9, "completion_tokens": 3, "total_tokens": 12},
         "choices": [
             {
                 "index": 0,
@@ -37,6 +38,7 @@ RESPONSES = Response.model_validate(
         "parallel_tool_calls": True,
         "tool_choice": "auto",
         "tools": [],
+        "usage": ResponseUsage.model_construct(input_tokens=9, output_tokens=3, total_tokens=12),
         "output": [
             {"id": "rs_1", "type": "reasoning", "summary": [], "encrypted_content": "abcd"},
             {
@@ -64,6 +66,11 @@ CLAUDE = ClaudeMessage.model_validate(
 GEMINI = GenerateContentResponse.model_validate(
     {
         "modelVersion": "gemini-3-pro",
+        "usageMetadata": {
+            "promptTokenCount": 9,
+            "candidatesTokenCount": 1,
+            "thoughtsTokenCount": 2,
+        },
         "candidates": [
             {
                 "content": {
@@ -79,7 +86,12 @@ GEMINI = GenerateContentResponse.model_validate(
         ],
     }
 )
-LANGCHAIN = AIMessage("", tool_calls=[{"id": "c1", "name": "weather", "args": {"a": 1}}])
+LANGCHAIN = AIMessage(
+    "",
+    tool_calls=[{"id": "c1", "name": "weather", "args": {"a": 1}}],
+    response_metadata={"model_name": "gpt-5.2"},
+    usage_metadata={"input_tokens": 9, "output_tokens": 3, "total_tokens": 12},
+)
 
 
 @pytest.mark.parametrize(
@@ -101,6 +113,8 @@ def test_an_answer_is_stored_whole_or_as_a_message(
         assert chat.window(format).waits_for == ["c1"]
         call = list(chat.history())[-1]["parts"][-1]
         assert (call["name"], call["input"]) == ("weather", {"a": 1})
+    ((model, usage),) = store.context(f"{chat_id}-0").info().usage.items()
+    assert (model != "unknown", usage["input_tokens"], usage["output_tokens"]) == (True, 9, 3)
 
 
 def test_langchain_reads_its_window(store: Store, chat_id: str) -> None:

@@ -49,17 +49,21 @@ def _in_response(value: JsonObject) -> list[JsonObject]:
     if "choices" in value and "role" not in value:  # OpenAI Chat Completions
         # Some providers name the role in each chunk, and OpenAI's SDK joins these names.
         message = {**_first(value, "choices", "message"), "role": "assistant"}
-        return [_signed(message, value.get("model"))]
+        return [with_usage(_signed(message, value.get("model")), value.get("usage"))]
     if "candidates" in value and "role" not in value:  # Gemini
         model = value.get("model_version") or value.get("modelVersion")
         message = _first(value, "candidates", "content")
         # Without a word, there are no parts.
-        return [_signed({**message, "parts": message.get("parts") or [{"text": ""}]}, model)]
+        message = _signed({**message, "parts": message.get("parts") or [{"text": ""}]}, model)
+        return [with_usage(message, value.get("usage_metadata") or value.get("usageMetadata"))]
     if "stopReason" in value and isinstance(value.get("output"), dict):  # Bedrock
         message = value["output"]["message"]
-        return [{**message, "content": message["content"] or [{"text": ""}]}]
+        message = {**message, "content": message["content"] or [{"text": ""}]}
+        return [with_usage(message, value.get("usage"))]
     if value.get("object") == "response" and isinstance(value.get("output"), list):
-        return _messages_in(value["output"])
+        items = _messages_in(value["output"])
+        last = [with_usage(item, value.get("usage"), value.get("model")) for item in items[-1:]]
+        return items[:-1] + last
     return [value]
 
 
@@ -75,6 +79,15 @@ def _first(response: JsonObject, choices: str, message: str) -> JsonObject:
 def _signed(message: JsonObject, model: Any) -> JsonObject:
     """The message with the model that wrote it: signatures are only valid for that one."""
     return with_metadata(message, {"model": model}) if isinstance(model, str) else message
+
+
+def with_usage(message: JsonObject, usage: Any, model: Any = None) -> JsonObject:
+    """The message with the usage of its response, if that has any. Without a `model`, the server
+    takes that of the message's metadata, or of the context."""
+    counts = json_value(usage)
+    if not counts or not isinstance(counts, dict):
+        return message
+    return {**message, "usage": {**counts, "model": model} if model else counts}
 
 
 def with_metadata(message: JsonObject, metadata: Mapping[str, Any]) -> JsonObject:

@@ -49,6 +49,10 @@ class ContextInfo:
     instructions: Any = None
     """Its own, not those of its policy. A list of contexts has neither these nor `tools`."""
     tools: Any = None
+    usage: dict[str, dict[str, int]] = dataclasses.field(default_factory=dict)
+    """By model, what providers counted for its messages on all branches: `input_tokens`, which
+    includes `cache_read_tokens` and `cache_write_tokens`, and `output_tokens`, which includes
+    `reasoning_tokens`."""
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,7 @@ from agent_framework import Content, HistoryProvider, Message, SessionContext
 
 from contextstore.async_store import AsyncContext, AsyncStore
 from contextstore.core.errors import Conflict, NotFound
-from contextstore.core.messages import encode
+from contextstore.core.messages import encode, with_usage
 from contextstore.frameworks.blanks import with_blanks
 from contextstore.frameworks.foreign import are_foreign, from_openai
 
@@ -42,6 +42,15 @@ MEMBERS = ("author_name", "message_id", "additional_properties")
 _TYPES = {kind: (type, names) for type, (kind, names) in _FIELDS.items()}
 _INPUT: ContextVar[Sequence[Message]] = ContextVar("input", default=())
 """The messages that the model gets after the history. `get_messages` has no argument for them."""
+_RESPONSE: ContextVar[Any] = ContextVar("response", default=None)
+"""The response whose messages are saved. `save_messages` has no argument for it."""
+_COUNTS = {
+    "input_token_count": "input_tokens",
+    "output_token_count": "output_tokens",
+    "cache_read_input_token_count": "cache_read_tokens",
+    "cache_creation_input_token_count": "cache_write_tokens",
+    "reasoning_output_token_count": "reasoning_tokens",
+}
 
 
 class ContextStoreHistoryProvider(HistoryProvider):
@@ -84,6 +93,14 @@ class ContextStoreHistoryProvider(HistoryProvider):
         finally:
             _INPUT.reset(token)
 
+    async def after_run(self, *, context: SessionContext, **others: Any) -> None:
+        """Save the messages of the run, with its usage."""
+        token = _RESPONSE.set(context.response)
+        try:
+            await super().after_run(context=context, **others)
+        finally:
+            _RESPONSE.reset(token)
+
     async def get_messages(
         self, session_id: str | None, *, state: dict[str, Any] | None = None, **kwargs: Any
     ) -> list[Message]:
@@ -117,7 +134,7 @@ class ContextStoreHistoryProvider(HistoryProvider):
         **kwargs: Any,
     ) -> None:
         """Append messages, all or none."""
-        new = [_stored(each) for each in messages]
+        new = _with_response_usage([_stored(each) for each in messages], _RESPONSE.get())
         while new:
             try:
                 await self._chat(session_id).append(new)
@@ -136,6 +153,16 @@ class ContextStoreHistoryProvider(HistoryProvider):
         if session_id is None:
             raise ValueError("Give the run a session, such as agent.create_session().")
         return self._store.context(session_id, budget=self._budget, model=self._model)
+
+
+def _with_response_usage(messages: list[dict[str, Any]], response: Any) -> list[dict[str, Any]]:
+    """The messages, with the usage of the response on the model's last one."""
+    answers = [at for at, each in enumerate(messages) if each["role"] == "assistant"]
+    if answers and response is not None and response.usage_details:
+        usage = {known: response.usage_details.get(name) for name, known in _COUNTS.items()}
+        model = getattr(response.raw_representation, "model", None)
+        messages[answers[-1]] = with_usage(messages[answers[-1]], usage, model)
+    return messages
 
 
 def _missing_results(

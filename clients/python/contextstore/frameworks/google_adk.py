@@ -22,7 +22,7 @@ from google.adk.sessions.state import State
 
 from contextstore.async_store import AsyncContext, AsyncStore
 from contextstore.core.errors import Conflict, NotFound
-from contextstore.core.messages import encode
+from contextstore.core.messages import encode, with_usage
 from contextstore.core.responses import ContextInfo, Window
 from contextstore.frameworks.blanks import blank_seqs
 
@@ -297,12 +297,13 @@ def _to_message(event: Event) -> dict[str, Any]:
     """The event as a message of Gemini. Without content it is blank, and no model gets it."""
     body = event.model_dump(mode="json", by_alias=True, exclude_none=True)
     content = body.pop("content", None) or {}
-    return {
+    message = {
         "id": event.id,
         "role": content.get("role") or "model",
         "parts": content.get("parts") or [{"text": ""}],
         EVENT: {**body, "hasContent": event.content is not None},
     }
+    return with_usage(message, body.get("usageMetadata"), body.get("modelVersion"))
 
 
 def _to_event(message: dict[str, Any]) -> Event:

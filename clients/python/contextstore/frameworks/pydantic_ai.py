@@ -26,7 +26,7 @@ from pydantic_ai.ui.vercel_ai.request_types import UIMessage
 
 from contextstore.async_store import AsyncContext, AsyncStore
 from contextstore.core.errors import NotFound
-from contextstore.core.messages import JsonObject
+from contextstore.core.messages import JsonObject, with_usage
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import read, with_blanks
 
@@ -223,7 +223,8 @@ def _stored(message: JsonObject) -> Iterator[JsonObject]:
     for role, own in groups or [(empty, [])]:
         parts: list[JsonObject] = []
         outline = {**message, "parts": [_outlined(part, parts) for part in own]}
-        yield {"role": role, "parts": [*parts, {"type": OUTLINE, "providerOptions": outline}]}
+        stored = {"role": role, "parts": [*parts, {"type": OUTLINE, "providerOptions": outline}]}
+        yield with_usage(stored, message.get("usage"), message.get("model_name"))
 
 
 def _outlined(part: JsonObject, parts: list[JsonObject]) -> JsonObject:

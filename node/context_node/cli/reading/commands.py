@@ -81,7 +81,7 @@ def list_command(
 def show_command(
     context_id: str, url: str, key: str | None, last: int, is_all: bool, full: bool
 ) -> None:
-    """Show the newest messages of a conversation.
+    """Show the newest messages of a conversation, and its usage by model.
 
     Examples:
 
@@ -89,7 +89,7 @@ def show_command(
         contextstore show chat-1
         contextstore show chat-1 --all --full | less -R
     """
-    from context_node.cli.reading.text import message_text
+    from context_node.cli.reading.text import message_text, usage_text
     from context_node.cli.remote.client import context_path
 
     async def work(client: Any) -> None:
@@ -103,9 +103,11 @@ def show_command(
             for message in page["messages"]:
                 click.echo(message_text(message, full) + "\n")
             if page["next"] is None:
-                return
+                break
             after = f"/messages?after_seq={page['next']}&limit={PAGE}"
             page = (await client.call("GET", path + after)).body
+        for model, usage in (await client.call("GET", path)).body["usage"].items():
+            click.echo(f"Total for {usage_text(model, usage)}")
 
     run(url, key, work)
 

@@ -95,9 +95,26 @@ def message_text(message: dict[str, Any], is_unfolded: bool) -> str:
         details = "added by the store"
     if message.get("pinned"):
         details += "  pinned"
+    if usage := message.get("usage"):
+        details += f"  {usage_text(usage['model'], usage)}"
     parts = (part for part in message["parts"] if part["type"] != "step-start")
     body = "\n".join(part_text(part, is_unfolded) for part in parts)
     return f"{title}  {click.style(details, dim=True)}\n{body}"
+
+
+def usage_text(model: str, usage: dict[str, int]) -> str:
+    """What a provider counted for a model, in a line."""
+    cached = {"cached": usage["cache_read_tokens"], "to the cache": usage["cache_write_tokens"]}
+    read = _with_shares(f"{usage['input_tokens']:,} tokens in", cached)
+    wrote = _with_shares(
+        f"{usage['output_tokens']:,} out", {"reasoning": usage["reasoning_tokens"]}
+    )
+    return f"{safe(model)}: {read}, {wrote}"
+
+
+def _with_shares(text: str, shares: dict[str, int]) -> str:
+    named = ", ".join(f"{count:,} {name}" for name, count in shares.items() if count)
+    return f"{text} ({named})" if named else text
 
 
 def part_text(part: dict[str, Any], is_unfolded: bool) -> str:

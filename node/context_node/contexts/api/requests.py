@@ -9,6 +9,8 @@ from typing import Any, Literal
 
 import msgspec
 
+from context_node.contexts.api.usage import TokenUsage
+
 Part = Mapping[str, Any]
 """A JSON object with a string `type`, kept exactly as received."""
 
@@ -36,6 +38,8 @@ class NewMessage(msgspec.Struct, frozen=True, gc=False):
     """The version of the window that the model answered with this message."""
     open: bool = False
     """Whether a message with the same id may replace this one while it is the newest."""
+    usage: TokenUsage | None = None
+    """What the provider counted for the response that had this message."""
 
 
 class Append(msgspec.Struct, frozen=True, gc=False):

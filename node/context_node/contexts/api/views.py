@@ -9,6 +9,8 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
+from context_node.contexts.api.usage import Sums
+
 
 class PolicyView(msgspec.Struct, frozen=True, omit_defaults=True):
     """A context's policy as it was given. `deleted` marks a named policy that was deleted."""
@@ -62,6 +64,7 @@ class ContextView(msgspec.Struct, frozen=True):
     instructions: bytes = b""
     """Its own, as JSON, like `tools`. Only GET and PUT of one context have the two."""
     tools: bytes = b""
+    usage: Sums = ()
 
 
 class StoredContext(NamedTuple):

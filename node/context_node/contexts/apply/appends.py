@@ -7,6 +7,7 @@ import msgspec
 
 from context_node.contexts.api.errors import VersionConflict
 from context_node.contexts.api.results import Appended, CommandResult
+from context_node.contexts.api.usage import add_usage
 from context_node.contexts.apply.archive_marks import bring_back
 from context_node.contexts.apply.checks import (
     check_active,
@@ -28,7 +29,7 @@ from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import AppendMessages, FoundCall, PutConfig
 from context_node.contexts.shard.configuration import first_config
-from context_node.contexts.shard.context import HISTORY_TOKENS_MAX, Context, IdRow
+from context_node.contexts.shard.context import HISTORY_TOKENS_MAX, Context, ContextMeta, IdRow
 from context_node.contexts.shard.idempotency import Found, first_result, known_rows, with_former
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
@@ -295,6 +296,8 @@ def _record_message(
         drop_files(state, context, seq, kept=message.files)
     if message.files:
         add_files(state, context, seq, message.files)
+    if message.usage is not None or meta.newest_usage is not None:
+        fields += _count_usage(meta, message, former is not None)
     body = b'{"seq":%d,%b,"inserted_at":"%b"}' % (seq, fields, state.timestamp())
     info = Info(
         message.role,
@@ -314,6 +317,20 @@ def _record_message(
     if message.id is not None:
         state.changes.put_id(context, message.id, IdRow(seq, meta.version, message.tokens, digest))
     return item
+
+
+def _count_usage(meta: ContextMeta, message: PreparedMessage, is_replacement: bool) -> bytes:
+    """Add the usage of a message to the sums, in place of that of its former form. Returns it as a
+    JSON member."""
+    usage = message.usage
+    if is_replacement and meta.newest_usage is not None:
+        meta.usage = add_usage(meta.usage, meta.newest_usage, -1)
+        usage = usage or meta.newest_usage
+    meta.newest_usage = usage if message.stays_open() else None
+    if usage is None:
+        return b""
+    meta.usage = add_usage(meta.usage, usage)
+    return b',"usage":%b' % usage.as_json()
 
 
 def _answered(version: int, message: PreparedMessage, former: Former | None) -> bytes:

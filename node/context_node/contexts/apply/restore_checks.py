@@ -12,6 +12,7 @@ import msgspec
 
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.api.requests import TOKEN_BUDGET_MAX, RestoredMessage
+from context_node.contexts.api.usage import MODELS_MAX
 from context_node.contexts.compaction.run_state import Run
 from context_node.contexts.shard.changes import SEQ_MASK
 from context_node.contexts.shard.commands import PolicyRecord
@@ -238,6 +239,9 @@ def _meta_problem(meta: ContextMeta) -> str:
         return "a counter is out of range"
     if any(abs(extra) > NUMBER_MAX for extra in meta.extras):
         return "a token count is out of range"
+    sums = [*meta.usage, *filter(None, [meta.newest_usage])]
+    if len(sums) > MODELS_MAX + 2 or not _are_numbers(*(n for each in sums for n in each.counts)):
+        return "its usage is out of range"
     mark = meta.preamble
     if not (
         _are_counts(mark.sizes.instructions, mark.sizes.tools)

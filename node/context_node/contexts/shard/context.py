@@ -14,6 +14,7 @@ import msgspec
 
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.api.results import CommandResult
+from context_node.contexts.api.usage import Sums, TokenUsage
 from context_node.contexts.compaction.fitting import Fitting
 from context_node.contexts.compaction.plan import Plan
 from context_node.contexts.compaction.run_state import Run
@@ -137,6 +138,11 @@ class ContextMeta(msgspec.Struct, array_like=True):
     def branch(self) -> Branch:
         """The active branch."""
         return self.tree.branch(self.head_seq)
+
+    usage: Sums = ()
+    """Of its own messages on all branches. A fork begins without any."""
+    newest_usage: TokenUsage | None = None
+    """The part of `usage` that is the open message, for the time when it is replaced."""
 
     @property
     def sealed_seq(self) -> int:

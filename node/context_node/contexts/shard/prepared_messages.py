@@ -9,6 +9,7 @@ from hashlib import blake2b
 import msgspec
 
 from context_node.contexts.api.requests import NewMessage
+from context_node.contexts.api.usage import TokenUsage
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, FileRef
 from context_node.contexts.window.parts import (
     CALL_AND_RESULT,
@@ -39,6 +40,8 @@ class PreparedMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):
     with an unfinished UI part is open without it."""
     files: tuple[FileRef, ...] = ()
     """The files that `fields` refers to, each once."""
+    usage: TokenUsage | None = None
+    """It is not in `fields`, because a form without it keeps that of the form before."""
 
     def stays_open(self) -> bool:
         """Whether the message is open as the newest."""
@@ -111,6 +114,9 @@ def prepare_message(
             message.pinned,
             b"|open" if message.open else b"",
         )
+        if message.open and message.usage is not None:
+            # Not for others: apps send finished messages again, without the response around them.
+            asked += message.usage.as_json()
         digest = blake2b(asked, digest_size=16).digest()
     if message.window_version is not None:
         # Not part of the digest: a retry may have read the window again.
@@ -125,4 +131,5 @@ def prepare_message(
         message.pinned,
         message.window_version,
         message.open or (message.id is not None and any(map(is_refused, parts))),
+        usage=message.usage,
     )

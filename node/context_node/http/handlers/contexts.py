@@ -52,6 +52,7 @@ from context_node.http.schema.responses import (
     PolicyResponse,
     RestoreResponse,
 )
+from context_node.http.schema.usage import UsageSum
 from context_node.security.key_format import Identity, Scope
 from context_node.service.models import about_model
 from context_node.service.writes import GENERATED_ID_BYTES
@@ -345,6 +346,7 @@ def context_response(view: ContextView, scopes: frozenset[Scope]) -> ContextResp
         model_family=view.model if view.alias else msgspec.UNSET,
         **about_model(view.model, view.token_budget),
         compaction=msgspec.UNSET if view.compaction is None else _compaction(view.compaction),
+        usage={each.model: UsageSum(*each.counts) for each in view.usage},
         instructions_tokens=view.instructions_tokens or msgspec.UNSET,
         tools_tokens=view.tools_tokens or msgspec.UNSET,
         instructions=shown(view.instructions if Scope.READ in scopes else b""),

@@ -11,6 +11,7 @@ from context_node.contexts.window.parts import check_part
 from context_node.http.limits import HttpLimits
 from context_node.http.schema.bodies import MessageBody
 from context_node.http.schema.client_messages import parse_message, text_message
+from context_node.http.schema.usage import parse_usage
 
 ROLES = frozenset({"user", "assistant", "system", "developer", "tool"})
 ROLE_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz_")
@@ -101,6 +102,7 @@ def new_message(body: MessageBody, field: str, body_bytes: int, limits: HttpLimi
         body.pinned is True,
         body.source,
         open=body.open is True,
+        usage=parse_usage(body.usage, metadata, field) if body.usage else None,
     )
 
 

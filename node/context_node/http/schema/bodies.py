@@ -70,6 +70,13 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
         ]
         | None
     ) = None
+    usage: (
+        Annotated[
+            JsonObject,
+            Meta(description="What the provider counted, as any SDK has it; with its `model`."),
+        ]
+        | None
+    ) = None
     seq: Annotated[int, Meta(description="Ignored; the server assigns it.")] | None = None
     revision: Annotated[int, Meta(description="Ignored; the server counts it.")] | None = None
     inserted_at: Annotated[str, Meta(description="Ignored; the server sets it.")] | None = None

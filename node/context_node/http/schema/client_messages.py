@@ -13,6 +13,7 @@ from context_node.formats import FormatError
 from context_node.http.schema import json_body
 from context_node.http.schema.bodies import MessageBody
 from context_node.http.schema.fields import Tokens
+from context_node.http.schema.usage import take_usage
 
 
 class TextMessage(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -67,6 +68,7 @@ def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageB
     if not isinstance(given, dict):
         raise InvalidRequest(f"{field} must be an object.", field=field)
     options = _options(given, field)
+    usage = take_usage(given, field)
     if format is None and _is_plain_text(given):
         return MessageBody(
             given["role"],
@@ -76,6 +78,7 @@ def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageB
             given.get("id"),
             options.pinned,
             open=options.open,
+            usage=usage,
         )
     try:
         format = format or _detect_format(given)
@@ -94,6 +97,7 @@ def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageB
         id=read.id,
         pinned=options.pinned,
         source=read.source,
+        usage=usage,
         open=options.open,
     )
 

@@ -24,6 +24,7 @@ from context_node.http.schema.fields import (
     Tools,
     Version,
 )
+from context_node.http.schema.usage import MessageUsage, UsageSum
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -164,6 +165,10 @@ class ContextResponse(msgspec.Struct, frozen=True):
     created_at: Timestamp
     updated_at: Timestamp
     tombstoned_at: Timestamp | None
+    usage: Annotated[
+        dict[str, UsageSum],
+        Meta(description="By model, the sum of the `usage` of its messages on all branches."),
+    ]
     model: str | msgspec.UnsetType = msgspec.UNSET
     model_family: str | msgspec.UnsetType = msgspec.UNSET
     model_known: bool | msgspec.UnsetType = msgspec.UNSET
@@ -197,6 +202,7 @@ class Message(msgspec.Struct, frozen=True):
     revision: Revision | msgspec.UnsetType = msgspec.UNSET
     id: str | msgspec.UnsetType = msgspec.UNSET
     pinned: bool | msgspec.UnsetType = msgspec.UNSET
+    usage: MessageUsage | msgspec.UnsetType = msgspec.UNSET
 
 
 class MessagesResponse(msgspec.Struct, frozen=True):
@@ -243,6 +249,7 @@ class WindowItem(msgspec.Struct, frozen=True):
     metadata: JsonObject
     token_count: Count
     covers: list[Seq] | msgspec.UnsetType = msgspec.UNSET
+    usage: MessageUsage | msgspec.UnsetType = msgspec.UNSET
     shortened: (
         Annotated[bool, Meta(description="Long parts lack their middle. The history has it.")]
         | msgspec.UnsetType
