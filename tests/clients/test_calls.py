@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import contextstore
-from contextstore import Context, Store
+from contextstore import Context, ForkedFrom, Store
 from contextstore.core.errors import parse_error
 from support.nodes.contextstore_process import RunningNode
 
@@ -126,9 +126,9 @@ def test_settings_are_sent_when_they_differ(store: Store, node: RunningNode) -> 
     first.update(metadata={"user": "42", "topic": "orders"})
 
     with Store(node.url) as later:
-        changed = later.context("settings", budget=5_000, metadata={"user": "43"})
+        changed = later.context("settings", budget=5_000, metadata={"topic": "new", "app": "shop"})
         assert changed.window("openai").token_budget == 5_000
-        assert changed.info().metadata == {"user": "43", "topic": "orders"}
+        assert changed.info().metadata == {"user": "42", "topic": "orders", "app": "shop"}
 
     first.delete(purge=True)
     first.append(QUESTION)
@@ -224,6 +224,19 @@ def test_contexts_are_listed_by_prefix_and_metadata(store: Store) -> None:
     ]
     newest = [each.id for each in store.list("list-", newest_first=True)]
     assert newest == ["list-2", "list-1", "list-0"]
+    page = store.list_page("list-", newest_first=True, limit=2)
+    rest = store.list_page("list-", newest_first=True, cursor=page.next_cursor)
+    assert ([each.id for each in rest.contexts], rest.next_cursor) == (["list-0"], None)
+    assert rest.contexts[0].preview == QUESTION["content"]
+
+
+def test_forks_are_listed_with_their_source(node: RunningNode) -> None:
+    with Store(node.url, prefix="acme:") as store:
+        source = store.context("source")
+        source.append(QUESTION, ANSWER)
+        fork = source.fork(seq=1)
+        (found,) = store.list(forked_from="source")
+        assert (found.id, found.forked_from) == (fork.id, ForkedFrom("source", 1))
 
 
 def test_any_id_is_one_context(store: Store) -> None:

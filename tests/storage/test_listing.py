@@ -1,96 +1,128 @@
-"""Lists of contexts: filters, order and pages."""
+"""The index of lists: what a page reads, however large the shard is."""
 
 from collections.abc import Iterator
+from heapq import merge
+from itertools import islice
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from context_node.contexts.api.requests import ListContexts
+from context_node.contexts.shard.list_filter import ListFilter, Position
 from context_node.storage.state.listing import prefix_end
+from context_node.storage.state.rows import ContextRow
 from context_node.storage.state.state_store import StateStore
 from support.disks.state_changes import changes, context, open_state
 
+CONTEXTS, PAGE = 6_000, 5
 
-@pytest.fixture
-def store(tmp_path: Path) -> Iterator[StateStore]:
-    store = open_state(tmp_path)
+STEPS_MAX = 6_000
+"""Instructions of SQLite for a page. A scan takes at least five for each context."""
+
+
+def chat(number: int) -> ContextRow:
+    """Half of the chats belong to one user, and the oldest to one who has left."""
+    user = "old" if number <= 40 else "many" if number % 2 else str(number % 500)
+    metadata = {"user": user, "app": "shop", "pinned": number % 97 == 0}
+    context_id = f"acme:{user}:x-{number * 7919 % CONTEXTS}"
+    status = int(number % 2 == 1 and number > CONTEXTS // 2)
+    return context(number, context_id, at=number // 3, status=status, metadata=metadata)
+
+
+ROWS = [chat(number) for number in range(1, CONTEXTS + 1)]
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StateStore]:
+    store = open_state(tmp_path_factory.mktemp("listing"))
+    flush = changes(1)
+    flush.contexts = ROWS
+    store.flush(flush)
     yield store
     store.close()
 
 
-def listed(store: StateStore, **query: object) -> list[str]:
-    return [row.id for row in store.list_contexts(**{"limit": 100, **query})]  # type: ignore[arg-type]
-
-
-def test_a_list_follows_its_filters_and_order(store: StateStore) -> None:
-    flush = changes(1)
-    flush.contexts = [
-        context(1, "b", at=5),
-        context(2, "a/1", at=9, status=1),
-        context(3, "a/2", at=7),
-        context(4, "a", at=9),
-        context(5, "é", at=9),
-        context(6, "a0", at=1),
+def page(store: StateStore, request: ListContexts, after: Position | None) -> list[Position]:
+    wanted = ListFilter(request)
+    streams = [
+        stream
+        for search in wanted.searches()
+        for stream in store.listings.streams(wanted, search.terms, after, PAGE)
     ]
-    store.flush(flush)
-    assert listed(store) == ["a", "a/1", "a/2", "a0", "b", "é"]
-    assert listed(store, prefix="a/") == ["a/1", "a/2"]
-    assert listed(store, status=0) == ["a", "a/2", "a0", "b", "é"]
-    assert listed(store, order="-updated_at") == ["a", "a/1", "é", "a/2", "b", "a0"]
-    assert listed(store, order="-updated_at", status=0, prefix="a") == ["a", "a/2", "a0"]
-    assert listed(store, after="a/1", limit=2) == ["a/2", "a0"]
-    assert listed(store, order="-updated_at", after=(9, "a/1")) == ["é", "a/2", "b", "a0"]
+    return list(islice(merge(*streams), PAGE))
 
 
-@pytest.mark.parametrize("order", ["id", "-updated_at"])
-def test_the_pages_of_a_list_have_every_context_once(store: StateStore, order: str) -> None:
-    flush = changes(1)
-    flush.contexts = [context(n, f"id-{n * 7919 % 100:02d}", at=n % 5) for n in range(1, 100)]
-    store.flush(flush)
-    seen: list[str] = []
-    after: str | tuple[int, str] | None = None
-    while rows := store.list_contexts(order=order, after=after, limit=7):  # type: ignore[arg-type]
-        seen += [row.id for row in rows]
-        after = rows[-1].id if order == "id" else (rows[-1].updated_at, rows[-1].id)
-    assert seen == listed(store, order=order, limit=1000)
-    assert len(set(seen)) == 99
+def expected(request: ListContexts) -> list[Position]:
+    pairs = [f'"{name}": {text}' for name, text in request.metadata.items()]
+    pairs = [pair if "pinned" in pair else pair.replace(": ", ': "') + '"' for pair in pairs]
+    return sorted(
+        (0 if request.order == "id" else -row.last_message_at, row.id)
+        for row in ROWS
+        if row.id.startswith(request.prefix)
+        and request.status in ("any", ("active", "tombstoned")[row.status])
+        and all(pair in row.metadata for pair in pairs)
+    )
 
 
 @pytest.mark.parametrize(
-    ("value", "asked", "matches"),
+    "asked",
     [
-        ("text", "text", True),
-        ("text", "Text", False),
-        ("", "", True),
-        (1, "1", True),
-        (1, "1.0", True),
-        (1.5, "1.5", True),
-        (1, "2", False),
-        ("1", "1", True),
-        ("1", "1.0", False),
-        (True, "true", True),
-        (True, "1", False),
-        (False, "false", True),
-        (False, "0", False),
-        (None, "null", True),
-        ("null", "null", True),
-        ({"a": 1}, '{"a":1}', False),
-        ([1], "[1]", False),
-        (1 << 60, str(1 << 60), True),
-        (1 << 60, str((1 << 60) + 1), False),
-        (1, "9" * 500, False),
-        (1, "[" * 300, False),
-        ("ünï ' \" \\", "ünï ' \" \\", True),
+        {},
+        {"status": "tombstoned"},
+        {"status": "any", "metadata": {"user": "many"}},
+        {"metadata": {"user": "many"}},
+        {"metadata": {"user": "old"}},
+        {"metadata": {"user": "nobody"}},
+        {"metadata": {"app": "shop"}},
+        {"metadata": {"app": "shop", "user": "old"}},
+        {"metadata": {"user": "many", "pinned": "true"}},
+        {"prefix": "acme:"},
+        {"prefix": "acme:old:"},
+        {"prefix": "acme:many:"},
+        {"prefix": "acme:ol"},
+        {"prefix": "acme:ol", "metadata": {"app": "shop"}},
+        {"prefix": "acme:many:x-"},
+        {"prefix": "acme:", "metadata": {"user": "42"}},
+        {"order": "id", "metadata": {"user": "old"}},
+        {"order": "id", "metadata": {"app": "shop"}, "status": "any"},
+        {"order": "-updated_at", "metadata": {"user": "old"}},
+        {"order": "-updated_at", "metadata": {"app": "shop"}},
     ],
+    ids=str,
 )
-def test_metadata_is_compared_by_the_text_of_a_scalar(
-    store: StateStore, value: object, asked: str, matches: bool
+def test_a_page_reads_a_small_part_of_a_large_shard(
+    store: StateStore, asked: dict[str, Any]
 ) -> None:
-    flush = changes(1)
-    flush.contexts = [context(1, "it", metadata={'k"e.y\\$': value, "other": "x"})]
+    request = ListContexts(**{"order": "-last_message_at", **asked})
+    wanted = expected(request)
+    steps: list[None] = []
+
+    def count() -> bool:
+        steps.append(None)
+        return False
+
+    store._database.set_progress_handler(count, 10)
+    for start in {0, len(wanted) // 2}:
+        steps.clear()
+        after = wanted[start - 1] if start else None
+        assert page(store, request, after) == wanted[start : start + PAGE]
+        assert 10 * len(steps) <= STEPS_MAX
+
+
+def test_the_index_has_no_metadata_and_nothing_of_a_deleted_context(tmp_path: Path) -> None:
+    store = open_state(tmp_path)
+    for index, (at, user) in enumerate([(1, "ada"), (2, "ada"), (2, "grace")], 1):
+        flush = changes(index)
+        flush.contexts = [context(1, "a:1", at=at, metadata={"user": user})]
+        store.flush(flush)
+        entries = store._all("SELECT * FROM listings", ())
+        assert [(type(term), *rest) for term, *rest in entries] == [(int, 0, at, "a:1")] * 3
+    flush = changes(9)
+    flush.deleted_contexts = [1]
     store.flush(flush)
-    assert listed(store, metadata={'k"e.y\\$': asked}) == (["it"] if matches else [])
-    assert listed(store, metadata={'k"e.y\\$': asked, "other": "y"}) == []
-    assert listed(store, metadata={"missing": asked}) == []
+    assert store._all("SELECT * FROM listings", ()) == []
+    store.close()
 
 
 def test_prefixes_end_where_the_next_text_begins() -> None:

@@ -83,8 +83,11 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
     ],
     "listContexts": [
         (f"/v1/contexts?status=any&order={order}&{query}", None)
-        for order in ("id", "-updated_at")
-        for query in ("", "prefix=acme", "prefix=<chat>", "prefix=%25", "metadata.kind=chat")
+        for order in ("id", "-updated_at", "-last_message_at")
+        for query in (
+            *("", "prefix=acme", "prefix=<chat>", "prefix=%25", "metadata.kind=chat"),
+            *("forked_from=<chat>", "descends_from=<chat>"),
+        )
     ],
     "listPolicies": [("/v1/policies", None)],
     "getKey": [("/v1/key", None)],

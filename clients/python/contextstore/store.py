@@ -8,6 +8,7 @@ from typing import Any, TypeVar, cast
 
 import httpx
 
+from contextstore.core import lists
 from contextstore.core.background import Background
 from contextstore.core.contexts import (
     ContextCalls,
@@ -16,7 +17,6 @@ from contextstore.core.contexts import (
     WindowRead,
     build_settings,
     key_info,
-    listing,
 )
 from contextstore.core.errors import Unavailable
 from contextstore.core.exchange import PROBE_TIMEOUT_S, Lost, Probe, Response, Send, Spawn, Steps
@@ -25,6 +25,7 @@ from contextstore.core.options import Http, HttpClient, find_transport_error, sh
 from contextstore.core.responses import (
     Appended,
     ContextInfo,
+    ContextList,
     KeyInfo,
     Page,
     PolicyPreview,
@@ -123,7 +124,8 @@ class Store:
                 room for its answer.
             trigger: The share of the budget above which the window is compacted, in (0, 1].
             policy: The name of a policy, or a strategy with its config.
-            metadata: JSON values, at most 16 KiB. They are merged with the stored ones.
+            metadata: JSON values, at most 16 KiB. Only fields that the context lacks are set, so
+                this never undoes a rename. `update` changes them.
             model: The model that gets the windows. It decides how tokens are counted.
             instructions: The system prompt. It counts against the budget, and each window has it.
                 None removes it, so that the policy's applies.
@@ -142,27 +144,65 @@ class Store:
         prefix: str = "",
         *,
         metadata: Mapping[str, Any] | None = None,
+        forked_from: str | None = None,
+        status: str = "active",
         newest_first: bool = False,
     ) -> Generator[ContextInfo, None, None]:
-        """The contexts, read page by page (`GET /contexts`).
+        """The contexts, read page by page. The arguments are those of `list_page`.
 
-            for info in store.list(metadata={"user": "42"}):
-                print(info.id, info.last_seq)
+        for info in store.list(metadata={"user": "42"}):
+            print(info.id, info.last_seq)
+        """
+        cursor: str | None = None
+        while True:
+            page = self.list_page(
+                prefix,
+                metadata=metadata,
+                forked_from=forked_from,
+                status=status,
+                newest_first=newest_first,
+                cursor=cursor,
+            )
+            yield from page.contexts
+            if (cursor := page.next_cursor) is None:
+                return
+
+    def list_page(
+        self,
+        prefix: str = "",
+        *,
+        metadata: Mapping[str, Any] | None = None,
+        forked_from: str | None = None,
+        status: str = "active",
+        newest_first: bool = False,
+        limit: int = 100,
+        cursor: str | None = None,
+    ) -> ContextList:
+        """One page of contexts, such as a user's sidebar (`GET /contexts`).
+
+            page = store.list_page(metadata={"user": "42"}, newest_first=True, limit=20)
 
         Args:
             prefix: Only ids that begin with it.
-            metadata: Only contexts whose metadata has these values.
-            newest_first: Order by the last change, not by id.
+            metadata: Only contexts whose metadata has these scalar values.
+            forked_from: Only the forks of the context with this id.
+            status: `active`, `tombstoned` (deleted) or `any`.
+            newest_first: Order by the last message, not by id.
+            limit: Maximum number of contexts, up to 1,000.
+            cursor: `next_cursor` of the page before, which had the same filters and order.
         """
-        order = "-updated_at" if newest_first else "id"
-        cursor: str | None = None
-        while True:
-            found, cursor = self._run(
-                listing(self._shared.exchange, self._shared.prefix, prefix, metadata, order, cursor)
-            )
-            yield from found
-            if cursor is None:
-                return
+        steps = lists.list_page(
+            self._shared.exchange,
+            self._shared.prefix,
+            prefix=prefix,
+            metadata=metadata,
+            forked_from=forked_from,
+            status=status,
+            newest_first=newest_first,
+            limit=limit,
+            cursor=cursor,
+        )
+        return self._run(steps)
 
     def key(self) -> KeyInfo:
         """The prefix, limits and usage of the API key (`GET /key`)."""

@@ -259,7 +259,8 @@ export interface components {
          * @description A context. `used_tokens` is the size of its window, counted by `tokenizer`, with the
          *         `instructions_tokens` and `tools_tokens` of its own settings or its policy's. Only GET, PUT and
          *         creation of one context return its own `instructions` and `tools`. Without the scope `read`
-         *         these are absent, and `metadata` is empty.
+         *         these are absent, `metadata` is empty, and `preview` is null. `preview` is the start of the
+         *         first user message with text. `last_message_at` is null without messages.
          */
         ContextResponse: {
             id: string;
@@ -296,6 +297,13 @@ export interface components {
             usage: {
                 [key: string]: components["schemas"]["UsageSum"];
             };
+            /**
+             * Format: date-time
+             * @description RFC 3339, UTC, with milliseconds.
+             */
+            last_message_at: string | null;
+            preview: string | null;
+            forked_from: components["schemas"]["ForkedFrom"] | null;
             model?: string;
             model_family?: string;
             model_known?: boolean;
@@ -332,6 +340,14 @@ export interface components {
             cache_read_tokens: number;
             cache_write_tokens: number;
             reasoning_tokens: number;
+        };
+        /**
+         * ForkedFrom
+         * @description The source of a fork, and the last message that the fork has from it.
+         */
+        ForkedFrom: {
+            id: string;
+            seq: number;
         };
         /**
          * CompactionResponse
@@ -548,6 +564,7 @@ export type Problem = components['schemas']['Problem'];
 export type ContextResponse = components['schemas']['ContextResponse'];
 export type PolicyResponse = components['schemas']['PolicyResponse'];
 export type UsageSum = components['schemas']['UsageSum'];
+export type ForkedFrom = components['schemas']['ForkedFrom'];
 export type CompactionResponse = components['schemas']['CompactionResponse'];
 export type DryRunResponse = components['schemas']['DryRunResponse'];
 export type Message = components['schemas']['Message'];

@@ -543,15 +543,12 @@ export class Context {
       if (!isMissing(error)) throw error;
       if (!mayCreate) return; // The call itself reports it.
     }
-    if (!present) {
-      present = read(await this.write("PUT", "", settings));
-    } else {
-      if (present.status !== "active") return; // A PUT would restore a deleted context.
-      const { metadata, ...others } = settings;
+    if (present && present.status !== "active") return; // A PUT would restore a deleted context.
+    const { metadata, ...others } = settings;
+    const lacks = (name: string) => !Object.hasOwn(present.metadata, name);
+    if (!present || differs(others, present) || Object.keys(metadata ?? {}).some(lacks)) {
       // All together, as a model without a budget would bring its own.
-      const isMerged = !metadata || !differs(metadata, present.metadata);
-      if (differs(others, present)) present = read(await this.write("PUT", "", others));
-      if (!isMerged) await this.write("PATCH", "/metadata", { metadata });
+      present = read(await this.write("PUT", "", { ...others, default_metadata: metadata }));
     }
     const { model, token_budget } = settings;
     if (model && !token_budget) warnOnce(present);

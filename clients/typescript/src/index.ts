@@ -12,6 +12,7 @@
 export type {
   AppendResponse,
   ContextResponse,
+  ContextsResponse,
   DryRunResponse,
   KeyResponse,
   Message,
@@ -24,7 +25,7 @@ export type { Change, Delta } from "./deltas.js";
 export * from "./errors.js";
 export type * from "./policies.js";
 export type { Settings } from "./settings.js";
-export { createClient, Store, type StoreOptions } from "./store.js";
+export { createClient, type ListOptions, Store, type StoreOptions } from "./store.js";
 export type { Tools } from "./tools.js";
 export type { Turn } from "./turn.js";
 export type { Format, Window } from "./window.js";

@@ -18,7 +18,10 @@ export interface Settings {
   trigger?: number;
   /** The name of a policy, or a strategy with its config. */
   policy?: string | Policy;
-  /** JSON values, at most 16 KiB. They are merged with the stored ones. */
+  /**
+   * JSON values, at most 16 KiB. `store.context` sets only fields that the context lacks, so it
+   * never undoes a rename. `update` merges them with the stored ones.
+   */
   metadata?: Record<string, unknown>;
   /**
    * The system prompt: a text, or text blocks. It counts against the budget, and each window has

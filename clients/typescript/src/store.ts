@@ -1,6 +1,6 @@
 /** The client of a Context Store. */
 
-import type { ContextResponse, KeyResponse } from "./api.js";
+import type { ContextResponse, ContextsResponse, KeyResponse } from "./api.js";
 import { fetchTrusting } from "./authority.js";
 import { WindowCache } from "./cache.js";
 import { Context, buildQuery } from "./context.js";
@@ -43,6 +43,23 @@ export interface StoreOptions {
    * the authorities in `CONTEXTSTORE_CA_CERT` (PEM text), if that is set.
    */
   fetch?: typeof fetch;
+}
+
+export interface ListOptions {
+  /** Only ids that begin with it. */
+  prefix?: string;
+  /** Only contexts whose metadata has these values. */
+  metadata?: Record<string, string | number | boolean | null>;
+  /** Only the forks of the context with this id. */
+  forkedFrom?: string;
+  /** By default `active`. Deleted contexts are `tombstoned`. */
+  status?: "active" | "tombstoned" | "any";
+  /** Order by the last message, not by id. */
+  newestFirst?: boolean;
+  /** Maximum number of contexts in a page, up to 1,000; by default 100. */
+  limit?: number;
+  /** `next_cursor` of the page before, which had the same filters and order. */
+  cursor?: string | null;
 }
 
 /**
@@ -111,29 +128,37 @@ export class Store {
    *
    *     for await (const { id } of store.list({ metadata: { user: "42" } })) console.log(id);
    */
-  async *list(
-    options: {
-      /** Only ids that begin with it. */
-      prefix?: string;
-      /** Only contexts whose metadata has these values. */
-      metadata?: Record<string, string | number | boolean | null>;
-      /** Order by the last change, not by id. */
-      newestFirst?: boolean;
-    } = {},
-  ): AsyncGenerator<ContextResponse, void, undefined> {
-    const query: Record<string, string | undefined> = {
-      prefix: this.shared.prefix + (options.prefix ?? "") || undefined,
-      order: options.newestFirst ? "-updated_at" : "id",
+  async *list(options: ListOptions = {}): AsyncGenerator<ContextResponse, void, undefined> {
+    let { cursor } = options;
+    do {
+      const page = await this.listPage({ ...options, cursor });
+      yield* page.contexts;
+      cursor = page.next_cursor;
+    } while (cursor);
+  }
+
+  /**
+   * One page of contexts, such as a user's sidebar (`GET /contexts`).
+   *
+   *     await store.listPage({ metadata: { user: "42" }, newestFirst: true, limit: 20 });
+   */
+  async listPage(options: ListOptions = {}): Promise<ContextsResponse> {
+    const { shared } = this;
+    const { prefix = "", forkedFrom, status, limit, cursor } = options;
+    const query: Record<string, string | number | undefined> = {
+      prefix: shared.prefix + prefix || undefined,
+      forked_from: forkedFrom && shared.prefix + forkedFrom,
+      order: options.newestFirst ? "-last_message_at" : "id",
+      status,
+      limit,
+      cursor: cursor || undefined,
     };
     for (const [name, value] of Object.entries(options.metadata ?? {})) {
       query[`metadata.${name}`] = `${value}`;
     }
-    do {
-      const path = `/v1/contexts${buildQuery(query)}`;
-      const page: any = read(await this.shared.exchange.send({ method: "GET", path }));
-      for (const context of page.contexts) yield this.shared.withoutPrefix(context);
-      query.cursor = page.next_cursor ?? undefined;
-    } while (query.cursor);
+    const path = `/v1/contexts${buildQuery(query)}`;
+    const page: ContextsResponse = read(await shared.exchange.send({ method: "GET", path }));
+    return { ...page, contexts: page.contexts.map((each) => shared.withoutPrefix(each)) };
   }
 
   /** The prefix, limits and usage of the API key (`GET /key`). */

@@ -107,11 +107,12 @@ test("settings are sent when they differ", async () => {
   await first.append(QUESTION);
   await first.update({ metadata: { topic: "orders" } });
 
-  const settings = { budget: 5_000, metadata: { user: "43" } };
+  const settings = { budget: 5_000, metadata: { topic: "new", app: "shop" } };
   const changed = new client.Store().context(first.id, settings);
   assert.equal((await changed.window("openai")).token_budget, 5_000);
   const { metadata, trigger_ratio } = await changed.info();
-  assert.deepEqual([metadata, trigger_ratio], [{ user: "43", topic: "orders" }, 0.7]);
+  assert.deepEqual(metadata, { user: "42", topic: "orders", app: "shop" });
+  assert.equal(trigger_ratio, 0.7);
 
   await first.delete({ purge: true });
   await first.append(QUESTION);
@@ -212,6 +213,18 @@ test("contexts are listed by prefix and metadata", async () => {
   assert.deepEqual(await listed({}), ["0", "1", "2"]);
   assert.deepEqual(await listed({ metadata: { even: true } }), ["0", "2"]);
   assert.deepEqual(await listed({ newestFirst: true }), ["2", "1", "0"]);
+  assert.deepEqual(await listed({ newestFirst: true, limit: 1 }), ["2", "1", "0"]);
+  const page = await store.listPage({ prefix, limit: 2 });
+  const rest = await store.listPage({ prefix, cursor: page.next_cursor });
+  assert.deepEqual([rest.contexts.map(({ id }) => id), rest.next_cursor], [[`${prefix}2`], null]);
+});
+
+test("forks are listed with their source", async () => {
+  const tenant = new client.Store({ prefix: `acme-${Date.now()}:` });
+  await tenant.context("source").append(QUESTION);
+  const { id } = await tenant.context("source").fork();
+  const [found] = await take(tenant.list({ forkedFrom: "source" }));
+  assert.deepEqual([found.id, found.forked_from], [id, { id: "source", seq: 1 }]);
 });
 
 test("any id is one context", async () => {

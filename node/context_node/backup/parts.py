@@ -23,7 +23,7 @@ COPIED_COLUMNS: Final = {
 }
 """What a backup has of a state database, by table. A test compares this with the schema."""
 
-DERIVED_TABLES: Final = ("meta", "graves", "shares", "totals")
+DERIVED_TABLES: Final = ("meta", "graves", "shares", "totals", "listings")
 """These belong to the cluster, or follow from the contexts: `shares` from the `sources` of
 forks."""
 

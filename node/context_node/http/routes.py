@@ -95,7 +95,8 @@ def context_routes() -> tuple[Route, ...]:
             scope=Scope.READ, confinement=HANDLER,
             summary="List contexts",
             description="`metadata.KEY=VALUE` selects contexts with this scalar value in a "
-            "top-level metadata field.",
+            "top-level metadata field. In the order `-last_message_at`, a context without messages "
+            "counts from its creation.",
             handler=contexts.list_contexts, query=queries.ListQuery,
             responses={200: responses.ContextsResponse},
             errors=(400, 401, 403, 503),

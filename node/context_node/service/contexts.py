@@ -113,6 +113,9 @@ def context_view(
         instructions=own.instructions,
         tools=own.tools,
         usage=meta.usage,
+        last_message_at_ms=meta.last_message_at_ms,
+        preview=meta.preview,
+        forked_from=None if meta.lineage is None else (meta.lineage.source_id, meta.lineage.seq),
     )
 
 

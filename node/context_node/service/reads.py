@@ -1,19 +1,16 @@
-"""Reads of contexts: configuration, pages, lists and exports.
+"""Reads of contexts: configuration, pages and exports.
 
 Messages are returned as the bytes in which they were stored.
 """
 
 from collections.abc import AsyncIterator, Iterable
 
-from context_node.admission.scheduler import next_slice
 from context_node.contexts.api.errors import ContextNotFound, MessageNotFound
-from context_node.contexts.api.requests import ListContexts
-from context_node.contexts.api.views import ContextPage, ContextView, Listed, Page
-from context_node.contexts.shard.context import STATUSES, BodyRow, Context, read_meta
+from context_node.contexts.api.views import ContextView, Page
+from context_node.contexts.shard.context import BodyRow, Context
 from context_node.contexts.shard.shard_state import not_found
 from context_node.replication.replica import Replica
-from context_node.service.contexts import context_view, describe_context, find_context
-from context_node.service.cursors import decode_cursor, merged_page
+from context_node.service.contexts import describe_context, find_context
 from context_node.service.operations import Operations
 from context_node.service.routing import On, read
 
@@ -132,37 +129,6 @@ class Reads(Operations):
                 raise AssertionError(f"messages {first} to {last} are missing")
             raise not_found(context_id)  # it was purged during the read
         return [body for _, body in rows]
-
-    async def list_contexts(self, request: ListContexts) -> ContextPage:
-        """One page of the contexts of all shards."""
-        pages = []
-        for shard in range(self._shards.count):
-            # A filter with few matches reads the whole shard; let other requests run in between.
-            await next_slice()
-            pages.append(await self.list_shard(shard, request))
-        return merged_page(pages, request)
-
-    @read(On.SHARD_REPLICA)
-    async def list_shard(self, shard: int, request: ListContexts) -> list[Listed]:
-        """The entries of one shard for a page of the list; one more than `request.limit` if there
-        is a next page."""
-        after = decode_cursor(request)
-        replica = self._shards.replica(shard)
-        await replica.read_barrier()
-        await replica.stored()
-        replica.machine.check_serves()
-        rows = replica.store.list_contexts(
-            prefix=request.prefix,
-            status=None if request.status == "any" else STATUSES.index(request.status),
-            metadata=request.metadata,
-            order=request.order,
-            after=after,
-            limit=request.limit + 1,
-        )
-        return [
-            Listed(row.updated_at, context_view(row.id, read_meta(row.record), replica.machine))
-            for row in rows
-        ]
 
 
 def _page(rows: Iterable[BodyRow], last_seq: int, end: int) -> Page:

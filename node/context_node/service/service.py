@@ -7,6 +7,7 @@ from context_node.service.backups import Backups
 from context_node.service.deltas import Deltas
 from context_node.service.files import Files
 from context_node.service.forks import Forks
+from context_node.service.lists import Lists
 from context_node.service.operations import ServiceParts
 from context_node.service.policies import NamedPolicies
 from context_node.service.previews import Previews
@@ -48,6 +49,7 @@ class Service(
     Restores,
     BackupRestores,
     Reads,
+    Lists,
     StreamReads,
     NamedPolicies,
     Workers,

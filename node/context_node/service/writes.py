@@ -37,7 +37,7 @@ from context_node.contexts.shard.commands import (
     StoredMessage,
     Tombstone,
 )
-from context_node.contexts.shard.configuration import changed_config, first_config
+from context_node.contexts.shard.configuration import changed_config, changed_metadata, first_config
 from context_node.contexts.shard.context import (
     ACTIVE,
     Config,
@@ -130,6 +130,7 @@ class Writes(Operations):
         )
         spec = policy_spec(request.policy)
         metadata = None if request.metadata is None else encode_json(request.metadata)
+        defaults = request.default_metadata
         return PutConfig(
             context_id,
             self._now_ms(),
@@ -143,6 +144,7 @@ class Writes(Operations):
             metadata,
             key=key_use(request.key, encode_json(replace(request, key=None))),
             sets_model=request.model is not None,
+            default_metadata=encode_json(defaults) if defaults else None,
         )
 
     async def create_context(
@@ -367,7 +369,7 @@ def _changes_nothing(context: Context, command: PutConfig, replica: Replica) -> 
     meta = context.meta
     if command.key is not None or command.recounts or command.preamble or meta.status != ACTIVE:
         return False
-    if command.metadata is not None and command.metadata != meta.metadata:
+    if changed_metadata(meta.metadata, command) != meta.metadata:
         return False
     return changed_config(meta.config, command, replica.machine.policies) == meta.config
 

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from context_node.contexts.shard.changes import rowid
+from context_node.contexts.shard.index_terms import index_terms
 from context_node.storage.state.rows import NOTHING_APPLIED, Applied, ContextRow, StateChanges
 from context_node.storage.state.state_store import StateStore
 
@@ -28,21 +29,11 @@ def changes(index: int) -> StateChanges:
 
 def context(
     ordinal: int, context_id: str, *, status: int = 0, at: int = 0, metadata: object = None
-) -> tuple:  # type: ignore[type-arg]
+) -> ContextRow:
     """A row of a context."""
-    return (
-        ordinal,
-        context_id,
-        status,
-        1,
-        at,
-        json.dumps(metadata or {}),
-        b"record",
-        0,
-        1024,
-        0,
-        0,
-    )
+    text = json.dumps(metadata or {})
+    terms = json.dumps(sorted(index_terms(context_id, text.encode(), None)))
+    return ContextRow(ordinal, context_id, status, 1, at, text, b"record", 0, 1024, 0, 0, at, terms)
 
 
 def random_body(rng: random.Random, size: int) -> bytes:
@@ -135,7 +126,7 @@ class StateModel:
         metadata = json.dumps(
             {"user": f"u{rng.randint(0, 2)}", "n": rng.choice([1, 1.5, True, None, "1"])}
         )
-        row = (
+        row = ContextRow(
             ordinal,
             f"context-{rng.getrandbits(40):010x}",
             0,
@@ -147,6 +138,8 @@ class StateModel:
             1024,
             0,
             0,
+            clock_ms,
+            f"[0,{ordinal % 5 + 2}]",
         )
         changes.contexts.append(row)
         self._append(changes, rng, ordinal, clock_ms)
@@ -158,7 +151,7 @@ class StateModel:
         status = rng.choice((0, 0, 1))
         record = rng.randbytes(rng.choice((10, 500)))
         changes.contexts.append(
-            (
+            ContextRow(
                 ordinal,
                 row.id,
                 status,
@@ -170,6 +163,8 @@ class StateModel:
                 row.size_bytes + len(record),
                 len(record),
                 status,
+                clock_ms,
+                row.terms,
             )
         )
         self._append(changes, rng, ordinal, clock_ms)

@@ -108,6 +108,7 @@ async def visible(service: Service) -> dict[str, Any]:
     seen: dict[str, Any] = {
         "policies": await service.list_policies(),
         "by time": await list_ids(service, limit=7, status="any", order="-updated_at"),
+        "by message": await list_ids(service, limit=7, status="any", order="-last_message_at"),
         "active": await list_ids(service),
     }
     for context_id in seen["by time"]:

@@ -17,6 +17,7 @@ from contextstore.core.errors import (
     WindowNotRead,
 )
 from contextstore.core.exchange import Exchange, Request, Response, Steps, logger
+from contextstore.core.lists import parse_info
 from contextstore.core.messages import JsonObject, encode, extract_messages, with_bytes
 from contextstore.core.responses import (
     Appended,
@@ -275,14 +276,14 @@ class ContextCalls:
     def info(self) -> Steps[ContextInfo]:
         yield from self._configure()
         response = yield from self._send("GET")
-        return _info(response.json(), self._prefix)
+        return parse_info(response.json(), self._prefix)
 
     def update(self, settings: Mapping[str, Any]) -> Steps[ContextInfo]:
         others = {name: value for name, value in settings.items() if name != "metadata"}
         response = yield from self._send("PUT", body=others, key=new_key())
         if "metadata" in settings:
             response = yield from self._merge(settings["metadata"])
-        return _info(response.json(), self._prefix)
+        return parse_info(response.json(), self._prefix)
 
     def compact(
         self,
@@ -325,7 +326,7 @@ class ContextCalls:
     def fork(self, seq: int | None, metadata: Mapping[str, Any] | None) -> Steps[str]:
         body = _given({"seq": seq, "metadata": metadata, "prefix": self._prefix or None})
         response = yield from self._send("POST", "/fork", body=body, key=new_key())
-        return _info(response.json(), self._prefix).id
+        return parse_info(response.json(), self._prefix).id
 
     def preview_policy(self, settings: Mapping[str, Any]) -> Steps[PolicyPreview]:
         body = encode({"context": self._prefix + self._id, **settings})
@@ -380,23 +381,23 @@ class ContextCalls:
         settings = self._settings
         if not settings or self._applied.get(self._id) == self._hash:
             return
+        others = {name: value for name, value in settings.items() if name != "metadata"}
+        defaults = settings.get("metadata") or {}
+        # All together, as a model without a budget would bring its own.
+        body = others | ({"default_metadata": defaults} if defaults else {})
         try:
             response = yield from self._send("GET")
         except NotFound:
             if not may_create:
                 return  # The call itself reports it.
-            response = yield from self._send("PUT", body=settings, key=new_key())
+            response = yield from self._send("PUT", body=body, key=new_key())
         else:
             present = response.json()
             if present["status"] != "active":
                 return  # A PUT would restore a deleted context.
-            # All together, as a model without a budget would bring its own.
-            others = {name: value for name, value in settings.items() if name != "metadata"}
-            if any(present.get(name) != value for name, value in others.items()):
-                response = yield from self._send("PUT", body=others, key=new_key())
-            patch = settings.get("metadata", {})
-            if any(present["metadata"].get(name) != value for name, value in patch.items()):
-                yield from self._merge(patch)
+            differs = any(present.get(name) != value for name, value in others.items())
+            if differs or defaults.keys() - present["metadata"].keys():
+                response = yield from self._send("PUT", body=body, key=new_key())
         warnings = response.json().get("warnings")
         if warnings and "model" in settings and "token_budget" not in settings:
             _warn_once(" ".join(warnings))
@@ -461,32 +462,11 @@ def _rewrite(
     }
 
 
-def listing(
-    exchange: Exchange,
-    store_prefix: str,
-    prefix: str,
-    metadata: Mapping[str, Any] | None,
-    order: str,
-    cursor: str | None,
-) -> Steps[tuple[list[ContextInfo], str | None]]:
-    """A page of contexts, and the cursor of the next one."""
-    query = _given({"prefix": store_prefix + prefix or None, "order": order, "cursor": cursor})
-    for name, value in (metadata or {}).items():
-        query[f"metadata.{name}"] = value if isinstance(value, str) else json.dumps(value)
-    response = yield from exchange.send(Request("GET", "/v1/contexts?" + urlencode(query)))
-    body = response.json()
-    return [_info(each, store_prefix) for each in body["contexts"]], body["next_cursor"]
-
-
 def key_info(exchange: Exchange) -> Steps[KeyInfo]:
     """The prefix, limits and usage of the client's API key."""
     body = (yield from exchange.send(Request("GET", "/v1/key"))).json()
     used = body["usage"]
     return parse_response(KeyInfo, {**used, **body, "used_bytes": used["storage_bytes"]})
-
-
-def _info(body: Mapping[str, Any], prefix: str) -> ContextInfo:
-    return parse_response(ContextInfo, {**body, "id": body["id"].removeprefix(prefix)})
 
 
 def _given(options: Mapping[str, Any]) -> dict[str, Any]:

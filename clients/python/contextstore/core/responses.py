@@ -27,6 +27,16 @@ class Appended:
 
 
 @dataclass(frozen=True)
+class ForkedFrom:
+    """Where a fork comes from."""
+
+    id: str
+    """Its source, which may be purged by now."""
+    seq: int
+    """The last message that it has from the source."""
+
+
+@dataclass(frozen=True)
 class ContextInfo:
     """The configuration and state of a context. Times are RFC 3339 in UTC."""
 
@@ -53,6 +63,20 @@ class ContextInfo:
     """By model, what providers counted for its messages on all branches: `input_tokens`, which
     includes `cache_read_tokens` and `cache_write_tokens`, and `output_tokens`, which includes
     `reasoning_tokens`."""
+    last_message_at: str | None = None
+    """None without messages. A rename or a compaction does not change it."""
+    preview: str | None = None
+    """The start of the first user message with text, for a chat without a title."""
+    forked_from: ForkedFrom | None = None
+
+
+@dataclass(frozen=True)
+class ContextList:
+    """A page of a list of contexts."""
+
+    contexts: list[ContextInfo]
+    next_cursor: str | None
+    """The `cursor` for the next page; None on the last one."""
 
 
 @dataclass(frozen=True)

@@ -319,7 +319,9 @@ def _to_session(info: ContextInfo) -> Session:
         app_name=info.metadata["adk_app"],
         user_id=info.metadata["adk_user"],
         id=info.metadata["adk_session"],
-        last_update_time=datetime.fromisoformat(info.updated_at.replace("Z", "+00:00")).timestamp(),
+        last_update_time=datetime.fromisoformat(
+            (info.last_message_at or info.created_at).replace("Z", "+00:00")
+        ).timestamp(),
     )
 
 

@@ -136,6 +136,8 @@ class PutContext(msgspec.Struct, frozen=True):
     model_family: str | None = None
     instructions: bytes | None = None
     tools: bytes | None = None
+    default_metadata: Mapping[str, Any] | None = None
+    """Fields that the metadata gets if it lacks them."""
 
 
 class PatchMetadata(msgspec.Struct, frozen=True):
@@ -196,6 +198,9 @@ class PreviewPolicy(msgspec.Struct, frozen=True):
     """Whether the response has the last windows."""
 
 
+ListOrder = Literal["id", "-last_message_at", "-updated_at"]
+
+
 class ListContexts(msgspec.Struct, frozen=True):
     """One page of the list of contexts.
 
@@ -206,9 +211,14 @@ class ListContexts(msgspec.Struct, frozen=True):
     prefix: str = ""
     status: Literal["active", "tombstoned", "any"] = "active"
     metadata: Mapping[str, str] = {}
-    order: Literal["id", "-updated_at"] = "id"
+    order: ListOrder = "id"
     limit: int = 100
     cursor: str | None = None
+    forked_from: str | None = None
+    """Only the forks of the context with this id."""
+    descends_from: str | None = None
+    """Only the forks of this context, their forks, and so on, also if some in between are
+    purged."""
 
 
 class TakeRanges(msgspec.Struct, frozen=True):

@@ -65,6 +65,11 @@ class ContextView(msgspec.Struct, frozen=True):
     """Its own, as JSON, like `tools`. Only GET and PUT of one context have the two."""
     tools: bytes = b""
     usage: Sums = ()
+    last_message_at_ms: int = 0
+    """Without a message it is the time of creation."""
+    preview: str = ""
+    forked_from: tuple[str, int] | None = None
+    """The id of the source, and the last message that the fork has from it."""
 
 
 class StoredContext(NamedTuple):
@@ -182,13 +187,6 @@ class PolicyPreview(msgspec.Struct, frozen=True):
     last_seq: int
     before: TrialResult
     after: TrialResult
-
-
-class Listed(msgspec.Struct, frozen=True, array_like=True):
-    """A context in a list. `updated_at` is the sort key of lists ordered by the last change."""
-
-    updated_at: int
-    view: ContextView
 
 
 @dataclass(frozen=True, slots=True)

@@ -32,6 +32,7 @@ from context_node.contexts.shard.configuration import first_config
 from context_node.contexts.shard.context import HISTORY_TOKENS_MAX, Context, ContextMeta, IdRow
 from context_node.contexts.shard.idempotency import Found, first_result, known_rows, with_former
 from context_node.contexts.shard.prepared_messages import PreparedMessage
+from context_node.contexts.shard.previews import note_question
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
 from context_node.contexts.window.items import SYSTEM_ROLES, Info, Item, info_encoder, live_item
 from context_node.contexts.window.window import Window
@@ -308,6 +309,9 @@ def _record_message(
         meta.history_bytes,
         message.files,
     )
+    meta.last_message_at_ms = state.clock_ms
+    if message.role == "user":
+        note_question(meta, seq, body)
     meta.newest_bytes = len(body)
     meta.history_bytes += len(body)
     meta.history_tokens = min(meta.history_tokens + message.tokens, HISTORY_TOKENS_MAX)

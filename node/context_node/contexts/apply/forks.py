@@ -18,6 +18,7 @@ from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import ForkContext, KeepMessages
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.idempotency import Found
+from context_node.contexts.shard.lineage import fork_lineage
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
 from context_node.contexts.shard.sources import Source
 from context_node.contexts.window.extents import restore_items
@@ -46,6 +47,9 @@ def fork(
     meta = context.meta
     meta.metadata = old.metadata if command.metadata is None else command.metadata
     meta.last_seq = seq = command.seq
+    meta.lineage = fork_lineage(source.id, old.created_at_ms, old.lineage, seq)
+    if old.preview_seq <= seq:
+        meta.preview, meta.preview_seq = old.preview, old.preview_seq
     meta.version = version + 1
     meta.history_bytes = old.history_bytes if command.version is None else command.history_bytes
     meta.prompt_seq = min(old.prompt_seq, seq)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from context_node.contexts.api.errors import ApiError, MessageNotFound, TooLarge, to_result
+from context_node.contexts.api.errors import ApiError, MessageNotFound, to_result
 from context_node.contexts.api.results import CommandResult, Done, Put, Rewritten
 from context_node.contexts.apply import pins
 from context_node.contexts.apply.appends import append
@@ -74,7 +74,13 @@ from context_node.contexts.shard.commands import (
     Tombstone,
     UseArchive,
 )
-from context_node.contexts.shard.configuration import changed_config, first_config, merge_patch
+from context_node.contexts.shard.configuration import (
+    changed_config,
+    changed_metadata,
+    checked_metadata,
+    first_config,
+    merge_patch,
+)
 from context_node.contexts.shard.context import (
     ACTIVE,
     TOMBSTONED,
@@ -201,8 +207,9 @@ class Machine(ShardState):
             config = first_config(command, self.policies)
             own = changed_preamble(NO_PREAMBLE, "", command.preamble, config.tokenizer)
             self.checked_preamble(config, own)
+            metadata = changed_metadata(b"{}", command)
             context = self.create(index, command.context_id, config, own)
-            context.meta.metadata = command.metadata or b"{}"
+            context.meta.metadata = metadata
             self.touch(context)
             result = Put(True, context.meta.version, context.meta.revision)
             self.remember(context, command.key, command.rules, result)
@@ -213,7 +220,7 @@ class Machine(ShardState):
             return known, None
         meta = context.meta
         config = changed_config(meta.config, command, self.policies)
-        metadata = meta.metadata if command.metadata is None else command.metadata
+        metadata = changed_metadata(meta.metadata, command)
         own = changed_preamble(
             context.preamble, meta.config.tokenizer, command.preamble, config.tokenizer
         )
@@ -274,14 +281,7 @@ class Machine(ShardState):
             return known, None
         check_active(context)
         meta = context.meta
-        metadata = merge_patch(meta.metadata, command.patch)
-        if len(metadata) > command.rules.metadata_bytes_max:
-            raise TooLarge(
-                f"metadata would be {len(metadata)} bytes; at most"
-                f" {command.rules.metadata_bytes_max} are allowed.",
-                field="metadata",
-                bytes=len(metadata),
-            )
+        metadata = checked_metadata(merge_patch(meta.metadata, command.patch), command.rules)
         event = None
         if metadata != meta.metadata:
             meta.metadata = metadata

@@ -223,10 +223,8 @@ def _are_numbers(*numbers: int) -> bool:
 def _meta_problem(meta: ContextMeta) -> str:
     if meta.status not in (ACTIVE, TOMBSTONED):
         return "it was archived during a restore"
-    if not all(
-        0 <= at_ms <= TIME_MAX_MS
-        for at_ms in (meta.created_at_ms, meta.updated_at_ms, meta.tombstoned_at_ms or 0)
-    ):
+    times = meta.created_at_ms, meta.updated_at_ms, meta.last_message_at_ms
+    if not all(0 <= at_ms <= TIME_MAX_MS for at_ms in (*times, meta.tombstoned_at_ms or 0)):
         return "a time is out of range"
     run = meta.run or Run(0, (0, 0), 0, 0, 0)
     if not _are_numbers(
@@ -234,7 +232,7 @@ def _meta_problem(meta: ContextMeta) -> str:
         *(meta.key_number, meta.keys_from, meta.keys_since_ms, meta.config.opening_tokens),
         *(meta.open_revision or 0, meta.grown_seq, run.number, run.count, run.failures),
         *(meta.history_bytes, meta.newest_bytes, meta.history_bytes - meta.newest_bytes),
-        abs(meta.history_tokens),
+        *(abs(meta.history_tokens), meta.preview_seq, meta.lineage.seq if meta.lineage else 0),
     ):
         return "a counter is out of range"
     if any(abs(extra) > NUMBER_MAX for extra in meta.extras):

@@ -53,6 +53,8 @@ class Changes:
     """By ordinal, the lowest key number and the earliest time (ms) to keep."""
     purged: list[int] = field(default_factory=list)
     """Ordinals."""
+    purged_ids: set[str] = field(default_factory=set)
+    """The ids of the same contexts. One that is used again is also in `contexts`."""
     contexts: dict[str, Context] = field(default_factory=dict)
     """Contexts with a changed record. Their keys are in `fresh_keys`."""
     policies: set[str] = field(default_factory=set)
@@ -132,6 +134,7 @@ class Changes:
         self.rewrites = [row for row in self.rewrites if row[0] != ordinal or row[1] <= version]
         self.shares = [row for row in self.shares if row[1] != ordinal]
         self.purged.append(context.ordinal)
+        self.purged_ids.add(context.id)
 
 
 def _remove_last(rows: list[Row], row: Row) -> None:

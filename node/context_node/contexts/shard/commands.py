@@ -167,6 +167,8 @@ class PutConfig(msgspec.Struct, frozen=True, array_like=True, tag="put/1"):
     key: KeyUse | None = None
     sets_model: bool = False
     preamble: PreambleChange | None = None
+    default_metadata: bytes | None = None
+    """Fields (a JSON object) that the metadata gets if it lacks them."""
 
 
 class PatchMetadataCommand(msgspec.Struct, frozen=True, array_like=True, tag="patch/1"):

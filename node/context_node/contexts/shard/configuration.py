@@ -8,9 +8,9 @@ from typing import Any
 
 import msgspec
 
-from context_node.contexts.api.errors import PolicyDeleted, PolicyNotFound, Unprocessable
+from context_node.contexts.api.errors import PolicyDeleted, PolicyNotFound, TooLarge, Unprocessable
 from context_node.contexts.compaction.plan import derived_trigger
-from context_node.contexts.shard.commands import PolicyRecord, PolicySpec, PutConfig
+from context_node.contexts.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
 from context_node.contexts.shard.context import Config
 from context_node.contexts.shard.policies import Policy, default_policy, strategy_for
 from context_node.contexts.window.parts import encode_json
@@ -131,6 +131,28 @@ def _checked(config: Config, policies: dict[str, Policy]) -> Config:
             field="target_ratio",
         )
     return config
+
+
+def changed_metadata(old: bytes, command: PutConfig) -> bytes:
+    """The metadata after a PUT. Raises `TooLarge`."""
+    metadata = old if command.metadata is None else command.metadata
+    if command.default_metadata is None:
+        return metadata
+    present, defaults = msgspec.json.decode(metadata), msgspec.json.decode(command.default_metadata)
+    missing = {name: value for name, value in defaults.items() if name not in present}
+    return checked_metadata(encode_json(present | missing), command.rules) if missing else metadata
+
+
+def checked_metadata(metadata: bytes, rules: Rules) -> bytes:
+    """The metadata that results from a change. Raises `TooLarge`."""
+    if len(metadata) > rules.metadata_bytes_max:
+        raise TooLarge(
+            f"metadata would be {len(metadata)} bytes; at most {rules.metadata_bytes_max} are"
+            " allowed.",
+            field="metadata",
+            bytes=len(metadata),
+        )
+    return metadata
 
 
 def merge_patch(target: bytes, patch: bytes) -> bytes:

@@ -21,6 +21,8 @@ from context_node.contexts.compaction.run_state import Run
 from context_node.contexts.shard.branches import Branch, Tree
 from context_node.contexts.shard.commands import PolicySpec
 from context_node.contexts.shard.file_state import HeldFile
+from context_node.contexts.shard.index_terms import index_terms
+from context_node.contexts.shard.lineage import Lineage
 from context_node.contexts.shard.sources import Source
 from context_node.contexts.window.extents import (
     Extent,
@@ -128,6 +130,13 @@ class ContextMeta(msgspec.Struct, array_like=True):
     """The tokens of all messages. A fork begins with those of its first window."""
     file_bytes: int = 0
     """Size of its files, each counted once."""
+    last_message_at_ms: int = 0
+    """When a message was last appended or replaced; before that, when the context was created."""
+    preview: str = ""
+    preview_seq: int = 0
+    """The message that gave the preview; 0 if none has. See `previews`."""
+    lineage: Lineage | None = None
+    """If it is a fork: where it comes from."""
 
     @property
     def head_seq(self) -> int:
@@ -331,6 +340,7 @@ class Context:
     """Its own instructions and tools. They have a row of their own."""
     files: dict[bytes, HeldFile] = field(default_factory=dict)
     """The files of its messages, by digest. They have rows of their own."""
+    _terms: tuple[bytes, Lineage | None, frozenset[int]] | None = None
 
     @property
     def status(self) -> Status:
@@ -360,6 +370,14 @@ class Context:
         if self.unstored_seq:
             return self.unstored_seq
         return min(self.meta.trimmed_seq, self.meta.last_seq - len(self.tail))
+
+    def index_terms(self) -> frozenset[int]:
+        """Its terms in the index of lists. They are cached while their inputs stay."""
+        meta, known = self.meta, self._terms
+        if known is None or known[0] is not meta.metadata or known[1] is not meta.lineage:
+            terms = index_terms(self.id, meta.metadata, meta.lineage)
+            known = self._terms = meta.metadata, meta.lineage, terms
+        return known[2]
 
     def note_stored(self) -> None:
         """The database has all changes of the context."""

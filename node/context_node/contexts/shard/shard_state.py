@@ -225,6 +225,7 @@ class ShardState:
             key_number=0,
             policy_generation=0,
             archive_epoch=self.archive_epoch,
+            last_message_at_ms=self.clock_ms,
         )
         context = Context(context_id, self.next_ordinal, meta, Window(extents=[]))
         self.next_ordinal += 1

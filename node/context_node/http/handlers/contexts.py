@@ -49,6 +49,7 @@ from context_node.http.schema.responses import (
     CompactionResponse,
     ContextResponse,
     ContextsResponse,
+    ForkedFrom,
     PolicyResponse,
     RestoreResponse,
 )
@@ -109,8 +110,9 @@ async def _put_request(request: web.Request) -> PutContext:
         if data.strip()
         else ContextBody()
     )
-    if body.metadata is not None:
-        check_metadata(body.metadata, "metadata", environment.limits.metadata_bytes_max)
+    for name, given in (("metadata", body.metadata), ("default_metadata", body.default_metadata)):
+        if given is not None:
+            check_metadata(given, name, environment.limits.metadata_bytes_max)
     check_ratios(body.trigger_ratio, body.target_ratio)
     return PutContext(
         token_budget=body.token_budget,
@@ -121,6 +123,7 @@ async def _put_request(request: web.Request) -> PutContext:
         model=body.model,
         model_family=body.model_family,
         metadata=body.metadata,
+        default_metadata=body.default_metadata,
         recount=body.recount is True,
         instructions=None
         if body.instructions is msgspec.UNSET
@@ -252,10 +255,21 @@ async def list_contexts(request: web.Request) -> web.Response:
         raise InvalidRequest(
             f"limit is at most {environment.limits.page_messages_max}.", field="limit"
         )
+    for source_id in filter(None, (query.forked_from, query.descends_from)):
+        tenants.check_context(request[IDENTITY], source_id)
     prefix = tenants.listed_prefix(request[IDENTITY], query.prefix)
     if prefix is None:
         return json_response(200, _ENCODE(ContextsResponse([], None)))
-    operation = ListContexts(prefix, query.status, metadata, query.order, query.limit, query.cursor)
+    operation = ListContexts(
+        prefix,
+        query.status,
+        metadata,
+        query.order,
+        query.limit,
+        query.cursor,
+        query.forked_from,
+        query.descends_from,
+    )
     views, next_cursor = await environment.service.list_contexts(operation)
     contexts = [context_response(view, request[IDENTITY].scopes) for view in views]
     return json_response(200, _ENCODE(ContextsResponse(contexts, next_cursor)))
@@ -315,8 +329,8 @@ def context_json(view: ContextView, scopes: frozenset[Scope]) -> bytes:
 
 def context_response(view: ContextView, scopes: frozenset[Scope]) -> ContextResponse:
     """The response body for a context, for a key with these scopes. Metadata is content, such as a
-    title, and an empty write would return it: without `read` it is empty. So are instructions and
-    tools."""
+    title, and an empty write would return it: without `read` it is empty. So are the preview,
+    instructions and tools."""
     policy = view.policy
     return ContextResponse(
         id=view.id,
@@ -342,6 +356,9 @@ def context_response(view: ContextView, scopes: frozenset[Scope]) -> ContextResp
         created_at=timestamp(view.created_at_ms),
         updated_at=timestamp(view.updated_at_ms),
         tombstoned_at=None if view.tombstoned_at_ms is None else timestamp(view.tombstoned_at_ms),
+        last_message_at=timestamp(view.last_message_at_ms) if view.last_seq else None,
+        preview=view.preview if view.preview and Scope.READ in scopes else None,
+        forked_from=None if view.forked_from is None else ForkedFrom(*view.forked_from),
         model=view.alias or view.model or msgspec.UNSET,
         model_family=view.model if view.alias else msgspec.UNSET,
         **about_model(view.model, view.token_budget),

@@ -161,7 +161,8 @@ class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class ContextBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The configuration of a context. Omitted fields keep their values. In a new context they get
     the cluster's defaults. `instructions` and `tools` count against the budget and come with each
-    window; `null` removes them, so that those of the named policy apply."""
+    window; `null` removes them, so that those of the named policy apply. `metadata` replaces the
+    metadata; `default_metadata` only adds the fields that it lacks."""
 
     token_budget: Budget | None = None
     trigger_ratio: (
@@ -193,6 +194,7 @@ class ContextBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ) = None
     model_family: ModelFamily | None = None
     metadata: MetadataObject | None = None
+    default_metadata: MetadataObject | None = None
     recount: Annotated[bool, Meta(description="Recount the window, also given counts.")] | None = (
         None
     )

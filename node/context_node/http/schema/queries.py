@@ -125,7 +125,22 @@ class DeleteQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class ListQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     prefix: Annotated[str, Meta(max_length=256, description="Beginning of the id.")] = ""
     status: Literal["active", "tombstoned", "any"] = "active"
-    order: Literal["id", "-updated_at"] = "id"
+    forked_from: (
+        Annotated[str, Meta(min_length=1, max_length=256, description="Forks of this context.")]
+        | None
+    ) = None
+    descends_from: (
+        Annotated[
+            str,
+            Meta(
+                min_length=1,
+                max_length=256,
+                description="Forks of this context, their forks, and so on.",
+            ),
+        ]
+        | None
+    ) = None
+    order: Literal["id", "-last_message_at", "-updated_at"] = "id"
     limit: Annotated[int, Meta(ge=1, le=1000, description="Maximum number of contexts.")] = 100
     cursor: (
         Annotated[str, Meta(max_length=4096, description="`next_cursor` of the previous page.")]

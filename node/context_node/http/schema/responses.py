@@ -142,11 +142,19 @@ class CompactionResponse(msgspec.Struct, frozen=True):
     retry_at: Timestamp | msgspec.UnsetType = msgspec.UNSET
 
 
+class ForkedFrom(msgspec.Struct, frozen=True):
+    """The source of a fork, and the last message that the fork has from it."""
+
+    id: str
+    seq: Count
+
+
 class ContextResponse(msgspec.Struct, frozen=True):
     """A context. `used_tokens` is the size of its window, counted by `tokenizer`, with the
     `instructions_tokens` and `tools_tokens` of its own settings or its policy's. Only GET, PUT and
     creation of one context return its own `instructions` and `tools`. Without the scope `read`
-    these are absent, and `metadata` is empty."""
+    these are absent, `metadata` is empty, and `preview` is null. `preview` is the start of the
+    first user message with text. `last_message_at` is null without messages."""
 
     id: str
     status: Literal["active", "tombstoned", "restoring"]
@@ -169,6 +177,9 @@ class ContextResponse(msgspec.Struct, frozen=True):
         dict[str, UsageSum],
         Meta(description="By model, the sum of the `usage` of its messages on all branches."),
     ]
+    last_message_at: Timestamp | None
+    preview: str | None
+    forked_from: ForkedFrom | None
     model: str | msgspec.UnsetType = msgspec.UNSET
     model_family: str | msgspec.UnsetType = msgspec.UNSET
     model_known: bool | msgspec.UnsetType = msgspec.UNSET

@@ -1,63 +1,123 @@
-"""The query that lists contexts: filters, order and paging.
+"""Finds the stored contexts of a list, by the index `listings` wherever that reads less.
 
-Invariant: a page begins strictly after `after` in the chosen order, so that no row is repeated, and
-none is skipped unless it moved. SQLite compares text as UTF-8 bytes. That is the order of code
-points, as in Python.
+The index has the contexts of each term by last message. So a page in that order reads only its own
+entries, however many contexts the shard or the term has. With several terms the query follows the
+rarest, and looks up the others.
+
+Invariant: a page begins strictly after `after`, so that no context is repeated, and none is skipped
+unless it moved. SQLite compares text as UTF-8 bytes. That is the order of code points, as in
+Python.
 """
 
-import json
-from collections.abc import Mapping, Sequence
-from typing import Final, Literal
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final, NamedTuple
 
-from context_node.storage.state.tables import CONTEXTS
+from context_node.contexts.shard.context import STATUSES
+from context_node.contexts.shard.index_terms import EVERY, indexed_prefixes, prefix_term
+from context_node.contexts.shard.list_filter import ListFilter, Position
 
-Order = Literal["id", "-updated_at"]
-Value = int | float | str | None
+SORTED_MAX: Final = 256
+"""Number of contexts below which a query sorts them, instead of searching another order for
+them."""
 
-# Compares one top-level key by the text of its value, numbers also by value (1 and 1.0). Objects
-# and arrays never match.
-_METADATA: Final = (
-    "EXISTS (SELECT 1 FROM json_each(metadata) AS pair WHERE pair.key=? AND CASE pair.type"
-    " WHEN 'text' THEN pair.atom=? WHEN 'integer' THEN pair.atom=? WHEN 'real' THEN pair.atom=?"
-    " WHEN 'true' THEN 'true'=? WHEN 'false' THEN 'false'=? WHEN 'null' THEN 'null'=? ELSE 0 END)"
+_BATCH_MAX: Final = 4_096
+_TIMES: Final = {"-updated_at": "c.updated_at", "-last_message_at": "c.last_message_at"}
+
+_DENSITY: Final = (
+    "SELECT count(*), min(last_message_at) FROM (SELECT last_message_at FROM listings"
+    " WHERE term=? AND status=? AND last_message_at<=? ORDER BY last_message_at DESC LIMIT ?+0)"
 )
+_IN_RANGE: Final = "SELECT count(*) FROM (SELECT 1 FROM contexts WHERE id>=? AND id<? LIMIT ?+0)"
+_HAS_TERM: Final = (
+    "EXISTS (SELECT 1 FROM listings AS other WHERE other.term=? AND other.status=c.status"
+    " AND other.last_message_at=c.last_message_at AND other.id=c.id)"
+)
+_LATEST: Final = 2**63 - 1
 
 
-def listing(
-    *,
-    prefix: str,
-    status: int | None,
-    metadata: Mapping[str, str],
-    order: Order,
-    after: str | tuple[int, str] | None,
-    limit: int,
-) -> tuple[str, Sequence[Value]]:
-    """Return the SQL and its bindings for `StateStore.list_contexts`."""
-    where: list[str] = []
-    values: list[Value] = []
-    if prefix:
-        where.append("id>=?")
-        values.append(prefix)
-        end = prefix_end(prefix)
-        if end is not None:
-            where.append("id<?")
-            values.append(end)
-    if status is not None:
-        where.append("status=?")
-        values.append(status)
-    if isinstance(after, tuple):
-        where.append("updated_at<=? AND (updated_at<? OR id>?)")
-        values += [after[0], after[0], after[1]]
-    elif after is not None:
-        where.append("id>?")
-        values.append(after)
-    for key, text in metadata.items():
-        where.append(_METADATA)
-        number = _number(text)
-        values += [key, text, number, number, text, text, text]
-    sql = f"{CONTEXTS} WHERE {' AND '.join(where)}" if where else CONTEXTS
-    values.append(limit)
-    return f"{sql} ORDER BY {'id' if order == 'id' else 'updated_at DESC, id'} LIMIT ?", values
+class _Scan(NamedTuple):
+    """The rows that a query goes through, as `c`, and its conditions with their values."""
+
+    source: str
+    conditions: list[str]
+    values: list[Any]
+
+
+class Listings:
+    """The lists of one state database. `query` returns the rows of a statement."""
+
+    def __init__(self, query: Callable[[str, Sequence[Any]], list[Any]]) -> None:
+        self._query = query
+
+    def streams(
+        self, wanted: ListFilter, terms: Sequence[int], after: Position | None, batch: int
+    ) -> list[Iterator[Position]]:
+        """The positions after `after` of the contexts with all `terms` and with the prefix and a
+        status of `wanted`. Each stream ascends, and reads `batch` rows at first. Use them before
+        the next flush."""
+        if wanted.order == "-last_message_at":
+            found = [self._by_message(wanted, terms, one, after, batch) for one in wanted.statuses]
+            scans = [scan for scan in found if scan is not None]
+        else:
+            scans = self._by_other_order(wanted, terms)
+        return [self._positions(scan, wanted, after, batch) for scan in scans]
+
+    def _by_message(
+        self,
+        wanted: ListFilter,
+        terms: Sequence[int],
+        status: int,
+        after: Position | None,
+        batch: int,
+    ) -> _Scan | None:
+        """None if there is no such context."""
+        prefixes = indexed_prefixes(wanted.prefix)[-1:]
+        choices = [*terms, *map(prefix_term, prefixes)] or [EVERY]
+        has_own_term = not wanted.prefix or prefixes == [wanted.prefix]
+        if len(choices) == 1 and has_own_term:
+            return _term_scan(choices[0], status, ())
+        term, count = self._rarest(choices, [status], -after[0] if after else _LATEST, batch)
+        if not count:
+            return None
+        if count == batch and not has_own_term and self._has_few(wanted.prefix):
+            return _context_scan([status], terms)
+        return _term_scan(term, status, terms)
+
+    def _by_other_order(self, wanted: ListFilter, terms: Sequence[int]) -> list[_Scan]:
+        if terms:
+            term, count = self._rarest(terms, wanted.statuses, _LATEST, SORTED_MAX)
+            if count < SORTED_MAX:
+                has_row = wanted.order == "-updated_at"
+                statuses = wanted.statuses if count else []
+                return [_term_scan(term, one, terms, has_row=has_row) for one in statuses]
+        return [_context_scan(wanted.statuses, terms)]
+
+    def _rarest(
+        self, terms: Sequence[int], statuses: Sequence[int], latest_ms: int, limit: int
+    ) -> tuple[int, int]:
+        """The term whose next `limit` entries reach back the farthest, and the number of those."""
+        densities = []
+        for term in terms:
+            rows = [self._query(_DENSITY, (term, one, latest_ms, limit))[0] for one in statuses]
+            count = min(limit, sum(count for count, _ in rows))
+            if count < limit:
+                return term, count
+            densities.append((min(oldest for count, oldest in rows if count), term))
+        return min(densities)[1], limit
+
+    def _has_few(self, prefix: str) -> bool:
+        ((count,),) = self._query(_IN_RANGE, (prefix, prefix_end(prefix), SORTED_MAX))
+        return bool(count < SORTED_MAX)
+
+    def _positions(
+        self, scan: _Scan, wanted: ListFilter, after: Position | None, batch: int
+    ) -> Iterator[Position]:
+        while True:
+            rows = self._query(*_statement(scan, wanted, after, batch))
+            yield from rows
+            if len(rows) < batch:
+                return
+            after, batch = rows[-1], min(2 * batch, _BATCH_MAX)
 
 
 def prefix_end(prefix: str) -> str | None:
@@ -71,14 +131,43 @@ def prefix_end(prefix: str) -> str | None:
     return None
 
 
-def _number(text: str) -> int | float | None:
-    """Parse `text` as a JSON number that SQLite can compare; None if it is none."""
-    if len(text) > 400:
-        return None
-    try:
-        value = json.loads(text, parse_constant=lambda _: None)
-    except (ValueError, RecursionError):
-        return None
-    if isinstance(value, bool) or not isinstance(value, int | float):
-        return None
-    return float(value) if isinstance(value, int) and not -(1 << 63) <= value < 1 << 63 else value
+def _term_scan(term: int, status: int, terms: Sequence[int], *, has_row: bool = False) -> _Scan:
+    """The entries of `term` whose contexts have all `terms`. With `has_row`, `c` has all
+    columns."""
+    others = [other for other in terms if other != term]
+    source, entry = "listings AS c", "c"
+    if has_row:
+        source, entry = "listings AS entry CROSS JOIN contexts AS c ON c.id=entry.id", "entry"
+    conditions = [f"{entry}.term=? AND {entry}.status=?", *[_HAS_TERM] * len(others)]
+    return _Scan(source, conditions, [term, status, *others])
+
+
+def _context_scan(statuses: Sequence[int], terms: Sequence[int]) -> _Scan:
+    """The contexts that have all `terms`."""
+    status = statuses if len(statuses) < len(STATUSES) else []
+    conditions = ["c.status=?"] * len(status) + [_HAS_TERM] * len(terms)
+    return _Scan("contexts AS c", conditions, [*status, *terms])
+
+
+def _statement(
+    scan: _Scan, wanted: ListFilter, after: Position | None, limit: int
+) -> tuple[str, list[Any]]:
+    conditions, values = [*scan.conditions], [*scan.values]
+    time = _TIMES.get(wanted.order)
+    if wanted.prefix:
+        conditions.append("c.id>=?")
+        values.append(wanted.prefix)
+        if (end := prefix_end(wanted.prefix)) is not None:
+            conditions.append("c.id<?")
+            values.append(end)
+    if after is not None and time is None:
+        conditions.append("c.id>?")
+        values.append(after[1])
+    elif after is not None:
+        conditions.append(f"{time}<=? AND ({time}<? OR c.id>?)")
+        values += [-after[0], -after[0], after[1]]
+    rank, order = ("0", "c.id") if time is None else (f"-{time}", f"{time} DESC, c.id")
+    where = " AND ".join(conditions) or "1"
+    # SQLite prepares a statement again for each new value of a bare LIMIT parameter.
+    statement = f"SELECT {rank}, c.id FROM {scan.source} WHERE {where} ORDER BY {order} LIMIT ?+0"
+    return statement, [*values, limit]

@@ -20,6 +20,7 @@ from context_node.contexts.shard.context import (
     saved_tokens,
 )
 from context_node.contexts.shard.file_state import Upload
+from context_node.contexts.shard.index_terms import index_terms
 from context_node.contexts.shard.policies import (
     StoredPolicy,
     parse_policy,
@@ -106,7 +107,9 @@ def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) ->
     for context in changes.contexts.values():
         meta, ordinal = context.meta, context.ordinal
         rows.contexts.append(
-            _context_row(ordinal, context.id, meta, context.record(), context.preamble)
+            context_row(
+                ordinal, context.id, meta, context.record(), context.preamble, context.index_terms()
+            )
         )
         if ordinal in changes.preambles:
             rows.preambles.append((ordinal, encode_preamble(context.preamble)))
@@ -123,10 +126,16 @@ def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) ->
     return rows
 
 
-def _context_row(
-    ordinal: int, context_id: str, meta: ContextMeta, record: bytes, own: Preamble
+def context_row(
+    ordinal: int,
+    context_id: str,
+    meta: ContextMeta,
+    record: bytes,
+    own: Preamble,
+    terms: Iterable[int],
 ) -> ContextRow:
-    """`meta` must be that of the record: `Context.record` notes the window's tokens in it."""
+    """The row of a context. `meta` must be that of the record: `Context.record` notes the window's
+    tokens in it."""
     times = meta.created_at_ms, meta.updated_at_ms
     sizes = (
         meta.last_seq,
@@ -134,8 +143,9 @@ def _context_row(
         saved_tokens(meta),
         int(is_over_budget(meta)),
     )
+    listed = meta.last_message_at_ms, msgspec.json.encode(sorted(terms)).decode()
     return ContextRow(
-        ordinal, context_id, meta.status, *times, meta.metadata.decode(), record, *sizes
+        ordinal, context_id, meta.status, *times, meta.metadata.decode(), record, *sizes, *listed
     )
 
 
@@ -151,7 +161,8 @@ def _add_restored(rows: StateChanges, restored: RestoredPiece) -> None:
         rows.restored.graves.append((ordinal,))
         return
     own = decode_preamble(end.preamble) if end.preamble else NO_PREAMBLE
-    rows.contexts.append(_context_row(ordinal, end.id, meta, end.record, own))
+    terms = index_terms(end.id, meta.metadata, meta.lineage)
+    rows.contexts.append(context_row(ordinal, end.id, meta, end.record, own, terms))
     rows.shares += [(one.ordinal, ordinal, one.last_seq, one.last_version) for one in meta.sources]
     if end.preamble:
         rows.preambles.append((ordinal, end.preamble))

@@ -28,9 +28,6 @@ class Applied:
     """The ordinal of the next context."""
 
 
-UpdatePosition = tuple[int, str]
-"""(updated_at in Unix milliseconds, id) of a context, in a listing by "-updated_at"."""
-
 NOTHING_APPLIED: Final = Applied(0, 0, b"", 0)
 
 
@@ -52,6 +49,9 @@ class ContextRow(NamedTuple):
     saved_tokens: int
     over_budget: int
     """0 or 1."""
+    last_message_at: int
+    terms: str
+    """Its terms in the index of lists (`index_terms`), as a JSON array."""
 
 
 class ShardTotals(NamedTuple):
@@ -118,10 +118,7 @@ class StateChanges:
     """
 
     applied: Applied
-    contexts: list[tuple[int, str, int, int, int, str, bytes, int, int, int, int]] = field(
-        default_factory=list
-    )
-    """As `ContextRow`."""
+    contexts: list[ContextRow] = field(default_factory=list)
     deleted_contexts: list[int] = field(default_factory=list)
     """Ordinals of contexts that are deleted with all their rows."""
     trimmed: list[tuple[int, int]] = field(default_factory=list)

@@ -21,7 +21,7 @@ continue in the meantime, but the owner must not flush during `checkpoint` or `v
 import hashlib
 import os
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
@@ -65,7 +65,7 @@ from context_node.storage.sqlite import (
 from context_node.storage.state import files
 from context_node.storage.state import tables as sql
 from context_node.storage.state.audit import add_events
-from context_node.storage.state.listing import Order, listing
+from context_node.storage.state.listing import Listings
 from context_node.storage.state.packing import name_hash, pack, unpack
 from context_node.storage.state.rows import (
     NOTHING_APPLIED,
@@ -78,7 +78,6 @@ from context_node.storage.state.rows import (
     ShardTotals,
     StateChanges,
     StateDigest,
-    UpdatePosition,
 )
 from context_node.storage.state.totals import PrefixTotals
 
@@ -139,6 +138,7 @@ class StateStore:
         self.files = files.StoredFiles(self._all)
         self.dropped_objects: deque[str] = deque(maxlen=_DROPPED_OBJECTS_MAX)
         """Names of objects that may be deleted. A later search for orphans finds forgotten ones."""
+        self.listings = Listings(self._all)
         try:
             self._applied = self._initialize()
             self.shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
@@ -281,31 +281,10 @@ class StateStore:
         rows = self._all("SELECT name, generation, deleted, record FROM policies ORDER BY name", ())
         return [PolicyRow(*row) for row in rows]
 
-    def list_contexts(
-        self,
-        *,
-        prefix: str = "",
-        status: int | None = None,
-        metadata: Mapping[str, str] | None = None,
-        order: Order = "id",
-        after: str | UpdatePosition | None = None,
-        limit: int,
-    ) -> list[ContextRow]:
-        """Return at most `limit` contexts in `order`, starting after `after`: an id, or
-        (updated_at, id) for "-updated_at".
-
-        `metadata` compares top-level keys by the text of a scalar value. Selective filters may read
-        the whole shard, at about 2 µs a context.
-        """
-        statement, values = listing(
-            prefix=prefix,
-            status=status,
-            metadata=metadata or {},
-            order=order,
-            after=after,
-            limit=limit,
-        )
-        return [ContextRow(*row) for row in self._all(statement, values)]
+    def list_contexts(self, *, after: str | None = None, limit: int) -> list[ContextRow]:
+        """The first `limit` contexts by id, after the id `after`. `listings` has filters."""
+        rows = self._all(sql.CONTEXTS + " WHERE id>? ORDER BY id LIMIT ?", (after or "", limit))
+        return [ContextRow(*row) for row in rows]
 
     # --- writing ------------------------------------------------------------------------------
 

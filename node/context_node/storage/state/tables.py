@@ -7,8 +7,9 @@ transactions, and ordinals are never reused. `shares` has the ordinals of forks,
 and version they share the rows of another context. Such rows stay when that one is deleted; its
 grave `waits` for the forks. `preambles` has the instructions and tools of contexts, because the
 row in `contexts` is written at each append. `totals` has one row with the sums over `contexts`.
-Triggers update it at every write of the rows, so it needs no scan after a start. `files.py`
-describes the tables of files.
+`listings` is the index of lists, with an entry for each term of each context. Triggers update both
+at every write of the rows, so they need no scan after a start. `files.py` describes the tables of
+files.
 """
 
 from typing import Any, Final
@@ -21,12 +22,18 @@ from context_node.storage.state.rows import Applied, ContextRow
 
 FORMAT_VERSION: Final = 1
 
-SCHEMA: Final = """
+_LIST: Final = """INSERT INTO listings
+    SELECT value, new.status, new.last_message_at, new.id FROM json_each(new.terms);"""
+_UNLIST: Final = """DELETE FROM listings WHERE term IN (SELECT value FROM json_each(old.terms))
+    AND status=old.status AND last_message_at=old.last_message_at AND id=old.id;"""
+
+SCHEMA: Final = f"""
 CREATE TABLE meta(key TEXT PRIMARY KEY, value) WITHOUT ROWID;
 CREATE TABLE contexts(
     ordinal INTEGER PRIMARY KEY, id TEXT NOT NULL UNIQUE, status INTEGER NOT NULL,
     created_at INTEGER NOT NULL, updated_at INTEGER NOT NULL, messages INTEGER NOT NULL,
     size_bytes INTEGER NOT NULL, saved_tokens INTEGER NOT NULL, over_budget INTEGER NOT NULL,
+    last_message_at INTEGER NOT NULL, terms TEXT NOT NULL,
     metadata TEXT NOT NULL, record BLOB NOT NULL);
 CREATE TABLE totals(contexts, messages, size_bytes, saved_tokens, over_budget);
 INSERT INTO totals VALUES(0, 0, 0, 0, 0);
@@ -42,6 +49,14 @@ CREATE TRIGGER context_changed AFTER UPDATE ON contexts BEGIN UPDATE totals SET
     saved_tokens=saved_tokens+new.saved_tokens-old.saved_tokens,
     over_budget=over_budget+new.over_budget-old.over_budget; END;
 CREATE INDEX contexts_by_update ON contexts(updated_at DESC, id, status);
+CREATE TABLE listings(
+    term INTEGER NOT NULL, status INTEGER NOT NULL, last_message_at INTEGER NOT NULL,
+    id TEXT NOT NULL, PRIMARY KEY(term, status, last_message_at DESC, id)) WITHOUT ROWID;
+CREATE TRIGGER context_listed AFTER INSERT ON contexts BEGIN {_LIST} END;
+CREATE TRIGGER context_unlisted AFTER DELETE ON contexts BEGIN {_UNLIST} END;
+CREATE TRIGGER context_moved AFTER UPDATE ON contexts
+    WHEN (new.last_message_at, new.status, new.terms)!=(old.last_message_at, old.status, old.terms)
+    BEGIN {_UNLIST} {_LIST} END;
 CREATE TABLE messages(row_id INTEGER PRIMARY KEY, packed BLOB NOT NULL);
 CREATE TABLE message_ids(
     ordinal INTEGER NOT NULL, id BLOB NOT NULL, seq INTEGER NOT NULL, version INTEGER NOT NULL,
@@ -94,10 +109,12 @@ WAKE_GRAVES: Final = (
 )
 DELETE_SHARES: Final = "DELETE FROM shares WHERE fork=?"
 PUT_CONTEXT: Final = (
-    f"INSERT INTO contexts({CONTEXT_COLUMNS}) VALUES(?,?,?,?,?,?,?,?,?,?,?) ON CONFLICT(ordinal)"
+    f"INSERT INTO contexts({CONTEXT_COLUMNS}) VALUES({','.join('?' * len(ContextRow._fields))})"
+    " ON CONFLICT(ordinal)"
     " DO UPDATE SET status=excluded.status, updated_at=excluded.updated_at, record=excluded.record,"
     " metadata=excluded.metadata, messages=excluded.messages, size_bytes=excluded.size_bytes,"
-    " saved_tokens=excluded.saved_tokens, over_budget=excluded.over_budget"
+    " saved_tokens=excluded.saved_tokens, over_budget=excluded.over_budget,"
+    " last_message_at=excluded.last_message_at, terms=excluded.terms"
 )
 PUT_MESSAGE: Final = "INSERT OR REPLACE INTO messages VALUES(?,?)"
 TRIM: Final = "DELETE FROM messages WHERE row_id BETWEEN ? AND ?"

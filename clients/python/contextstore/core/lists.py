@@ -1,0 +1,51 @@
+"""Lists of contexts."""
+
+import json
+from collections.abc import Mapping
+from typing import Any
+from urllib.parse import urlencode
+
+from contextstore.core.exchange import Exchange, Request, Steps
+from contextstore.core.responses import ContextInfo, ContextList, ForkedFrom, parse_response
+
+
+def list_page(
+    exchange: Exchange,
+    store_prefix: str,
+    *,
+    prefix: str,
+    metadata: Mapping[str, Any] | None,
+    forked_from: str | None,
+    status: str,
+    newest_first: bool,
+    limit: int,
+    cursor: str | None,
+) -> Steps[ContextList]:
+    """A page of contexts. The arguments are those of `Store.list_page`."""
+    query = {
+        "prefix": store_prefix + prefix or None,
+        "forked_from": None if forked_from is None else store_prefix + forked_from,
+        "status": status,
+        "order": "-last_message_at" if newest_first else "id",
+        "limit": limit,
+        "cursor": cursor,
+    }
+    for name, value in (metadata or {}).items():
+        query[f"metadata.{name}"] = value if isinstance(value, str) else json.dumps(value)
+    given = {name: value for name, value in query.items() if value is not None}
+    body = (yield from exchange.send(Request("GET", "/v1/contexts?" + urlencode(given)))).json()
+    found = [parse_info(each, store_prefix) for each in body["contexts"]]
+    return ContextList(found, body["next_cursor"])
+
+
+def parse_info(body: Mapping[str, Any], prefix: str) -> ContextInfo:
+    """A context of a response, with the ids as the app knows them."""
+    source = body.get("forked_from")
+    return parse_response(
+        ContextInfo,
+        {
+            **body,
+            "id": body["id"].removeprefix(prefix),
+            "forked_from": source and ForkedFrom(source["id"].removeprefix(prefix), source["seq"]),
+        },
+    )

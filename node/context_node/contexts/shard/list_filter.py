@@ -1,0 +1,103 @@
+"""Which contexts a list has, and in which order: as a test of one context, and as searches of the
+index.
+
+Invariant: each context that `matches` has all terms of one of the `searches`.
+"""
+
+from typing import Any, NamedTuple
+
+import msgspec
+
+from context_node.contexts.api.requests import ListContexts, ListOrder
+from context_node.contexts.api.views import ContextView
+from context_node.contexts.shard import index_terms as terms
+from context_node.contexts.shard.context import STATUSES, ContextMeta
+from context_node.contexts.shard.lineage import ancestor_mark
+
+Position = tuple[int, str]
+"""Where a context is in a list, which is in ascending order: the negative of the time that orders
+the list (Unix milliseconds; 0 in a list by id), and the id."""
+
+
+class Family(msgspec.Struct, frozen=True, array_like=True):
+    """The forks that descend from one context."""
+
+    root_id: str
+    mark: bytes | None
+    """The `ancestor_mark` of the context; None for all forks with this root."""
+
+
+class Search(NamedTuple):
+    """The contexts that have all `terms`. If not `is_exact`, some may not match the filter."""
+
+    terms: tuple[int, ...]
+    is_exact: bool
+
+
+class ListFilter:
+    """The conditions of a request. `family` is what its `descends_from` stands for."""
+
+    def __init__(self, request: ListContexts, family: Family | None = None) -> None:
+        self.order = request.order
+        self.prefix = request.prefix
+        self.statuses = [
+            number for number, name in enumerate(STATUSES) if request.status in (name, "any")
+        ]
+        self._request = request
+        self._family = family
+
+    def matches(self, context_id: str, meta: ContextMeta) -> bool:
+        """Whether the list has this context."""
+        if meta.status not in self.statuses or not context_id.startswith(self.prefix):
+            return False
+        lineage, family, source_id = meta.lineage, self._family, self._request.forked_from
+        if source_id is not None and (lineage is None or lineage.source_id != source_id):
+            return False
+        if family is not None and (
+            lineage is None
+            or lineage.root_id != family.root_id
+            or (family.mark is not None and family.mark not in lineage.ancestors)
+        ):
+            return False
+        wanted = self._request.metadata
+        present = msgspec.json.decode(meta.metadata) if wanted else {}
+        return all(name in present and _equals(present[name], wanted[name]) for name in wanted)
+
+    def searches(self) -> list[Search]:
+        """What to look up. The caller also compares `statuses` and `prefix`."""
+        request, family = self._request, self._family
+        common = [] if request.forked_from is None else [terms.source_term(request.forked_from)]
+        if family is not None:
+            common.append(terms.root_term(family.root_id))
+        is_exact = family is None or family.mark is None
+        if not request.metadata:
+            return [Search(tuple(common), is_exact)]
+        fields: list[int] = []
+        spellings: list[list[int]] = [[]]
+        for name, text in request.metadata.items():
+            if (number := terms.number_text(text)) == text:
+                fields.append(terms.field_term(name, text))
+            else:  # "1.0" finds that text, and the number 1, but not the text "1"
+                spellings = [[terms.field_term(name, each)] for each in (text, number)]
+                is_exact = False
+        narrow = [Search((*spelling, *fields, *common), is_exact) for spelling in spellings]
+        return [*narrow, Search((terms.WIDE, *common), False)]
+
+
+def family_of(context_id: str, meta: ContextMeta) -> Family:
+    """The forks that descend from this context."""
+    root_id = context_id if meta.lineage is None else meta.lineage.root_id
+    return Family(root_id, ancestor_mark(context_id, meta.created_at_ms))
+
+
+def position(order: ListOrder, context_id: str, meta: ContextMeta | ContextView) -> Position:
+    """Where a context is in a list with this order."""
+    if order == "id":
+        return 0, context_id
+    return -(meta.updated_at_ms if order == "-updated_at" else meta.last_message_at_ms), context_id
+
+
+def _equals(value: Any, text: str) -> bool:
+    """Compare a JSON value with the text of a query: numbers by value, other scalars by text."""
+    is_number = isinstance(value, int | float) and not isinstance(value, bool)
+    return terms.scalar_text(value) == (terms.number_text(text) if is_number else text)

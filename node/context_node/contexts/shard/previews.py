@@ -1,0 +1,52 @@
+"""The preview of a context: the start of its first question, as a name for a chat without a title.
+
+Invariant: the preview has text of message `preview_seq` only. So erasing that message removes it.
+"""
+
+import re
+from typing import Any, Final
+
+import msgspec
+
+from context_node.contexts.shard.context import ContextMeta
+
+PREVIEW_CHARS_MAX: Final = 100
+
+_READ_CHARS_MAX: Final = 4_096
+"""How much of a text is looked at."""
+
+_BLANKS: Final = re.compile(r"[\s\x00-\x1f\x7f-\x9f]+")
+
+
+class _Part(msgspec.Struct):
+    type: Any = None
+    text: Any = None
+
+
+class _Message(msgspec.Struct):
+    parts: list[_Part] = []
+
+
+_messages = msgspec.json.Decoder(_Message)
+
+
+def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
+    """Take the preview from this user message, unless an earlier one has given it. A message
+    without text gives none."""
+    if meta.preview_seq not in (0, seq):
+        return
+    texts = (
+        part.text[:_READ_CHARS_MAX]
+        for part in _messages.decode(body).parts
+        if part.type == "text" and isinstance(part.text, str)
+    )
+    text = _BLANKS.sub(" ", " ".join(texts)[:_READ_CHARS_MAX]).strip()
+    if len(text) > PREVIEW_CHARS_MAX:
+        text = text[: PREVIEW_CHARS_MAX - 1].rstrip() + "…"
+    meta.preview, meta.preview_seq = text, seq if text else 0
+
+
+def forget(meta: ContextMeta, seq: int) -> None:
+    """Remove the preview if message `seq` gave it. The next question gives a new one."""
+    if meta.preview_seq == seq:
+        meta.preview, meta.preview_seq = "", 0

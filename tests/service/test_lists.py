@@ -1,0 +1,252 @@
+"""Lists of contexts: filters, the order by last message, previews and forks."""
+
+import asyncio
+import random
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from context_node.contexts.api.errors import ApiError, TooLarge
+from context_node.contexts.api.requests import (
+    Append,
+    Compact,
+    Fork,
+    NewMessage,
+    PatchMetadata,
+    PutContext,
+)
+from context_node.contexts.api.views import ContextView
+from context_node.contexts.shard.index_terms import FIELDS_MAX
+from context_node.service.service import Service
+from support.nodes.running_nodes import BY_HAND, append, life, list_ids, message, run
+
+WIDE = {f"field{number}": number for number in range(FIELDS_MAX)}
+PREFIXES = ["", "a", "a:", "a:b", "a:b:", "a-", "a-1.", "b:"]
+
+
+async def fork(service: Service, source_id: str, **request: Any) -> str:
+    fork_id = service.new_fork_id(source_id, Fork(**request), "owner", source_id[:2])
+    return (await service.fork_context(source_id, Fork(**request), fork_id)).id
+
+
+def sidebar(service: Service, **request: Any) -> Any:
+    return list_ids(service, order="-last_message_at", **request)
+
+
+async def change(service: Service, rng: random.Random, ids: list[str]) -> None:
+    """One random write."""
+    context_id, kind = rng.choice(ids), rng.random()
+    patch = {"user": rng.choice([1, "1", 2, None]), "kind": rng.choice(["x", "y"])}
+    with suppress(ApiError):
+        if kind < 0.4:
+            await append(service, context_id)
+        elif kind < 0.7:
+            await service.patch_metadata(context_id, PatchMetadata(patch))
+        elif kind < 0.78:
+            await service.put_context(context_id, PutContext(metadata=WIDE | patch))
+        elif kind < 0.86:
+            ids.append(await fork(service, context_id))
+        elif kind < 0.93:
+            await service.delete_context(context_id)
+        else:
+            await service.purge_context(context_id)
+
+
+def model_list(views: list[ContextView], asked: dict[str, Any]) -> list[str]:
+    times = {
+        "id": lambda _view: 0,
+        "-updated_at": lambda view: -view.updated_at_ms,
+        "-last_message_at": lambda view: -view.last_message_at_ms,
+    }
+    return [
+        view.id
+        for view in sorted(views, key=lambda view: (times[asked["order"]](view), view.id))
+        if view.id.startswith(asked["prefix"])
+        and asked["status"] in ("any", view.status)
+        and asked["forked_from"] in (None, view.forked_from and view.forked_from[0])
+        and all(str(view.metadata.get(name)) == text for name, text in asked["metadata"].items())
+    ]
+
+
+def test_h5_lists_equal_a_model_among_writes_flushes_and_kills(tmp_path: Path) -> None:
+    async def check() -> None:
+        rng = random.Random(0)
+        node = await life(tmp_path, shards=2, maintenance=BY_HAND).start()
+        ids = [f"{prefix}{number}" for prefix in PREFIXES for number in range(3)]
+        listed = 0
+        for step in range(40):
+            for _ in range(6):
+                await change(node.service, rng, ids)
+            if step % 15 == 14:
+                await node.restart(hard=True)
+            elif rng.random() < 0.4:
+                await node.flush_all()
+                node.forget_all()
+            views = []
+            for context_id in ids:
+                with suppress(ApiError):
+                    views.append(await node.service.get_context(context_id))
+            sources = [view.forked_from[0] for view in views if view.forked_from]
+            stored = [replica.stored_index for replica in node.replicas]
+            for _ in range(12):
+                asked = {
+                    "order": rng.choice(["id", "-updated_at", *["-last_message_at"] * 2]),
+                    "prefix": rng.choice(["", rng.choice(PREFIXES)]),
+                    "status": rng.choice(["active", "any", "any", "tombstoned"]),
+                    "metadata": dict(rng.sample([("user", "1"), ("kind", "x")], rng.randint(0, 2))),
+                    "forked_from": rng.choice(sources) if sources and rng.random() < 0.2 else None,
+                }
+                found = await list_ids(node.service, rng.choice([1, 3, 50]), **asked)
+                assert found == model_list(views, asked), asked
+                listed += len(found)
+            assert [replica.stored_index for replica in node.replicas] == stored
+        assert listed > 500
+        await node.stop()
+
+    run(check())
+
+
+MATCHES = [
+    ("text", "text", True),
+    ("text", "Text", False),
+    ("", "", True),
+    (1, "1", True),
+    (1, "1.0", True),
+    (1.0, "1", True),
+    (1.5, "1.5", True),
+    (1.5, "15e-1", True),
+    (1, "2", False),
+    ("1", "1", True),
+    ("1", "1.0", False),
+    ("1.0", "1", False),
+    ("1.0", "1.0", True),
+    ("12e999", "12e999", True),
+    (True, "true", True),
+    (True, "1", False),
+    (False, "false", True),
+    (False, "0", False),
+    (None, "null", True),
+    ("null", "null", True),
+    ({"a": 1}, '{"a":1}', False),
+    ([1], "[1]", False),
+    (1 << 60, str(1 << 60), True),
+    (1 << 60, str((1 << 60) + 1), False),
+    (1, "9" * 5000, False),
+    (1, "[" * 300, False),
+    ("ünï ' \" \\", "ünï ' \" \\", True),
+]
+
+
+def test_metadata_is_compared_by_the_text_of_a_scalar(tmp_path: Path) -> None:
+    async def check() -> None:
+        node = await life(tmp_path, shards=1, maintenance=BY_HAND).start()
+        names = [f'k"e.y\\${number}' for number in range(len(MATCHES))]
+        metadata = {name: value for name, (value, _, _) in zip(names, MATCHES, strict=True)}
+        await node.service.put_context("wide", PutContext(metadata=WIDE | metadata))
+        await node.service.put_context("narrow", PutContext(metadata=metadata))
+        for _ in ("pending", "stored"):
+            for name, (value, asked, matches) in zip(names, MATCHES, strict=True):
+                found = await sidebar(node.service, metadata={name: asked})
+                assert found == (["narrow", "wide"] if matches else []), (value, asked)
+                assert await sidebar(node.service, metadata={name: asked, "missing": "null"}) == []
+            await node.flush_all()
+        await node.stop()
+
+    run(check())
+
+
+def test_only_a_message_moves_a_chat(tmp_path: Path) -> None:
+    async def check() -> None:
+        node = await life(tmp_path).start()
+        service = node.service
+        await append(service, "old", "one", "two", "three")
+        await append(service, "new")
+        await service.put_context("empty", PutContext())
+        before = (await service.get_context("old")).last_message_at_ms
+
+        await service.patch_metadata("old", PatchMetadata({"title": "Renamed"}))
+        await service.put_context("old", PutContext(token_budget=500))
+        await service.pin("old", 3, True)
+        await service.compact("old", Compact([message("Summary")], covers=(1, 2)))
+
+        assert await sidebar(service) == ["empty", "new", "old"]
+        assert (await service.get_context("old")).last_message_at_ms == before
+        await append(service, "old")
+        assert await sidebar(service) == ["old", "empty", "new"]
+        await node.stop()
+
+    run(check())
+
+
+def test_default_metadata_fills_only_missing_fields(tmp_path: Path) -> None:
+    async def check() -> None:
+        node = await life(tmp_path).start()
+        service = node.service
+        opened = PutContext(default_metadata={"user": "42", "title": "New chat"})
+        assert (await service.put_context("chat", opened)).view.metadata["title"] == "New chat"
+
+        later = PutContext(default_metadata={"title": "New chat", "app": "shop"})
+        await asyncio.gather(
+            service.patch_metadata("chat", PatchMetadata({"title": "Lisbon"})),
+            service.put_context("chat", later),
+        )
+
+        view = await service.get_context("chat")
+        assert view.metadata == {"user": "42", "title": "Lisbon", "app": "shop"}
+        assert (await service.put_context("chat", opened)).view == view
+        with pytest.raises(TooLarge):
+            await service.put_context("chat", PutContext(default_metadata={"a": "x" * 16_370}))
+        await node.stop()
+
+    run(check())
+
+
+def test_the_preview_is_the_start_of_the_first_question_with_text(tmp_path: Path) -> None:
+    async def check() -> None:
+        node = await life(tmp_path).start()
+        service = node.service
+
+        async def preview_after(new: NewMessage) -> str:
+            await service.append("chat", Append([new], create=True))
+            return (await service.get_context("chat")).preview
+
+        assert await preview_after(message("Be brief.", "system")) == ""
+        assert await preview_after(NewMessage("user", [{"type": "data", "text": 7}])) == ""
+        assert await preview_after(message(" Where\n\tis\0", id="q", open=True)) == "Where is"
+        grown = await preview_after(message("Where is " + "my order " * 900, id="q"))
+        assert grown == ("Where is " + "my order " * 10).strip() + "…"
+        assert await preview_after(message("And the bill?")) == grown
+        forks = [await service.get_context(await fork(service, "chat", seq=n)) for n in (2, 3)]
+        assert [view.preview for view in forks] == ["", grown]
+        await node.stop()
+
+    run(check())
+
+
+def test_descendants_are_found_across_a_purged_fork(tmp_path: Path) -> None:
+    async def check() -> None:
+        node = await life(tmp_path, maintenance=BY_HAND).start()
+        service = node.service
+        await append(service, "root", "one", "two")
+        child, other = await fork(service, "root", seq=1), await fork(service, "root")
+        middle = await fork(service, child)
+        leaf = await fork(service, middle, metadata={"user": "someone else"})
+        await service.purge_context(middle)
+
+        for _ in ("pending", "stored"):
+            assert (await service.get_context(child)).forked_from == ("root", 1)
+            assert await sidebar(service, forked_from="root") == [other, child]
+            assert await sidebar(service, forked_from=middle) == [leaf]
+            assert await sidebar(service, descends_from="root") == [leaf, other, child]
+            assert await sidebar(service, descends_from=child) == [leaf]
+            assert await sidebar(service, descends_from=other) == []
+            await node.flush_all()
+        await service.purge_context("root")
+        assert await sidebar(service, descends_from="root") == [leaf, other, child]
+        await append(service, "root", "Another chat with the same id")
+        assert await sidebar(service, descends_from="root") == []
+        await node.stop()
+
+    run(check())
