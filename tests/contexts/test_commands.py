@@ -34,6 +34,7 @@ from context_node.contexts.shard.commands import (
     GrowMessage,
     KeepMessages,
     KeyUse,
+    NewHead,
     NoteArchived,
     PatchMetadataCommand,
     PinMessage,
@@ -51,6 +52,7 @@ from context_node.contexts.shard.commands import (
     RewriteWindow,
     Rules,
     StoredMessage,
+    SwitchBranch,
     Tombstone,
     UseArchive,
     decode_command,
@@ -73,13 +75,20 @@ RECORD = PolicyRecord("p", 3, "last_n", b"{}", 5, 0.5, 0.25, "o200k_base", True,
 
 GOLDEN: list[tuple[Command, str]] = [
     (
+        SwitchBranch(
+            "c", 1, RULES, NewHead(2, 3, 4, [], (StoredMessage(1, b"a", b"b"),), 5, 6), 7, 8, KEY
+        ),
+        "98a86272616e63682f31a1630194010203049702030490919401c40161c40162900506070892a16bc410"
+        "6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b",
+    ),
+    (
         AppendMessages(
             "c", 1, RULES, (PREPARED,), True, 2, 3, Defaults(4, 0.5, 0.25, "t", "p"), KEY
         ),
-        "9ba8617070656e642f31a163019401020304919ba475736572c40d22726f6c65223a2275736572220991"
+        "9ca8617070656e642f31a163019401020304919ba475736572c40d22726f6c65223a2275736572220991"
         "9b00a47465787405a0a0c2c200c20090c41064646464646464646464646464646464a16dc308c390c0c3"
         "02039804cb3fe0000000000000cb3fd0000000000000a174a170a0a00092a16bc4106b6b6b6b6b6b6b6b"
-        "6b6b6b6b6b6b6b6b90",
+        "6b6b6b6b6b6b6b6b90c0",
     ),
     (
         PutConfig(
@@ -146,8 +155,8 @@ GOLDEN: list[tuple[Command, str]] = [
     (
         RebuildWindow("c", 1, RULES, (StoredMessage(1, b"b", b"i"),), 2, 3, KEY),
         (
-            "98a972656275696c642f31a163019401020304919401c40162c4016990020392a16bc4106b6b6b"
-            "6b6b6b6b6b6b6b6b6b6b6b6b6b"
+            "99a972656275696c642f31a163019401020304919401c40162c4016990020392a16bc4106b6b6b6b6b6b"
+            "6b6b6b6b6b6b6b6b6b6b00"
         ),
     ),
     (
@@ -186,8 +195,8 @@ GOLDEN: list[tuple[Command, str]] = [
             (StoredMessage(1, b"b", b"i"),),
             KEY,
         ),
-        "9da6666f726b2f31a163019401020304a1730203c4027b7d049193000103919401c40162c401699092a1"
-        "6bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b00",
+        "9fa6666f726b2f31a163019401020304a1730203c4027b7d049193000103919401c40162c401699092a1"
+        "6bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b0000c0",
     ),
     (
         KeepMessages("c", 1, RULES, 2, (StoredMessage(1, b"b", b"i"),)),

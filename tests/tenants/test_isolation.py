@@ -36,6 +36,7 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
     "deleteContext": [(CHAT, None), (CHAT + "?purge=true", None)],
     "patchMetadata": [(CHAT + "/metadata", {"metadata": {"title": None}})],
     "createContext": [("/v1/contexts", {"policy": {"ref": "<policy>"}})],
+    "switchBranch": [(CHAT + "/branch", {"before": 1})],
     "forkContext": [
         (CHAT + "/fork", {}),
         (CHAT + "/fork", {"id": "<own-fork>"}),

@@ -13,6 +13,7 @@ from contextstore.core.background import Background
 from contextstore.core.contexts import (
     ContextCalls,
     Instructions,
+    MessageName,
     Tools,
     WindowRead,
     build_settings,
@@ -301,6 +302,8 @@ class Context:
         if_version: int | None = None,
         if_seq: int | None = None,
         key: str | None = None,
+        parent: MessageName | None = None,
+        replaces: MessageName | None = None,
     ) -> Appended:
         """Append messages, all or none (`POST /contexts/{id}/messages`).
 
@@ -314,8 +317,13 @@ class Context:
             if_version: The version that the window must have.
             if_seq: The last seq that the context must have; 0 for an empty one.
             key: An idempotency key. Calls with the same key take effect once.
+            parent: The seq or id of the message that they follow, 0 for none. By default they
+                continue the active branch. Their branch becomes the active one.
+            replaces: The seq or id of a message, such as the question that the user has edited.
+                They become an alternative to it. It stays in the history, on another branch.
 
         Raises:
+            NotFound: There is no message `parent` or `replaces`.
             Conflict: A condition fails, or an id or the key was used for other content.
             TooLarge: A message or the batch exceeds a limit of the server.
             TypeError: An argument is no message.
@@ -328,6 +336,8 @@ class Context:
                 if_version=if_version,
                 if_seq=if_seq,
                 key=key,
+                parent=parent,
+                replaces=replaces,
             )
         )
 
@@ -377,6 +387,8 @@ class Context:
         if_version: int | None = None,
         if_seq: int | None = None,
         key: str | None = None,
+        parent: MessageName | None = None,
+        replaces: MessageName | None = None,
     ) -> Window:
         """`append` and then `window`, in one request (`POST /contexts/{id}/messages`).
 
@@ -400,7 +412,36 @@ class Context:
                 if_version=if_version,
                 if_seq=if_seq,
                 key=key,
+                parent=parent,
+                replaces=replaces,
             )
+        )
+
+    def switch_branch(
+        self,
+        *,
+        head: MessageName | None = None,
+        before: MessageName | None = None,
+        through: MessageName | None = None,
+        if_seq: int | None = None,
+    ) -> ContextInfo:
+        """Make another branch the active one (`PUT /contexts/{id}/branch`). The window, pages,
+        streams and the next append follow it. Give one seq or message id.
+
+            chat.switch_branch(before=answer_seq)  # to ask the model again
+
+        Args:
+            head: The branch ends at this message.
+            before: It ends at the parent of this message.
+            through: It ends at the newest message under this one, such as one of `Page.siblings`.
+            if_seq: The last seq that the context must have.
+
+        Raises:
+            NotFound: There is no such context or message.
+            Conflict: The context does not have `if_seq`.
+        """
+        return self._store._run(
+            self._calls.switch_branch(head=head, before=before, through=through, if_seq=if_seq)
         )
 
     def report_usage(self, usage: Any, window: Window | None = None) -> None:
@@ -418,7 +459,14 @@ class Context:
         """
         self._store._run(self._calls.report_usage(usage, window))
 
-    def turn(self, question: Any, *, answer_s: float = 120.0) -> "Turn":
+    def turn(
+        self,
+        question: Any,
+        *,
+        answer_s: float = 120.0,
+        replaces: MessageName | None = None,
+        regenerate: str | None = None,
+    ) -> "Turn":
         """Begin a turn of a chat, or return to it. If another worker is answering, this waits for
         its answer. `Turn` shows the call.
 
@@ -427,12 +475,16 @@ class Context:
                 again, for instance by a browser that got no response.
             answer_s: Seconds that a worker may need from one message to the next. If it sends
                 nothing for that time, up to twice as long, this one takes over.
+            replaces: The seq or id of the question that this one edits. It needs a new id.
+            regenerate: Asks for a further answer to a stored question. It is an id for that answer,
+                which stays the same when the request is sent again.
 
         Raises:
             ValueError: The question has no id, or `answer_s` is not positive.
             Conflict: The id was used for another message.
         """
-        turn = Turn(self._store, TurnCalls(self._calls, question, answer_s), self._model)
+        calls = TurnCalls(self._calls, question, answer_s, replaces, regenerate)
+        turn = Turn(self._store, calls, self._model)
         try:
             self._store._run(turn._calls.begin())
         except BaseException as error:
@@ -441,9 +493,10 @@ class Context:
         return turn
 
     def history(
-        self, format: str = "parts", *, newest_first: bool = False
+        self, format: str = "parts", *, newest_first: bool = False, all_branches: bool = False
     ) -> Generator[dict[str, Any], None, None]:
-        """All messages, read page by page. A context that has not begun has none.
+        """The messages of the active branch, read page by page. A context that has not begun has
+        none.
 
             messages = [each for each in chat.history("openai")]
 
@@ -451,10 +504,18 @@ class Context:
             format: As in `window`. With `parts` a message has `seq`, `role`, `parts` and
                 `metadata`.
             newest_first: Begin at the end.
+            all_branches: All messages, in the order of their seq. With `parts`, those that do not
+                follow the one before them have `parent`.
         """
         before, after = None, None if newest_first else 0
         while True:
-            page = self.page(before_seq=before, after_seq=after, limit=PAGE, format=format)
+            page = self.page(
+                before_seq=before,
+                after_seq=after,
+                limit=PAGE,
+                all_branches=all_branches,
+                format=format,
+            )
             yield from reversed(page.messages) if newest_first else page.messages
             before, after = (page.previous, None) if newest_first else (None, page.next)
             if before is None and after is None:
@@ -466,6 +527,7 @@ class Context:
         before_seq: int | None = None,
         after_seq: int | None = None,
         limit: int = 50,
+        all_branches: bool = False,
         format: str = "parts",
     ) -> Page:
         """The newest messages, or those next to a seq (`GET /contexts/{id}/messages`). A context
@@ -479,9 +541,12 @@ class Context:
             before_seq: The newest messages before this one.
             after_seq: The oldest messages after this one; 0 is the beginning.
             limit: Maximum number of messages, 1 to 1,000.
+            all_branches: As in `history`.
             format: As in `history`.
         """
-        return self._store._run(self._calls.page(before_seq, after_seq, limit, format))
+        return self._store._run(
+            self._calls.page(before_seq, after_seq, limit, format, all_branches)
+        )
 
     def follow(
         self,
@@ -489,10 +554,11 @@ class Context:
         format: str = "parts",
         *,
         on_delta: Callable[[dict[str, Any]], object] | None = None,
+        on_branch: Callable[[dict[str, Any]], object] | None = None,
     ) -> Generator[dict[str, Any], None, None]:
         """The messages after a seq, and then each new one (`GET /contexts/{id}/stream`).
 
-            for message in chat.follow(after_seq=page.last_seq):
+            for message in chat.follow(after_seq=page.head_seq):
                 print(message["seq"], message["parts"])
 
         A message that has grown comes again, with its old `seq` and the next `revision`. Lost
@@ -503,9 +569,11 @@ class Context:
             format: As in `history`.
             on_delta: Gets each `delta` event, `{"seq", "revision", "changes"}`, before the grown
                 message comes. A message may also grow without one.
+            on_branch: Gets `{"head_seq", "keep_seq", "version"}` when another branch is active.
+                Drop your messages after `keep_seq`; those of the new branch follow.
         """
         follower = Follower(
-            self._store._shared.exchange, self._calls.path, after_seq, format, on_delta
+            self._store._shared.exchange, self._calls.path, after_seq, format, on_delta, on_branch
         )
         timeout = self._store._shared.stream_timeout
         while not follower.is_over:
@@ -601,13 +669,13 @@ class Context:
     def fork(
         self, seq: int | None = None, *, metadata: Mapping[str, Any] | None = None
     ) -> "Context":
-        """A new context that begins with the messages of this one (`POST /contexts/{id}/fork`): to
-        edit a question, or to try another answer. The history is not copied.
+        """A new context that begins with the messages of this one (`POST /contexts/{id}/fork`). The
+        history is not copied. To edit a question within this context, see `append`.
 
-            branch = chat.fork(seq=4)
+            copy = chat.fork(seq=4)
 
         Args:
-            seq: The last message of the fork; by default the newest.
+            seq: The last message of the fork, of any branch; by default that of the active one.
             metadata: Replaces that of this context in the fork.
 
         Raises:

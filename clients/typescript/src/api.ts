@@ -100,7 +100,7 @@ export interface components {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
             to_seq: number;
             /** @enum {string} */
-            state: "blank" | "cleared" | "evicted" | "here" | "partial" | "replaced" | "shortened" | "skipped" | "summarized" | "unknown";
+            state: "blank" | "cleared" | "evicted" | "here" | "other_branch" | "partial" | "replaced" | "shortened" | "skipped" | "summarized" | "unknown";
             /** @description Version of the window. */
             version?: number;
             reason?: string;
@@ -126,6 +126,8 @@ export interface components {
             window_version?: number;
             /** @description Number of its first parts that answer a window which has changed since. */
             overtaken?: number;
+            /** @description The seq of the message that this one follows, 0 for none. It is absent if that is the seq before its own. */
+            parent?: number;
             /** @description How an SDK wrote the message, where the parts do not tell it. */
             source?: Record<string, unknown>;
             /** @description How often an append replaced the message, if it did. */
@@ -276,6 +278,8 @@ export interface components {
             revision: number;
             incarnation: string;
             last_seq: number;
+            /** @description The last message of the active branch. */
+            head_seq: number;
             archived_seq: number;
             used_tokens: number;
             /**
@@ -414,6 +418,8 @@ export interface components {
             window_version?: number;
             /** @description Number of its first parts that answer a window which has changed since. */
             overtaken?: number;
+            /** @description The seq of the message that this one follows, 0 for none. It is absent if that is the seq before its own. */
+            parent?: number;
             /** @description How an SDK wrote the message, where the parts do not tell it. */
             source?: Record<string, unknown>;
             /** @description How often an append replaced the message, if it did. */
@@ -426,7 +432,7 @@ export interface components {
          * MessagesResponse
          * @description A page of messages. `last_seq` is the newest seq of the context. `previous` is the
          *         `before_seq` of the page with older messages, `next` the `after_seq` of the page with newer
-         *         ones; null if there are none.
+         *         ones; null if there are none. `head_seq` is the last message of the active branch.
          */
         MessagesResponse: {
             messages: components["schemas"]["Message"][];
@@ -435,6 +441,11 @@ export interface components {
             previous: number | null;
             /** @description Position in the history: 1, 2, 3, … without gaps. */
             next: number | null;
+            head_seq: number;
+            /** @description By seq, for the messages of the page that have alternatives: the seqs of all messages with the same parent, oldest first. */
+            siblings: {
+                [key: string]: number[];
+            };
         };
         /**
          * PolicyPreviewResponse

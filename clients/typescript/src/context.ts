@@ -17,7 +17,7 @@ import { follow, type FollowOptions } from "./following.js";
 import { encode, extractMessages, withBytes } from "./messages.js";
 import { differs, fingerprint, toApiFields, type Settings, warnOnce } from "./settings.js";
 import type { Shared } from "./shared.js";
-import { Turn } from "./turn.js";
+import { Turn, type TurnOptions } from "./turn.js";
 import {
   type Format,
   type Formatted,
@@ -42,6 +42,22 @@ export interface AppendOptions {
   key?: string;
   /** The size of the message in tokens, if you know it better. */
   tokenCount?: number;
+  /** The seq or id of the message that they follow, 0 for none. Their branch becomes active. */
+  parent?: number | string;
+  /** The seq or id of a message, such as an edited question. They become an alternative to it. */
+  replaces?: number | string;
+}
+
+/** A branch, by one seq or message id. */
+export interface BranchOptions {
+  /** It ends at this message. */
+  head?: number | string;
+  /** It ends at the parent of this message. */
+  before?: number | string;
+  /** It ends at the newest message under this one, such as one of a page's `siblings`. */
+  through?: number | string;
+  /** The last seq that the context must have. Throws `Conflict` if it has another one. */
+  ifSeq?: number;
 }
 
 /** Those of `append`, and those that say which window follows. */
@@ -67,6 +83,8 @@ export interface PageOptions<F extends Format = "parts"> {
   afterSeq?: number;
   /** Maximum number of messages, 1 to 1,000; by default 50. */
   limit?: number;
+  /** `all` gives the messages of all branches, in the order of their seq. */
+  branch?: "active" | "all";
   /** By default `parts`: a message has `seq`, `role`, `parts` and `metadata`. */
   format?: F;
 }
@@ -167,7 +185,8 @@ export class Context {
     asked?: object,
   ): Promise<AppendResponse> {
     const found = extractMessages(messages);
-    const { window, format, ifVersion, ifSeq, key = newKey(), tokenCount, ...others } = options;
+    const { window, format, ifVersion, ifSeq, key = newKey(), tokenCount, ...rest } = options;
+    const { parent, replaces, ...others } = rest;
     for (const name in others) {
       throw new TypeError(`append has no option ${name}. Several messages are a list: [one, two].`);
     }
@@ -184,6 +203,8 @@ export class Context {
         if_version: ifVersion,
         if_seq: ifSeq,
         window: asked,
+        parent,
+        replaces,
       },
       key,
     });
@@ -290,6 +311,20 @@ export class Context {
   }
 
   /**
+   * Make another branch the active one (`PUT /contexts/{id}/branch`). The window, pages, streams
+   * and the next append follow it.
+   *
+   *     await chat.switchBranch({ before: answerSeq }); // to ask the model again
+   *
+   * @throws `NotFound` if there is no such context or message.
+   */
+  async switchBranch({ ifSeq, ...choice }: BranchOptions): Promise<ContextResponse> {
+    await this.configure();
+    const body = { ...choice, if_seq: ifSeq };
+    return this.shared.withoutPrefix(read(await this.write("PUT", "/branch", body)));
+  }
+
+  /**
    * Correct the token counts by those of the provider (`POST /contexts/{id}/usage`). That helps
    * where the model's tokenizer is not public.
    *
@@ -311,27 +346,29 @@ export class Context {
    *   again, for instance by a browser that got no response.
    * @param options - `answerMs` (120,000) is the time that a worker may need from one message to
    *   the next. If it sends nothing for that time, up to twice as long, this one takes over.
+   *   `replaces` is the seq or id of the question that this one edits. `regenerate` asks for a
+   *   further answer to a stored question: an id for it, the same when the request is sent again.
    * @throws `TypeError` if the question has no id, or `answerMs` is not positive.
    * @throws `Conflict` if the id was used for another message.
    */
-  turn(question: object, { answerMs = 120_000 } = {}): Promise<Turn> {
-    return new Turn(this, this.shared.exchange.runtime.sleep, answerMs).begin(question);
+  turn(question: object, { answerMs = 120_000, ...options }: TurnOptions = {}): Promise<Turn> {
+    return new Turn(this, this.shared.exchange.runtime.sleep, answerMs).begin(question, options);
   }
 
   /**
-   * All messages, read page by page. A context that has not begun has none.
+   * The messages of the active branch, read page by page. A context that has not begun has none.
    *
    *     for await (const message of chat.history({ format: "openai" })) console.log(message);
    *
-   * @param options - `format` is as in `page`. `newestFirst` begins at the end.
+   * @param options - `format` and `branch` are as in `page`. `newestFirst` begins at the end.
    */
   async *history<F extends Format = "parts">(
-    options: { format?: F; newestFirst?: boolean } = {},
+    options: { format?: F; newestFirst?: boolean; branch?: "active" | "all" } = {},
   ): AsyncGenerator<Formatted<F>, void, undefined> {
-    const { format, newestFirst } = options;
+    const { format, newestFirst, branch } = options;
     let cursor: PageOptions = newestFirst ? {} : { afterSeq: 0 };
     for (;;) {
-      const page = await this.page<F>({ ...cursor, limit: PAGE, format });
+      const page = await this.page<F>({ ...cursor, limit: PAGE, branch, format });
       yield* newestFirst ? page.messages.reverse() : page.messages;
       const next = newestFirst ? page.previous : page.next;
       if (next === null) return;
@@ -347,21 +384,28 @@ export class Context {
    *     const older = page.previous && (await chat.page({ beforeSeq: page.previous, limit: 20 }));
    */
   async page<F extends Format = "parts">(options: PageOptions<F> = {}): Promise<Page<F>> {
-    const { beforeSeq, afterSeq, limit = 50, format } = options;
+    const { beforeSeq, afterSeq, limit = 50, branch, format } = options;
     const path = beforeSeq === undefined && afterSeq === undefined ? "/tail" : "/messages";
-    const query = { before_seq: beforeSeq, after_seq: afterSeq, limit, format };
+    const query = { before_seq: beforeSeq, after_seq: afterSeq, limit, branch, format };
     try {
       return toPage(withBytes(read(await this.send("GET", path, { query })), format));
     } catch (error) {
       if (!isMissing(error)) throw error;
-      return toPage({ messages: [], last_seq: 0, previous: null, next: null });
+      return toPage({
+        messages: [],
+        last_seq: 0,
+        previous: null,
+        next: null,
+        head_seq: 0,
+        siblings: {},
+      });
     }
   }
 
   /**
    * The messages after a seq, and then each new one (`GET /contexts/{id}/stream`).
    *
-   *     for await (const message of chat.follow({ afterSeq: page.last_seq })) console.log(message);
+   *     for await (const message of chat.follow({ afterSeq: page.head_seq })) console.log(message);
    *
    * A message that has grown comes again, with its old `seq` and the next `revision`. Lost
    * connections are opened again. The stream ends by `signal`, or if the context is purged.
@@ -429,12 +473,12 @@ export class Context {
   }
 
   /**
-   * A new context that begins with the messages of this one (`POST /contexts/{id}/fork`): to edit a
-   * question, or to try another answer. The history is not copied.
+   * A new context that begins with the messages of this one (`POST /contexts/{id}/fork`). The
+   * history is not copied. To edit a question within this context, see `AppendOptions`.
    *
-   *     const branch = await chat.fork({ seq: 4 });
+   *     const copy = await chat.fork({ seq: 4 });
    *
-   * @param options - `seq` is the last message of the fork, by default the newest. `metadata`
+   * @param options - `seq` is the last message of the fork, by default the head. `metadata`
    *   replaces that of this context in the fork.
    * @throws `NotFound` if the context has not begun.
    */

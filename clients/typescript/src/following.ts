@@ -18,6 +18,8 @@ export interface FollowOptions<F extends Format = "parts"> {
   signal?: AbortSignal;
   /** Gets each delta before the grown message comes. A message may also grow without one. */
   onDelta?: (delta: Delta) => void;
+  /** Another branch is active: drop your messages after `keep_seq`. Those of that branch follow. */
+  onBranch?: (event: { head_seq: number; keep_seq: number; version: number }) => void;
 }
 
 /**
@@ -28,7 +30,7 @@ export async function* follow<F extends Format>(
   exchange: Exchange,
   path: string,
   ticket: (() => Promise<string>) | undefined,
-  { afterSeq: seq = 0, format, signal, onDelta }: FollowOptions<F>,
+  { afterSeq: seq = 0, format, signal, onDelta, onBranch }: FollowOptions<F>,
 ): AsyncGenerator<Formatted<F>, void, undefined> {
   let revision = 0;
   let newest: any;
@@ -91,9 +93,18 @@ export async function* follow<F extends Format>(
             const message = structuredClone(newest); // The app may change what it gets.
             if (format && format !== "parts") yield* withBytes(message, format).messages;
             else yield message;
+          } else if (event === "branch") {
+            const data = JSON.parse(text);
+            seq = data.keep_seq;
+            revision = Infinity;
+            try {
+              onBranch?.(data);
+            } catch (error) {
+              throw new Fatal(error as Error);
+            }
           } else if (event === "context" && seq < 0) {
             // A sealed message never grows again.
-            ({ last_seq: seq, open_revision: revision } = JSON.parse(text));
+            ({ head_seq: seq, open_revision: revision } = JSON.parse(text));
             revision ??= Infinity;
           } else if (event === "gap") {
             break reading; // The server has skipped messages. A new connection brings them.

@@ -20,12 +20,19 @@ export type {
   PolicyPreviewResponse,
   VersionResponse,
 } from "./api.js";
-export type { Context, AppendOptions, CompactOptions, Page, StepOptions } from "./context.js";
+export type {
+  Context,
+  AppendOptions,
+  BranchOptions,
+  CompactOptions,
+  Page,
+  StepOptions,
+} from "./context.js";
 export type { Change, Delta } from "./deltas.js";
 export * from "./errors.js";
 export type * from "./policies.js";
 export type { Settings } from "./settings.js";
 export { createClient, type ListOptions, Store, type StoreOptions } from "./store.js";
 export type { Tools } from "./tools.js";
-export type { Turn } from "./turn.js";
+export type { Turn, TurnOptions } from "./turn.js";
 export type { Format, Window } from "./window.js";

@@ -2,7 +2,7 @@
  * One turn of a chat, safe to repeat: its question is stored once and answered once.
  *
  * The messages of a turn have the question's id in their metadata, as other questions may come in
- * between.
+ * between. A regenerated answer is a turn of its own, with a name that the app gives it.
  *
  * A worker that answers a question claims it with an idempotency key, which only one worker can
  * use. Time is cut into slots of `answerMs`, counted from the turn's newest message on. To take a
@@ -23,6 +23,13 @@ const PAGE = 200;
 /** The field of a message's metadata with the id of the question that it answers. */
 const MARK = "turn";
 
+/** See `Context.turn`. */
+export interface TurnOptions {
+  answerMs?: number;
+  replaces?: number | string;
+  regenerate?: string;
+}
+
 export interface TurnAppendOptions {
   /** The window that the model answered. Claude's thinking is only valid together with it. */
   window?: { version: number };
@@ -33,7 +40,8 @@ export type TurnStepOptions = TurnAppendOptions &
 
 /** The calls that a turn makes on its context. */
 interface ContextCalls {
-  append(messages: object, options?: TurnAppendOptions & { key: string }): Promise<{ seq: number }>;
+  append(messages: object, options?: object): Promise<{ seq: number }>;
+  switchBranch(options: { head: number }): Promise<unknown>;
   step<F extends Format>(
     format: F,
     messages: object,
@@ -74,6 +82,8 @@ export class Turn {
   private readSeq = 0;
   /** The time since the newest message of the turn, by the server's clock. */
   private ageMs = 0;
+  /** Whether the active branch may not be the one on which the turn goes on. */
+  private mustSwitch = false;
 
   /** @internal */
   constructor(
@@ -85,19 +95,24 @@ export class Turn {
   }
 
   /** @internal Store the question, and wait while another worker answers it. */
-  async begin(given: unknown): Promise<this> {
+  async begin(given: unknown, { replaces, regenerate }: TurnOptions = {}): Promise<this> {
     const [question, ...others] = extractMessages(given);
     this.id = question!.id;
     if (typeof this.id !== "string" || !this.id || others.length) {
       throw new TypeError("The question needs an id, the same one when it is sent again.");
     }
+    this.mustSwitch = regenerate !== undefined;
+    if (this.mustSwitch) this.id += ` ${regenerate}`;
     const hash = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(this.id));
     this.name = `turn-${toHex(new Uint8Array(hash, 0, 12))}`;
-    this.readSeq = (await this.context.append(question!)).seq - 1;
+    this.readSeq = (await this.context.append(question!, { replaces })).seq - 1;
     await this.poll();
     while (this.answer === undefined && !(await this.isClaimed())) {
       await this.sleep(POLL_INTERVAL_MS);
       await this.poll();
+    }
+    if (this.answer === undefined && this.mustSwitch) {
+      await this.context.switchBranch({ head: this.newest.seq });
     }
     return this;
   }
@@ -212,12 +227,15 @@ export class Turn {
   /** Read the messages since the last poll. */
   private async poll(): Promise<void> {
     for (;;) {
-      const query = { after_seq: this.readSeq, limit: PAGE };
+      const query = { after_seq: this.readSeq, limit: PAGE, branch: "all" };
       const response = await this.context.send("GET", "/messages", { query });
-      const { messages, next } = read<MessagesResponse>(response);
+      const { messages, next, head_seq, last_seq } = read<MessagesResponse>(response);
       const own = messages.filter((each) => each.metadata[MARK] === this.id);
       this.newest = own.at(-1) ?? this.newest ?? messages[0];
       this.readSeq = messages.at(-1)?.seq ?? this.readSeq;
+      this.mustSwitch ||=
+        head_seq < last_seq ||
+        messages.some((each) => each.seq > this.newest.seq && "parent" in each);
       this.messages.push(...own);
       this.answer = answerIn(this.messages);
       if (next === null || (this.answer !== undefined && !own.length)) {

@@ -9,6 +9,7 @@ from context_node.contexts.api.backup_parts import ClusterRestore
 from context_node.health.cluster_view import ClusterView, SelfView, ShardComparison
 from context_node.http.handlers import (
     backups,
+    branches,
     cluster,
     compactions,
     contexts,
@@ -115,6 +116,15 @@ def context_routes() -> tuple[Route, ...]:
             description="The fork has the settings of this context, and its window of that time.",
             handler=contexts.fork, body=bodies.ForkBody,
             responses={201: responses.ContextResponse}, errors=WRITE_ERRORS,
+        ),
+        Route(
+            method="PUT", path=CONTEXT + "/branch", name="switchBranch", tag="Contexts",
+            scope=Scope.WRITE, is_write=True, is_keyed=True, confinement=PATH,
+            summary="Make another branch of the history the active one",
+            description="The window becomes the one that this branch last had. Pages, streams and "
+            "the next append follow the branch.",
+            handler=branches.switch, body=bodies.BranchBody,
+            responses={200: responses.ContextResponse}, errors=WRITE_ERRORS,
         ),
         Route(
             method="POST", path=CONTEXT + "/restore", name="restoreContext", tag="Contexts",

@@ -21,10 +21,14 @@ from context_node.contexts.window.parts import encode_json
 from context_node.replication.replica import Replica
 from context_node.replication.shards import shard_for
 from context_node.service.contexts import find_context, find_view
-from context_node.service.history import has_grown, hot_rows
+from context_node.service.history import HistoryReader, has_grown, hot_rows
 from context_node.service.operations import Operations
 from context_node.service.routing import On, write
-from context_node.service.windows.past_windows import read_window_at_message
+from context_node.service.windows.past_windows import (
+    read_prompt_seq,
+    read_version_at_message,
+    read_window_at_message,
+)
 from context_node.service.writes import derived_id, random_id
 
 FORK_TRIES = 5
@@ -82,7 +86,9 @@ class Forks(Operations):
         replica, source = await find_context(self._shards, source_id)
         check_whole(source)
         meta = source.meta
-        seq = meta.sealed_seq if request.seq is None else request.seq
+        seq = request.seq
+        if seq is None:
+            seq = meta.tree.parent(meta.open_seq) if meta.open_seq else meta.head_seq
         await self._keep(replica, source, min(seq, meta.trimmed_seq))
         content = encode_json([source_id, request.seq, request.metadata])
         command = ForkContext(
@@ -98,11 +104,8 @@ class Forks(Operations):
         )
         if seq < meta.last_seq:
             size = await self._bytes_before(replica, source, seq + 1)
-            version = unchanged_version(replica, source, seq)
-            command = replace(command, version=version, history_bytes=size)
-            if version is None:
-                past = await read_window_at_message(self._histories, replica, source, seq)
-                command = replace(command, version=past[0], extents=past[1], messages=past[2])
+            command = replace(command, history_bytes=size)
+        command = await with_window(self._histories, replica, source, command)
         _check_depth(source, seq, meta.version if command.version is None else command.version)
         accepted(await replica.propose(command))
         return find_view(replica, fork_id)
@@ -147,6 +150,29 @@ class Forks(Operations):
             source = present
 
 
+async def with_window(
+    histories: HistoryReader, replica: Replica, source: Context, command: ForkContext
+) -> ForkContext:
+    """The command with the fork's window, unless the source's present one begins with that."""
+    meta, seq = source.meta, command.seq
+    if seq > meta.last_seq or seq == meta.last_seq == meta.head_seq:
+        return command
+    version = meta.version
+    if seq < meta.last_seq:
+        if (unchanged := _unchanged_version(replica, source, seq)) is not None:
+            return replace(command, version=unchanged)
+        version = await read_version_at_message(histories, replica, source, seq)
+    window = await read_window_at_message(histories, replica, source, seq)
+    return replace(
+        command,
+        version=version,
+        extents=window.extents,
+        messages=window.messages,
+        prompt_seq=await read_prompt_seq(histories, replica, source, seq),
+        base_version=min(version, window.base_version),
+    )
+
+
 def _check_depth(source: Context, seq: int, version: int) -> None:
     earlier = sum(
         each.last_seq < seq or each.last_version < version for each in source.meta.sources
@@ -159,10 +185,10 @@ def _check_depth(source: Context, seq: int, version: int) -> None:
         )
 
 
-def unchanged_version(replica: Replica, source: Context, seq: int) -> int | None:
+def _unchanged_version(replica: Replica, source: Context, seq: int) -> int | None:
     """The newest version without a message after `seq`, if the window has only grown since. None if
     it was rewritten, or if that is not sure because the next message has grown."""
-    if seq <= source.cold_seq:
+    if seq <= source.cold_seq or seq not in source.meta.branch:
         return None
     row, after = hot_rows(replica, source, seq, seq + 1)
     if has_grown(after.body):

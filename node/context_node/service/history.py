@@ -5,7 +5,7 @@ Trimmed messages are always read from the archive, also if the window still hold
 boundary is a single seq. A read that needs no trimmed message never waits for the archive.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Protocol
 
@@ -14,8 +14,10 @@ import msgspec
 from context_node.admission.scheduler import next_slice
 from context_node.contexts.api.errors import ArchiveUnavailable, Unavailable
 from context_node.contexts.apply.evicted_units import UNIT_REACH, find_unit, newest_callers
+from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import FoundCall, StoredMessage
 from context_node.contexts.shard.context import BodyRow, Context
+from context_node.contexts.window.ranges import Range
 from context_node.replication.replica import Replica
 
 ROWS_PER_READ = 100
@@ -143,30 +145,63 @@ class HistoryReader:
             first = cold[-1].seq + 1
         return found
 
+    async def read_ranges(
+        self,
+        replica: Replica,
+        context: Context,
+        ranges: Sequence[Range],
+        *,
+        bytes_max: int,
+        descending: bool = False,
+    ) -> list[BodyRow]:
+        """As `read`, for ascending ranges."""
+        rows: list[BodyRow] = []
+        for first, last in reversed(ranges) if descending else ranges:
+            found = await self.read(
+                replica, context, first, last, bytes_max=bytes_max, descending=descending
+            )
+            rows += found
+            bytes_max -= sum([len(body) for _, body in found])
+            if len(found) <= last - first or bytes_max <= 0 or not _is_there(replica, context):
+                break
+        return rows
+
+    async def stored_ranges(
+        self, replica: Replica, context: Context, ranges: Iterable[Range]
+    ) -> list[StoredMessage]:
+        """As `stored_messages`, for ranges. Some are missing if the context is purged."""
+        rows: list[StoredMessage] = []
+        for first, last in ranges:
+            rows += await self.stored_messages(replica, context, first, last)
+        return rows
+
+    async def read_unit(
+        self, replica: Replica, context: Context, branch: Branch, seq: int, call_id: str = ""
+    ) -> tuple[StoredMessage, ...]:
+        """`find_unit` on a branch. The caller awaits `Replica.stored` first."""
+        around = await self.stored_ranges(replica, context, branch.around(seq, UNIT_REACH))
+        return tuple(find_unit(around, seq, call_id))
+
     async def find_calls(
-        self, replica: Replica, context: Context, call_ids: Sequence[str]
+        self, replica: Replica, context: Context, branch: Branch, call_ids: Sequence[str]
     ) -> tuple[FoundCall, ...]:
         """The units of calls that left the window, for their late results.
 
-        Searches the newest `CALL_REACH` messages. A call that is not found there, or only in an
-        archive that cannot be read, has an empty unit: an append never fails because of the
-        archive.
+        Searches the newest `CALL_REACH` messages of the branch. A call that is not found there, or
+        only in an archive that cannot be read, has an empty unit: an append never fails because of
+        the archive.
         """
         await replica.stored()
         units: dict[str, tuple[StoredMessage, ...]] = dict.fromkeys(call_ids, ())
-        newest = last = context.meta.last_seq
-        oldest = max(1, newest - CALL_REACH + 1)
-        wanted = set(call_ids[:CALLS_MAX])
+        searched = Branch(branch.before(branch.head + 1, CALL_REACH))
+        wanted, end = set(call_ids[:CALLS_MAX]), branch.head + 1
         with suppress(ArchiveUnavailable):
-            while last >= oldest and wanted:
-                first = max(oldest, last - ROWS_PER_SEARCH + 1)
-                rows = await self.stored_messages(replica, context, first, last)
+            while wanted and (ranges := searched.before(end, ROWS_PER_SEARCH)):
+                rows = await self.stored_ranges(replica, context, ranges)
                 for call_id, seq in newest_callers(rows, wanted).items():
-                    near = max(1, seq - UNIT_REACH), min(newest, seq + UNIT_REACH)
-                    around = await self.stored_messages(replica, context, *near)
-                    units[call_id] = tuple(find_unit(around, seq, call_id))
+                    units[call_id] = await self.read_unit(replica, context, branch, seq, call_id)
                     wanted.remove(call_id)
-                last = first - 1
+                end = ranges[0][0]
         return tuple(FoundCall(call_id, unit) for call_id, unit in units.items())
 
     async def cold_messages(

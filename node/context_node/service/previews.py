@@ -15,6 +15,7 @@ from context_node.contexts.apply.machine import Machine
 from context_node.contexts.compaction.plan import Plan
 from context_node.contexts.compaction.replay import Replay
 from context_node.contexts.render import render_facts, render_window
+from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import (
     PutConfig,
     RebuildWindow,
@@ -155,20 +156,19 @@ class Previews(Writes):
         return PolicyPreview(first, last, *trials)
 
     async def _newest(self, replica: Replica, context: Context) -> list[Item]:
-        """The newest messages of a history, as they would join a window."""
+        """The newest messages of the active branch, as they would join a window."""
         await replica.stored()
         pinned = {item.seq for item in context.window.items if item.pinned}
         rows: list[StoredMessage] = []
-        last, size = context.meta.last_seq, 0
-        oldest = max(1, last - REPLAYED_MAX + 1)
-        while last >= oldest and size < REPLAYED_BYTES_MAX:
-            first = max(oldest, last - MESSAGES_PER_READ + 1)
-            found = await self._histories.stored_messages(replica, context, first, last)
+        end, size = context.meta.head_seq + 1, 0
+        newest = Branch(context.meta.branch.before(end, REPLAYED_MAX))
+        while size < REPLAYED_BYTES_MAX and (ranges := newest.before(end, MESSAGES_PER_READ)):
+            found = await self._histories.stored_ranges(replica, context, ranges)
             if not found:
                 raise not_found(context.id)  # it was purged during the read
             rows[:0] = found
             size += sum(len(row.body) for row in found)
-            last = first - 1
+            end = ranges[0][0]
         return [
             live_item(row.seq, row.body, info_decoder.decode(row.info), row.seq in pinned)
             for row in rows

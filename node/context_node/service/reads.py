@@ -3,12 +3,15 @@
 Messages are returned as the bytes in which they were stored.
 """
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator
+from dataclasses import replace
 
 from context_node.contexts.api.errors import ContextNotFound, MessageNotFound
 from context_node.contexts.api.views import ContextView, Page
-from context_node.contexts.shard.context import BodyRow, Context
+from context_node.contexts.shard.branches import Branch, Tree
+from context_node.contexts.shard.context import Context, ContextMeta
 from context_node.contexts.shard.shard_state import not_found
+from context_node.contexts.window.ranges import Range
 from context_node.replication.replica import Replica
 from context_node.service.contexts import describe_context, find_context
 from context_node.service.operations import Operations
@@ -40,52 +43,70 @@ class Reads(Operations):
         limit: int,
         descending: bool,
         local: int | None = None,
+        has_all: bool = False,
     ) -> Page:
-        """Up to `limit` messages from `from_seq` on. A negative `from_seq` counts from the end;
-        None is the first message, or the newest if `descending`."""
+        """Up to `limit` messages of the active branch, or with `has_all` of the whole history, from
+        `from_seq` on. A negative `from_seq` counts from the end; None is the first message, or the
+        newest if `descending`."""
         replica, context = await find_context(self._shards, context_id, local)
-        last_seq = context.meta.last_seq
+        shown = _shown(context.meta, has_all)
         start = from_seq
         if start is None:
-            start = last_seq if descending else 1
+            start = shown.head if descending else 1
         elif start < 0:
-            start = max(1, last_seq + 1 + start)
-        if descending:
-            start = min(start, last_seq)
-            rows = await self._rows(
-                replica, context, max(1, start - limit + 1), start, descending=True
-            )
-            return _page(rows, last_seq, 1)
-        rows = await self._rows(
-            replica, context, max(1, start), min(last_seq, max(1, start) + limit - 1)
-        )
-        return _page(rows, last_seq, last_seq)
-
-    async def _rows(
-        self, replica: Replica, context: Context, first: int, last: int, *, descending: bool = False
-    ) -> list[BodyRow]:
-        """The messages of one page. Raises `ContextNotFound` if the context is purged during the
-        read."""
-        rows = await self._histories.read(
-            replica, context, first, last, bytes_max=PAGE_BYTES_MAX, descending=descending
-        )
-        if not rows and first <= last:
-            raise not_found(context.id)
-        return rows
+            start = shown.before(shown.head + 1, -start)[0][0] if shown.head else 1
+        ranges = shown.before(start + 1, limit) if descending else shown.after(start - 1, limit)
+        return await self._page(replica, context, shown, ranges, descending)
 
     @read(On.SHARD_REPLICA)
     async def tail(
-        self, context_id: str, offset: int, limit: int, local: int | None = None
+        self,
+        context_id: str,
+        offset: int,
+        limit: int,
+        local: int | None = None,
+        has_all: bool = False,
     ) -> Page:
-        """The `limit` messages before the newest `offset` ones, oldest first."""
+        """The `limit` messages before the newest `offset` ones, oldest first. `has_all` is as in
+        `page`."""
         replica, context = await find_context(self._shards, context_id, local)
-        last_seq = context.meta.last_seq
-        newest = last_seq - offset
-        rows = await self._rows(
-            replica, context, max(1, newest - limit + 1), newest, descending=True
+        shown = _shown(context.meta, has_all)
+        skipped = shown.before(shown.head + 1, offset)
+        ranges = shown.before(skipped[0][0] if skipped else shown.head + 1, limit)
+        page = await self._page(replica, context, shown, ranges, True)
+        return replace(page, messages=page.messages[::-1])
+
+    async def _page(
+        self,
+        replica: Replica,
+        context: Context,
+        shown: Branch,
+        ranges: list[Range],
+        descending: bool,
+    ) -> Page:
+        """The page with these ranges of `shown`, up to `PAGE_BYTES_MAX`. Raises `ContextNotFound`
+        if the context is purged during the read."""
+        meta = context.meta
+        tree, last_seq, head_seq = meta.tree, meta.last_seq, meta.head_seq
+        rows = await self._histories.read_ranges(
+            replica, context, ranges, bytes_max=PAGE_BYTES_MAX, descending=descending
         )
-        page = _page(rows, last_seq, 1)
-        return Page(list(reversed(page.messages)), last_seq, page.next_seq)
+        if not rows:
+            if ranges:
+                raise not_found(context.id)
+            return Page([], last_seq, None, head_seq, None, None, {})
+        oldest, newest = sorted((rows[0][0], rows[-1][0]))
+        older, newer = shown.before(oldest, 1), shown.after(newest, 1)
+        following = older if descending else newer
+        return Page(
+            [body for _, body in rows],
+            last_seq,
+            following[0][0] if following else None,
+            head_seq,
+            oldest if older else None,
+            newest if newer else None,
+            tree.siblings(sorted([seq for seq, _ in rows])),
+        )
 
     @read(On.SHARD_REPLICA)
     async def find_seq(self, context_id: str, message_id: str, local: int | None = None) -> int:
@@ -99,49 +120,41 @@ class Reads(Operations):
             return stored[message_id].seq
         raise MessageNotFound("No message of this context has this id.", id=message_id)
 
-    async def export(self, context_id: str) -> AsyncIterator[bytes]:
-        """The whole history as JSON Lines, in chunks, up to the newest message at the start. An
-        error is raised instead of the first chunk, also if the archive would provide it. Ends if
-        the context is purged, also if a new one gets its id."""
+    async def export(self, context_id: str, has_all: bool = True) -> AsyncIterator[bytes]:
+        """The whole history as JSON Lines, in chunks, up to the newest message at the start;
+        without `has_all` only its active branch. An error is raised instead of the first chunk,
+        also if the archive would provide it. Ends if the context is purged, also if a new one gets
+        its id."""
         view = await self.get_context(context_id)
-        first = 1
-        while first <= view.last_seq:
+        first, last = 1, view.last_seq if has_all else view.head_seq
+        while first <= last:
             try:
-                messages = await self.export_chunk(
-                    context_id, int(view.incarnation), first, view.last_seq
+                messages, newest = await self.export_chunk(
+                    context_id, int(view.incarnation), first, last, has_all
                 )
             except ContextNotFound:
                 return
-            first += len(messages)
+            first = newest + 1
             yield b"".join([line for message in messages for line in (message, b"\n")])
 
     @read(On.SHARD_REPLICA)
     async def export_chunk(
-        self, context_id: str, incarnation: int, first: int, last: int
-    ) -> list[bytes]:
-        """The first `EXPORT_BYTES` of the messages [first, last] of this incarnation."""
+        self, context_id: str, incarnation: int, first: int, last: int, has_all: bool
+    ) -> tuple[list[bytes], int]:
+        """The first `EXPORT_BYTES` of the messages [first, last] of this incarnation, and the seq
+        of the last of them. Without `has_all`, only messages of the branch that ends at `last`."""
         replica, context = await find_context(self._shards, context_id)
         if context.meta.incarnation != incarnation:
             raise not_found(context_id)
-        rows = await self._histories.read(replica, context, first, last, bytes_max=EXPORT_BYTES)
+        ranges = (Tree() if has_all else context.meta.tree).branch(last).between(first, last)
+        rows = await self._histories.read_ranges(replica, context, ranges, bytes_max=EXPORT_BYTES)
         if not rows:
             if replica.context(context_id) is context:
                 raise AssertionError(f"messages {first} to {last} are missing")
             raise not_found(context_id)  # it was purged during the read
-        return [body for _, body in rows]
+        return [body for _, body in rows], rows[-1][0]
 
 
-def _page(rows: Iterable[BodyRow], last_seq: int, end: int) -> Page:
-    """A page of rows, up to `PAGE_BYTES_MAX`. `end` is the last seq in the direction of reading."""
-    messages: list[bytes] = []
-    size = 0
-    newest = end
-    for seq, body in rows:
-        newest = seq
-        messages.append(body)
-        size += len(body)
-        if size >= PAGE_BYTES_MAX:
-            break
-    if not messages or newest == end:
-        return Page(messages, last_seq, None)
-    return Page(messages, last_seq, newest + 1 if end >= newest else newest - 1)
+def _shown(meta: ContextMeta, has_all: bool) -> Branch:
+    """The messages that a read pages through."""
+    return Tree().branch(meta.last_seq) if has_all else meta.branch

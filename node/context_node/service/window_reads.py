@@ -156,6 +156,7 @@ class WindowReads(Operations):
                 "status": context.status,
                 "version": meta.version,
                 "last_seq": meta.last_seq,
+                "head_seq": meta.head_seq,
                 "open_revision": meta.open_revision,
                 "token_budget": meta.config.token_budget,
                 "used_tokens": max(0, window.tokens + extra_tokens(meta)),
@@ -184,7 +185,8 @@ def _checked_context(replica: Replica, context_id: str, if_version: int | None) 
 
 async def _explained_facts(replica: Replica, context: Context, source: Source) -> bytes:
     """The facts with `explanation`: what became of each message."""
-    explanation = await in_thread(Explanation, source.window.items, source.last_seq)
+    branch = source.meta.tree.branch(source.head_seq).ranges
+    explanation = await in_thread(Explanation, source.window.items, source.last_seq, branch)
     if source.window is not source.stored:
         explanation.leave_out(source.stored.items)
     ranges = await explain_window(replica, context, source.version, explanation)

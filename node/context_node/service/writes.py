@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from context_node.admission.scheduler import next_slice
 from context_node.contexts.api.errors import (
-    MessageNotFound,
     PolicyDeleted,
     Unprocessable,
     VersionConflict,
@@ -23,8 +22,9 @@ from context_node.contexts.api.requests import Compact, PatchMetadata, PutContex
 from context_node.contexts.api.results import Put, Rewritten
 from context_node.contexts.api.views import ContextView, StoredContext
 from context_node.contexts.apply.checks import check_whole, conflict
-from context_node.contexts.apply.evicted_units import UNIT_REACH, find_unit
+from context_node.contexts.apply.pins import check_may_pin
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
+from context_node.contexts.shard.branches import count_in
 from context_node.contexts.shard.commands import (
     PatchMetadataCommand,
     PinMessage,
@@ -291,21 +291,21 @@ class Writes(Operations):
         spent = size = 0
         # Fixed here, as more messages may be appended while the archive is read.
         # Without the open message, which may change before the command is applied.
-        through_seq = last = meta.sealed_seq
+        through_seq, branch, tree = meta.sealed_seq, meta.branch, meta.tree
+        end = through_seq + 1
         while (
-            last >= 1
+            (ranges := branch.before(end, REBUILD_ROWS))
             and spent <= meta.config.token_budget
             and len(messages) < self._rules.window_items_max
             and size < REBUILD_BYTES_MAX
         ):
-            first = max(1, last - REBUILD_ROWS + 1)
-            rows = await self._histories.stored_messages(replica, present, first, last)
-            if len(rows) < last - first + 1:
+            rows = await self._histories.stored_ranges(replica, present, ranges)
+            if len(rows) < count_in(ranges):
                 raise not_found(context.id)
             messages[:0] = rows
             spent += sum(stored_tokens(row.info) for row in rows)
             size += sum(len(row.body) for row in rows)
-            last = first - 1
+            end = ranges[0][0]
             await next_slice()
         key = key_use(request.key, encode_json(["rebuild", request.if_version]))
         return RebuildWindow(
@@ -316,6 +316,7 @@ class Writes(Operations):
             through_seq,
             request.if_version,
             key,
+            tree.switched_version,
         )
 
     @write(On.SHARD_LEADER)
@@ -339,22 +340,12 @@ class Writes(Operations):
         if context is None:
             raise not_found(context_id)
         check_whole(context)
-        if not 1 <= seq <= context.meta.last_seq:
-            raise MessageNotFound(
-                f"There is no message {seq}; the newest is {context.meta.last_seq}.",
-                seq=seq,
-                last_seq=context.meta.last_seq,
-            )
+        check_may_pin(context.meta, seq)
         restored: tuple[StoredMessage, ...] = ()
         if pinned and not any(
             item.kind == LIVE and item.seq == seq for item in context.window.items
         ):
-            first, last = (
-                max(1, seq - UNIT_REACH),
-                min(context.meta.last_seq, seq + UNIT_REACH),
-            )
-            rows = await self._histories.stored_messages(replica, context, first, last)
-            restored = tuple(find_unit(rows, seq))
+            restored = await self._histories.read_unit(replica, context, context.meta.branch, seq)
         command = PinMessage(context_id, self._now_ms(), self._rules, seq, pinned, restored)
         return cast(Rewritten, accepted(await replica.propose(command)))
 

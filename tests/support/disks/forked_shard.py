@@ -7,8 +7,8 @@ from context_node.contexts.api.results import CommandResult
 from context_node.contexts.shard.commands import ForkContext, StoredMessage
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.sources import Source, rewrite_ranges
-from context_node.service.forks import unchanged_version
-from context_node.service.windows.past_windows import read_window_at_message
+from context_node.service.forks import with_window
+from context_node.service.history import HistoryReader
 from context_node.storage.state.rows import RewriteRow
 from support.contexts.window_messages import RULES
 from support.disks.stored_shard import StoredShard
@@ -16,7 +16,7 @@ from support.disks.stored_shard import StoredShard
 T = TypeVar("T")
 
 
-class _Leader:
+class _Leader(HistoryReader):
     """What the service needs of a replica, its store and its history."""
 
     def __init__(self, shard: StoredShard) -> None:
@@ -28,7 +28,7 @@ class _Leader:
         self._shard.flush()
 
     async def stored_messages(
-        self, _replica: object, context: Context, first: int, last: int
+        self, replica: object, context: Context, first: int, last: int
     ) -> list[StoredMessage]:
         return [StoredMessage(*row) for row in self._shard.history_rows(context, first, last)]
 
@@ -66,16 +66,8 @@ def fork(shard: StoredShard, source_id: str, fork_id: str, seq: int) -> CommandR
     """Fork a context at a message."""
     source = shard.context(source_id)
     assert source is not None
-    past: tuple[Any, ...] = ()
+    leader: Any = _Leader(shard)
     if seq < source.meta.last_seq:
-        leader: Any = _Leader(shard)
         shard.flush()
-        version = unchanged_version(leader, source, seq)
-        if version is None:
-            past = _run(read_window_at_message(leader, leader, source, seq))
-        else:
-            past = (version,)
-    command = ForkContext(
-        fork_id, shard.at_ms, RULES, source_id, source.meta.incarnation, seq, None, *past
-    )
-    return shard.apply(command)[0]
+    command = ForkContext(fork_id, shard.at_ms, RULES, source_id, source.meta.incarnation, seq)
+    return shard.apply(_run(with_window(leader, leader, source, command)))[0]

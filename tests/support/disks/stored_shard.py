@@ -370,10 +370,15 @@ class StoredShard:
         since = rewrite.last_seq if rewrite is not None else 0
         later = [(seq, *row) for seq, row in rows.items() if seq > since]
         held = {seq: row for seq, row in rows.items() if _holds(extents, seq)}
-        window, last_seq = past_window(version, at or 0, rewrite, extents, held, later)
-        explanation = Explanation(window.items, last_seq)
+        window, last_seq, head = past_window(version, at or 0, rewrite, extents, held, later)
+        explanation = Explanation(window.items, last_seq, context.meta.tree.branch(head).ranges)
         unknown_to = 0
-        for each in sorted((each for each in records if each <= version), reverse=True):
+        upto = version
+        for each in sorted(records, reverse=True):
+            if each > upto:
+                continue
+            if (base_version := records[each].base_version) is not None:
+                upto = base_version
             if records[each].last_seq < 0:
                 unknown_to = records[min(at for at in records if at)].last_seq
             else:

@@ -37,6 +37,9 @@ Instructions = str | Sequence[Mapping[str, Any]]
 Tools = Sequence[Any] | Mapping[str, Any]
 """Definitions of tools, as dictionaries or objects of any SDK."""
 
+MessageName = int | str
+"""The seq or the id of a message."""
+
 APPLIED_MAX = 10_000
 """Number of contexts whose settings a client remembers, so that it does not send them again."""
 BUDGET_MAX = 10_000_000
@@ -164,6 +167,8 @@ class ContextCalls:
         if_version: int | None = None,
         if_seq: int | None = None,
         key: str | None = None,
+        parent: MessageName | None = None,
+        replaces: MessageName | None = None,
     ) -> Steps[Any]:
         found = extract_messages(messages)
         saved, size = self._saved.take(self._id), 0
@@ -182,7 +187,7 @@ class ContextCalls:
         request = self._request(
             "POST",
             "/messages",
-            {**body, **_given(options)},
+            {**body, **_given({**options, "parent": parent, "replaces": replaces})},
             {"create": create, "format": format},
             key=key or new_key(),
         )
@@ -258,14 +263,20 @@ class ContextCalls:
         yield from self._send("POST", "/usage", body={"usage": usage, **used}, key=new_key())
 
     def page(
-        self, before_seq: int | None, after_seq: int | None, limit: int, format: str
+        self,
+        before_seq: int | None,
+        after_seq: int | None,
+        limit: int,
+        format: str,
+        all_branches: bool = False,
     ) -> Steps[Page]:
         """A page of the history; by default the newest. A missing context has no messages."""
         cursors = {"before_seq": before_seq, "after_seq": after_seq}
         path = "/messages" if _given(cursors) else "/tail"
+        branch = "all" if all_branches else None
         try:
             response = yield from self._send(
-                "GET", path, query={**cursors, "limit": limit, "format": format}
+                "GET", path, query={**cursors, "limit": limit, "branch": branch, "format": format}
             )
         except NotFound as error:
             if error.code != "context_not_found":
@@ -322,6 +333,12 @@ class ContextCalls:
         )
         response = yield from self._send("POST", "/compact", body=body)
         return parse_response(WindowChange, response.json())
+
+    def switch_branch(self, **options: MessageName | None) -> Steps[ContextInfo]:
+        """`options` are the fields of the request."""
+        yield from self._configure()
+        response = yield from self._send("PUT", "/branch", body=_given(options), key=new_key())
+        return _info(response.json(), self._prefix)
 
     def fork(self, seq: int | None, metadata: Mapping[str, Any] | None) -> Steps[str]:
         body = _given({"seq": seq, "metadata": metadata, "prefix": self._prefix or None})

@@ -28,6 +28,7 @@ class Follower:
         after_seq: int,
         format: str,
         on_delta: Callable[[dict[str, Any]], object] | None = None,
+        on_branch: Callable[[dict[str, Any]], object] | None = None,
     ) -> None:
         """Begins behind the message with this seq; -1 is the newest one."""
         self.is_over = False
@@ -43,6 +44,7 @@ class Follower:
         self._newest: dict[str, Any] = {}
         """The data of the last message, which the next delta changes."""
         self._on_delta = on_delta
+        self._on_branch = on_branch
         self._is_formatted = format != "parts"
         self._format = format
         self._lines = Lines()
@@ -74,11 +76,16 @@ class Follower:
                         self._on_delta(data)
                     message = with_bytes(deepcopy(self._newest), self._format)
                     yield from message["messages"] if self._is_formatted else [message]
+            elif event == "branch":
+                data = json.loads(text)
+                self._last = (data["keep_seq"], math.inf)
+                if self._on_branch is not None:
+                    self._on_branch(data)
             elif event == "context" and self._last[0] < 0:
                 state = json.loads(text)
                 # A sealed message never grows again.
                 revision = state.get("open_revision")
-                self._last = (state["last_seq"], math.inf if revision is None else revision)
+                self._last = (state["head_seq"], math.inf if revision is None else revision)
             elif event == "gap":
                 self.is_behind = True
                 return

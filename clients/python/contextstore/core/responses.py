@@ -52,6 +52,8 @@ class ContextInfo:
     """Counts the changes of the window."""
     last_seq: int
     """The newest message; 0 if there is none."""
+    head_seq: int
+    """The last message of the active branch."""
     used_tokens: int
     """The size of the window in tokens."""
     created_at: str
@@ -112,6 +114,11 @@ class Page:
     several with the same seq, and several may become one with the seq of the first."""
     metadata: dict[int, dict[str, Any]] = dataclasses.field(default_factory=dict)
     """By seq, the metadata of the messages that have any."""
+    head_seq: int = 0
+    """The last message of the active branch."""
+    siblings: dict[int, list[int]] = dataclasses.field(default_factory=dict)
+    """By seq, for the messages that have alternatives: the seqs of all of them, oldest first.
+    `{5: [3, 5, 9]}` means that message 5 is the second of three."""
 
 
 @dataclass(frozen=True)
@@ -143,6 +150,7 @@ class PolicyPreview:
 
 def parse_page(body: Mapping[str, Any]) -> Page:
     """A page from a response. Messages in the format `parts` have their seqs and metadata."""
+    body = {**body, "siblings": {int(seq): each for seq, each in body["siblings"].items()}}
     if "seqs" in body:
         metadata = {int(seq): each for seq, each in body["metadata"].items()}
         return parse_response(Page, {**body, "metadata": metadata})

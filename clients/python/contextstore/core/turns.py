@@ -1,7 +1,7 @@
 """One turn of a chat, safe to repeat: its question is stored once and answered once.
 
 The messages of a turn have the question's id in their metadata, as other questions may come in
-between.
+between. A regenerated answer is a turn of its own, with a name that the app gives it.
 
 A worker that answers a question claims it with an idempotency key, which only one worker can use.
 Time is cut into slots of `answer_s`, counted from the turn's newest message on. To take a turn
@@ -18,7 +18,7 @@ from functools import partial
 from hashlib import sha256
 from typing import Any, TypeVar
 
-from contextstore.core.contexts import ContextCalls, WindowRead
+from contextstore.core.contexts import ContextCalls, MessageName, WindowRead
 from contextstore.core.errors import Conflict, TurnTaken, WindowNotRead
 from contextstore.core.exchange import Pause, Steps
 from contextstore.core.messages import extract_messages, with_metadata
@@ -35,9 +35,17 @@ MARK = "turn"
 class TurnCalls:
     """A question with the messages that answer it."""
 
-    def __init__(self, context: ContextCalls, question: Any, answer_s: float) -> None:
+    def __init__(
+        self,
+        context: ContextCalls,
+        question: Any,
+        answer_s: float,
+        replaces: MessageName | None = None,
+        regenerate: str | None = None,
+    ) -> None:
         """`question` is a message with an id. `answer_s` is the longest time that a worker needs
-        from one message to the next."""
+        from one message to the next. `replaces` is the question that this one edits. `regenerate`
+        names a further answer."""
         (self._question,) = extract_messages([question])
         question_id = self._question.get("id")
         if not isinstance(question_id, str) or not question_id:
@@ -49,8 +57,9 @@ class TurnCalls:
         self.messages: list[dict[str, Any]] = []
         """The stored messages that follow the question in this turn."""
         self._context = context
-        self._id = question_id
-        self._name = "turn-" + sha256(question_id.encode()).hexdigest()[:24]
+        self._replaces = replaces
+        self._id = question_id if regenerate is None else f"{question_id} {regenerate}"
+        self._name = "turn-" + sha256(self._id.encode()).hexdigest()[:24]
         self._owner = uuid.uuid4().hex
         self._answer_s = answer_s
         self._claims: list[str] = []
@@ -61,17 +70,21 @@ class TurnCalls:
         """The newest message of the turn, at first the question."""
         self._read_seq = 0
         """The last message of the context that was read."""
+        self._must_switch = regenerate is not None
+        """Whether the active branch may not be the one on which the turn goes on."""
         self._age_s = 0.0
         """The time since the newest message of the turn, by the server's clock."""
 
     def begin(self) -> Steps[None]:
         """Store the question, and wait while another worker answers it."""
-        appended = yield from self._context.append([self._question])
+        appended = yield from self._context.append([self._question], replaces=self._replaces)
         self._read_seq = appended.seq - 1
         yield from self._poll()
         while self.answer is None and not (yield from self._write(self._is_claimed)):
             yield Pause(POLL_INTERVAL_S)
             yield from self._poll()
+        if self.answer is None and self._must_switch:
+            yield from self._context.switch_branch(head=self._newest["seq"])
 
     def append(self, messages: Iterable[Any], window: Window | None) -> Steps[None]:
         """Append the next messages of the turn. Raises `TurnTaken` if another worker did."""
@@ -157,7 +170,7 @@ class TurnCalls:
         """Read the messages since the last poll."""
         while True:
             page = yield from self._context.get(
-                "/messages", {"after_seq": self._read_seq, "limit": PAGE}
+                "/messages", {"after_seq": self._read_seq, "limit": PAGE, "branch": "all"}
             )
             body = page.json()
             own = [each for each in body["messages"] if each["metadata"].get(MARK) == self._id]
@@ -167,6 +180,9 @@ class TurnCalls:
                 self.messages += own
                 self._newest = own[-1]
                 self.answer = answer_in(self.messages)
+            later = [each for each in body["messages"] if each["seq"] > self._newest["seq"]]
+            if body["head_seq"] < body["last_seq"] or any("parent" in each for each in later):
+                self._must_switch = True
             if body["messages"]:
                 self._read_seq = body["messages"][-1]["seq"]
             if body["next"] is None or (self.answer is not None and not own):

@@ -17,6 +17,9 @@ Part = Mapping[str, Any]
 
 TOKEN_BUDGET_MAX = 10_000_000
 
+MessageName = int | str
+"""The seq or the id of a message."""
+
 
 class NewMessage(msgspec.Struct, frozen=True, gc=False):
     """A message to append."""
@@ -40,6 +43,9 @@ class NewMessage(msgspec.Struct, frozen=True, gc=False):
     """Whether a message with the same id may replace this one while it is the newest."""
     usage: TokenUsage | None = None
     """What the provider counted for the response that had this message."""
+    seq: int | None = None
+    parent: int | None = None
+    """Both as a read has returned them, if the message is a copy; see `service.appends`."""
 
 
 class Append(msgspec.Struct, frozen=True, gc=False):
@@ -58,6 +64,21 @@ class Append(msgspec.Struct, frozen=True, gc=False):
     model: str | None = None
     """The model of a context that is created."""
     model_family: str | None = None
+    parent: MessageName | None = None
+    """The message that the first one follows, 0 for none. By default it is the head."""
+    replaces: MessageName | None = None
+    """In place of `parent`: the message whose sibling the first one becomes."""
+
+
+class ChooseBranch(msgspec.Struct, frozen=True):
+    """Make a branch the active one: that which ends at `message` (`head`), at its parent
+    (`before`), or at the newest message under it (`through`). The conditions are as in `Append`."""
+
+    relation: Literal["head", "before", "through"]
+    message: MessageName
+    if_version: int | None = None
+    if_seq: int | None = None
+    key: str | None = None
 
 
 class ReadWindow(msgspec.Struct, frozen=True, gc=False):

@@ -51,6 +51,7 @@ class ContextView(msgspec.Struct, frozen=True):
     revision: int
     incarnation: str
     last_seq: int
+    head_seq: int
     archived_seq: int
     used_tokens: int
     created_at_ms: int
@@ -133,6 +134,13 @@ class Page:
     messages: Sequence[bytes]
     last_seq: int
     next_seq: int | None
+    head_seq: int
+    previous: int | None
+    """The oldest seq of the page, if there are older messages."""
+    next: int | None
+    """The newest seq of the page, if there are newer messages."""
+    siblings: dict[int, list[int]]
+    """See `Tree.siblings`."""
 
 
 class RenderedWindow(msgspec.Struct, frozen=True, array_like=True):
@@ -191,8 +199,8 @@ class PolicyPreview(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """A frame of a stream. `event` is message, delta, context, compaction, tombstoned, purged or
-    gap; `seq` is set for the first two; `data` is JSON."""
+    """A frame of a stream. `event` is message, delta, branch, context, compaction, tombstoned,
+    purged or gap; `seq` is set for the first three; `data` is JSON."""
 
     event: str
     seq: int | None

@@ -25,7 +25,9 @@ from context_node.contexts.apply.open_messages import (
     read_thinking,
     without_message,
 )
+from context_node.contexts.apply.switches import carry_out_switch, check_may_branch, prepare_switch
 from context_node.contexts.compaction.plan import compact
+from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import AppendMessages, FoundCall, PutConfig
 from context_node.contexts.shard.configuration import first_config
@@ -48,7 +50,7 @@ def append(
         if message.files:
             check_files(state, command.context_id, message.files)
     if context is None:
-        if command.create is None:
+        if command.create is None or (command.parent is not None and command.parent.seq):
             raise not_found(command.context_id)
         check_guards(command, 0, 0)
         check_floor(Window(), command, is_beginning=True)
@@ -69,18 +71,44 @@ def append(
                 growth = find_growth(context.meta, command.messages, rows)
                 if growth is not None:
                     return _grow(state, context, command, growth)
-                known = first_result(command.messages, rows)
+                known = first_result(context.meta.tree, command.messages, rows)
         if known is not None:
             return known, None
         check_active(context)
         check_guards(command, context.meta.version, context.meta.last_seq)
+        if command.parent is not None or context.meta.tree.head is not None:
+            return _branch_off(state, context, command)
         is_beginning = context.meta.prompt_seq == context.meta.last_seq
         check_floor(context.window, command, is_beginning=is_beginning)
         missing = missing_calls(context.window, command.messages)
         if missing and context.meta.last_seq:
-            _check_found(context, command, missing)
+            _check_found(context, command, missing, context.meta.branch)
             return _join(state, context, command, _return_calls(context, command, missing))
     return _join(state, context, command, [])
+
+
+def _branch_off(
+    state: ShardState, context: Context, command: AppendMessages
+) -> tuple[CommandResult, Event | None]:
+    """Append behind a message that may not be the newest. If it is not the head either, a switch
+    comes first, with a version of its own."""
+    meta, switch = context.meta, None
+    if command.parent is not None:
+        switch = prepare_switch(state, context, command.parent, command.rules)
+    window, parent, prompt_seq = context.window, meta.head_seq, meta.prompt_seq
+    if switch is not None:
+        window, parent, prompt_seq = switch.window, switch.head.seq, switch.head.prompt_seq
+    check_may_branch(meta, parent)
+    check_floor(window, command, is_beginning=prompt_seq == parent)
+    missing = missing_calls(window, command.messages) if parent else []
+    _check_found(context, command, missing, meta.tree.branch(parent))
+    # Nothing is refused from here on.
+    if switch is not None:
+        carry_out_switch(state, context, switch, command.rules)
+    result, event = _join(state, context, command, _return_calls(context, command, missing))
+    if switch is not None and event is not None:
+        event = msgspec.structs.replace(event, compacted=True)
+    return result, event
 
 
 def _grow(
@@ -91,7 +119,7 @@ def _grow(
     meta, window = context.meta, context.window
     check_guards(command, meta.version, meta.last_seq)
     known = command.messages[: growth.position + (growth.former is None)]
-    seq = last_seq = meta.last_seq
+    seq = head = meta.last_seq
     command = msgspec.structs.replace(
         command,
         messages=command.messages[len(known) :],
@@ -105,13 +133,13 @@ def _grow(
     )
     is_rewritten = is_pinned = False
     if growth.former is not None:
-        last_seq = seq - 1
+        head = meta.tree.parent(seq)
         window.fold_closed(seq)  # the message and its unit remain as `recent`
         is_pinned = any(item.pinned and item.is_message(seq) for item in window.recent)
         window, is_rewritten = without_message(window, seq)
-    check_floor(window, command, is_beginning=meta.prompt_seq >= last_seq)
+    check_floor(window, command, is_beginning=meta.prompt_seq >= head)
     missing = missing_calls(window, command.messages)
-    _check_found(context, command, missing)
+    _check_found(context, command, missing, meta.branch)
     # Nothing is refused from here on.
     if growth.former is None:
         return _join(state, context, command, _return_calls(context, command, missing), known)
@@ -124,13 +152,17 @@ def _grow(
         growth.former, revision, is_pinned, is_rewritten, meta.has_recorded_open, thinking, left
     )
     # The message gets its seq again.
-    meta.last_seq, meta.prompt_seq = last_seq, min(meta.prompt_seq, last_seq)
+    meta.last_seq, meta.prompt_seq = seq - 1, min(meta.prompt_seq, head)
+    meta.tree = meta.tree.without_message(seq)
     return _join(state, context, command, late, known, former)
 
 
-def _check_found(context: Context, command: AppendMessages, missing: Sequence[str]) -> None:
-    """Raises `VersionConflict` if the leader has not searched the history for one of the calls."""
-    searched = {found.call_id for found in command.found}
+def _check_found(
+    context: Context, command: AppendMessages, missing: Sequence[str], branch: Branch
+) -> None:
+    """Raises `VersionConflict` if the leader has not searched this branch for one of the calls."""
+    units = {found.call_id: found.unit for found in command.found}
+    searched = {name for name, unit in units.items() if all(each.seq in branch for each in unit)}
     unknown = [call_id for call_id in missing if call_id not in searched]
     if unknown:
         raise VersionConflict(
@@ -201,7 +233,8 @@ def _join(
     else:
         _note_extension(state, context, items, items_before, former)
     estimate = sum(item.tokens for item in items) + sum(message.tokens for message in known)
-    result = Appended(first_seq - len(known), meta.last_seq, meta.version, estimate, outcome.forced)
+    oldest = meta.branch.before(first_seq, len(known))[0][0] if known else first_seq
+    result = Appended(oldest, meta.last_seq, meta.version, estimate, outcome.forced)
     state.touch(context)
     state.remember(context, command.key, command.rules, result)
     return result, Event(
@@ -278,15 +311,19 @@ def _record_message(
     state: ShardState, context: Context, message: PreparedMessage, former: Former | None
 ) -> Item:
     meta = context.meta
+    parent = meta.head_seq
     meta.last_seq = seq = meta.last_seq + 1
     is_prompt = False
-    if meta.prompt_seq == seq - 1:
+    if meta.prompt_seq == parent:
         is_prompt = message.role in SYSTEM_ROLES
         if is_prompt or all(mark.is_unseen() for mark in message.marks):
             meta.prompt_seq = seq
     fields, digest, pinned = message.fields, message.digest, message.pinned
     if message.id is not None or message.window_version is not None:
         fields += _answered(meta.version, message, former)
+    if parent != seq - 1:
+        meta.tree = meta.tree.with_message(seq)
+        fields = b'"parent":%d,%b' % (parent, fields)
     if former is not None:
         fields = b'"revision":%d,%b' % (former.revision, fields)
         digest = with_former(digest, former.row)

@@ -5,17 +5,18 @@ are never evicted, so they have limits of their own. Without these limits one cl
 later access to its context take seconds.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from context_node.contexts.api.errors import (
     ContextTombstoned,
+    MessageNotFound,
     Unavailable,
     Unprocessable,
     VersionConflict,
 )
 from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX
-from context_node.contexts.shard.commands import AppendMessages
-from context_node.contexts.shard.context import ACTIVE, RESTORING, Context
+from context_node.contexts.shard.commands import AppendMessages, StoredMessage, SwitchBranch
+from context_node.contexts.shard.context import ACTIVE, RESTORING, Context, ContextMeta
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.window.items import SYSTEM_ROLES
 from context_node.contexts.window.parts import CALL, CALL_AND_RESULT, RESULT
@@ -46,7 +47,24 @@ def check_active(context: Context) -> None:
         )
 
 
-def check_guards(command: AppendMessages, version: int, last_seq: int) -> None:
+def check_seq(meta: ContextMeta, seq: int, lowest: int = 1) -> None:
+    """Raises `MessageNotFound` unless `seq` is in [`lowest`, `last_seq`]."""
+    if not lowest <= seq <= meta.last_seq:
+        raise MessageNotFound(
+            f"There is no message {seq}; the newest is {meta.last_seq}.",
+            seq=seq,
+            last_seq=meta.last_seq,
+        )
+
+
+def is_on_branch(meta: ContextMeta, messages: Iterable[StoredMessage]) -> bool:
+    """Whether the active branch has all these messages. The leader may have read them before a
+    switch."""
+    branch = meta.branch
+    return all(message.seq in branch for message in messages)
+
+
+def check_guards(command: AppendMessages | SwitchBranch, version: int, last_seq: int) -> None:
     """Raises `VersionConflict` if the command expects another version or newest seq."""
     if command.if_version is None and command.if_seq is None:
         return

@@ -7,7 +7,7 @@ from context_node.contexts.api.errors import VersionConflict
 from context_node.contexts.api.results import Begun, CommandResult, Done, Rewritten
 from context_node.contexts.apply import rewrites
 from context_node.contexts.apply.archive_marks import bring_back
-from context_node.contexts.apply.checks import check_active, check_version
+from context_node.contexts.apply.checks import check_active, check_version, conflict
 from context_node.contexts.compaction.plan import NOTHING, Outcome, compact
 from context_node.contexts.compaction.run_state import begun, failed, next_run_ms, rewritten
 from context_node.contexts.shard.commands import (
@@ -50,7 +50,7 @@ def replace_messages(
         )
         covers = (
             1,
-            context.meta.last_seq if command.through_seq is None else command.through_seq,
+            context.meta.head_seq if command.through_seq is None else command.through_seq,
         )
     rewrites.check_result(context, items)
     context.window.replace_items(items)
@@ -74,6 +74,8 @@ def rebuild(
         return known, None
     check_active(context)
     check_version(context, command.if_version)
+    if command.switched_version != context.meta.tree.switched_version:
+        raise conflict(context, "Another branch has just become active; retry.")
     plan = state.plan(context, command.rules)
     window = rewrites.rebuilt(context, command.messages, command.through_seq, plan)
     context.window.replace_items(window.items)

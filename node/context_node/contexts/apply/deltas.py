@@ -31,7 +31,11 @@ def check_base(
         return Appended(first.seq, first.seq, first.version, first.estimate)
     check_active(context)
     if row.seq != context.meta.open_seq:
-        raise conflict(context, "The message is sealed, so it cannot grow.")
+        raise conflict(
+            context,
+            "The message is sealed, so it cannot grow. A later message or a switch of the branch"
+            " seals it.",
+        )
     if row.version != base_version:
         raise conflict(
             context,

@@ -6,13 +6,13 @@ from msgspec.structs import replace
 
 from context_node.contexts.api.errors import (
     ContextExists,
-    MessageNotFound,
     Unprocessable,
     VersionConflict,
 )
 from context_node.contexts.api.results import CommandResult, Done, Put
-from context_node.contexts.apply.checks import check_whole
+from context_node.contexts.apply.checks import check_seq, check_whole
 from context_node.contexts.apply.files import share_files
+from context_node.contexts.apply.switches import pinned_seqs
 from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import ForkContext, KeepMessages
@@ -52,7 +52,9 @@ def fork(
         meta.preview, meta.preview_seq = old.preview, old.preview_seq
     meta.version = version + 1
     meta.history_bytes = old.history_bytes if command.version is None else command.history_bytes
-    meta.prompt_seq = min(old.prompt_seq, seq)
+    meta.tree = old.tree.up_to(seq, version, pinned_seqs(source.window_extents()))
+    meta.prompt_seq = min(old.prompt_seq, seq) if command.extents is None else command.prompt_seq
+    meta.recounted_version = min(old.recounted_version, meta.version)
     meta.grown_seq = min(old.grown_seq, seq)
     live = state.live_meta(source)
     meta.extras = live.extras
@@ -78,12 +80,13 @@ def fork(
         context.window.replace_items(_beginning(source.window.items, seq))
     else:
         rows = {each.seq: (each.body, recent_info(each.info)) for each in command.messages}
-        context.window.replace_items(restore_items(command.extents, rows))
+        items = restore_items(command.extents, rows)
+        context.window.replace_items(_with_own_summaries(items, meta.version))
     context.rewritten_floor = meta.version
     meta.history_tokens = context.window.tokens
     outcome = compact(context.window, state.plan(context, command.rules))
     context.window.extents = None
-    state.note_rewrite(context, outcome, "fork")
+    state.note_rewrite(context, outcome, "fork", command.base_version)
     state.touch(context)
     result = Put(True, meta.version, meta.revision)
     state.remember(context, command.key, command.rules, result)
@@ -110,21 +113,17 @@ def keep(state: ShardState, command: KeepMessages) -> CommandResult:
 
 def _check_seq(source: Context, command: ForkContext) -> None:
     meta, seq = source.meta, command.seq
-    if not 0 <= seq <= meta.last_seq:
-        raise MessageNotFound(
-            f"There is no message {seq}; the newest is {meta.last_seq}.",
-            seq=seq,
-            last_seq=meta.last_seq,
-        )
+    check_seq(meta, seq, 0)
     if seq > meta.sealed_seq:
+        parent = meta.tree.parent(seq)
         raise Unprocessable(
-            f"Message {seq} may still grow; fork at {seq - 1}, or when it is complete.",
+            f"Message {seq} may still grow; fork at {parent}, or when it is complete.",
             field="seq",
-            nearest=seq - 1,
+            nearest=parent,
         )
     if (
         command.extents is None
-        and seq != meta.last_seq
+        and not seq == meta.last_seq == meta.head_seq
         and (command.version is None or source.window.rewritten_version > command.version)
     ):
         raise VersionConflict(
@@ -150,6 +149,15 @@ def _beginning(items: Sequence[Item], seq: int) -> Sequence[Item]:
     while end and items[end - 1].kind == MARKER:
         end -= 1
     return items[:end]
+
+
+def _with_own_summaries(items: Sequence[Item], version: int) -> list[Item]:
+    """The items for a fork's first `version`. A summary that was made after a return to this branch
+    may be newer than the rewrites that the fork shares, so the fork stores it."""
+    return [
+        replace(item, origin=(version, position)) if item.origin[0] >= version else item
+        for position, item in enumerate(items)
+    ]
 
 
 def _sources(source: Context, seq: int, version: int) -> tuple[Source, ...]:

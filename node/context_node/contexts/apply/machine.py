@@ -4,7 +4,8 @@ Before a command is applied, the caller loads the contexts that it names (`conte
 its key and message ids (`Found`). Afterwards the caller stores `changes`.
 
 Invariants: applying never fails (an error is a result) and is deterministic (the same log gives the
-same records, byte for byte); a command adds at most 1 to a context's version.
+same records, byte for byte); a command adds at most 1 to a context's version, and an append 1 more
+if it switches the branch.
 """
 
 from collections.abc import Sequence
@@ -12,7 +13,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from context_node.contexts.api.errors import ApiError, MessageNotFound, to_result
+from context_node.contexts.api.errors import ApiError, to_result
 from context_node.contexts.api.results import CommandResult, Done, Put, Rewritten
 from context_node.contexts.apply import pins
 from context_node.contexts.apply.appends import append
@@ -35,6 +36,7 @@ from context_node.contexts.apply.deltas import count_cuts, grow
 from context_node.contexts.apply.files import apply_file_command
 from context_node.contexts.apply.forks import fork, keep
 from context_node.contexts.apply.restores import restore
+from context_node.contexts.apply.switches import switch_branch
 from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.audit import NoteCall
 from context_node.contexts.shard.cluster_state import (
@@ -71,6 +73,7 @@ from context_node.contexts.shard.commands import (
     RestoreContext,
     RestorePolicies,
     RewriteWindow,
+    SwitchBranch,
     Tombstone,
     UseArchive,
 )
@@ -131,6 +134,8 @@ class Machine(ShardState):
         self, index: int, command: Command, found: Found
     ) -> tuple[CommandResult, Event | None]:
         match command:
+            case SwitchBranch():
+                return switch_branch(self, command, found)
             case GrowMessage():
                 return grow(self, index, command, found)
             case CountCuts():
@@ -236,6 +241,7 @@ class Machine(ShardState):
             before = messages_budget(meta)
             if config.tokenizer != meta.config.tokenizer or command.recounts:
                 meta.extras = (0, 0, 0)  # they belong to the old counts
+                meta.recounted_version = meta.version + 1
             old = meta.config
             meta.config, meta.metadata = config, metadata
             meta.status, meta.tombstoned_at_ms = ACTIVE, None
@@ -261,12 +267,8 @@ class Machine(ShardState):
         changed."""
         if not recounts:
             return False
-        by_seq: dict[tuple[int, int], list[Recount]] = {}
-        for recount in recounts:
-            by_seq.setdefault((recount.kind, recount.seq), []).append(recount)
         items = context.window.items
-        new = [recounted_item(item, by_seq.get((item.kind, item.seq), [])) for item in items]
-        new = discounted(new) or new
+        new = recounted_items(items, recounts)
         if [item.tokens for item in new] == [item.tokens for item in items]:
             return False
         context.window.replace_items(new)
@@ -338,12 +340,7 @@ class Machine(ShardState):
         context = self.existing(command)
         check_active(context)
         meta = context.meta
-        if not 1 <= command.seq <= meta.last_seq:
-            raise MessageNotFound(
-                f"There is no message {command.seq}; the newest is {meta.last_seq}.",
-                seq=command.seq,
-                last_seq=meta.last_seq,
-            )
+        pins.check_may_pin(meta, command.seq)
         if command.pinned:
             items = pins.pinned_items(context, command.seq, command.restored)
         else:
@@ -384,6 +381,15 @@ class Machine(ShardState):
 def _limits(config: Config) -> tuple[object, ...]:
     """What affects a window as it is. A new tokenizer or model does so by its `recounts`."""
     return config.token_budget, config.trigger_ratio, config.target_ratio, config.policy
+
+
+def recounted_items(items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:
+    """The items of a window with their new counts."""
+    by_seq: dict[tuple[int, int], list[Recount]] = {}
+    for recount in recounts:
+        by_seq.setdefault((recount.kind, recount.seq), []).append(recount)
+    new = [recounted_item(item, by_seq.get((item.kind, item.seq), [])) for item in items]
+    return discounted(new) or new
 
 
 def recounted_item(item: Item, recounts: list[Recount]) -> Item:

@@ -34,12 +34,13 @@ def find_growth(
     if meta.open_revision is None:
         return None
     position = len(rows) - 1
-    former = None
+    former, seq = None, meta.last_seq
     for distance in range(position + 1):
         message = messages[position - distance]
         row = rows.get(message.id) if message.id is not None else None
-        if row is None or row.seq != meta.last_seq - distance:
+        if row is None or row.seq != seq:
             return None
+        seq = meta.tree.parent(seq)
         if find_form(row, message.digest) is None:
             if distance:
                 return None

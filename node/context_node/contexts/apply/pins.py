@@ -7,11 +7,22 @@ command. Functions return the new items or raise an `ApiError`; they change noth
 from collections.abc import Sequence
 
 from context_node.contexts.api.errors import Unprocessable
-from context_node.contexts.apply.checks import conflict
+from context_node.contexts.apply.checks import check_seq, conflict, is_on_branch
 from context_node.contexts.apply.evicted_units import with_unit
 from context_node.contexts.shard.commands import StoredMessage
-from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.context import Context, ContextMeta
 from context_node.contexts.window.items import LIVE, Item, edited, info_decoder
+
+
+def check_may_pin(meta: ContextMeta, seq: int) -> None:
+    """Raises `MessageNotFound`, or `Unprocessable` for a message of another branch."""
+    check_seq(meta, seq)
+    if seq not in meta.branch:
+        raise Unprocessable(
+            f"Message {seq} is not on the active branch; switch to a branch that has it first.",
+            seq=seq,
+            head_seq=meta.head_seq,
+        )
 
 
 def pinned_items(
@@ -29,7 +40,7 @@ def pinned_items(
             edited(item, pinned=True) if item.kind == LIVE and item.seq == seq else item
             for item in items
         ]
-    if not any(message.seq == seq for message in restored):
+    if not any(each.seq == seq for each in restored) or not is_on_branch(context.meta, restored):
         raise conflict(context, f"Message {seq} has just left the window; retry.")
     if all(len(message.skipped) == _count_parts(message) for message in restored):
         raise Unprocessable(

@@ -49,8 +49,9 @@ def replaced_range(
     """The items with `messages` in place of the messages `covers` (inclusive)."""
     first, last = covers
     items = context.window.items
-    spans = Spans.of(items, _links(context), context.meta.last_seq)
-    spans.check_bounds(first, last)
+    spans = Spans.of(items, _links(context), context.meta.head_seq)
+    if last > context.meta.last_seq or if_version is None:
+        spans.check_bounds(first, last)  # A range that a switch has left is a conflict.
     is_from_the_future = if_version is not None and if_version > context.meta.version
     if if_version is not None and (
         is_from_the_future or context.was_rewritten_since(if_version, first, last)
@@ -60,6 +61,7 @@ def replaced_range(
             f"A message in [{first}, {last}] was rewritten after version {if_version}; read the"
             " window again and retry.",
         )
+    spans.check_bounds(first, last)
     spans.check(first, last)
     summaries = _summaries(messages, covers, version, may_be_system=False)
     _check_self_contained(summaries, may_wait=False)
@@ -155,11 +157,11 @@ def replaced_whole(
     The pinned prefix stays, but with `replace_system` system messages in `messages` replace those
     at the beginning. Waiting calls stay too, unless the replacement contains them."""
     check_version(context, if_version)
-    last_seq = context.meta.last_seq
-    through = last_seq if through_seq is None else through_seq
+    head_seq = context.meta.head_seq
+    through = head_seq if through_seq is None else through_seq
     items = context.window.items
     links = _links(context)
-    spans = Spans.of(items, links, last_seq)
+    spans = Spans.of(items, links, head_seq)
     spans.check_through(through)
     if not replace_system:
         messages = _without_present(messages, items)

@@ -28,12 +28,14 @@ State = Literal[
     "replaced",
     "blank",
     "unknown",
+    "other_branch",
 ]
 """`here`, `shortened` (without the middle of long parts), `cleared` (without the text of a tool
 result, or long arguments) and `partial` (without some of its parts) are in the window. A summary
 stands for `summarized` ones. The others have left: `skipped` by the strategy, `evicted`, or
 `replaced` by hand or by a newer result of the same call. `blank` ones have nothing for a model.
-`unknown` ones left before the history was restored."""
+`unknown` ones left before the history was restored. The active branch does not have those in
+`other_branch`."""
 
 
 class Why(msgspec.Struct, frozen=True, array_like=True):
@@ -111,13 +113,18 @@ class Explanation:
     """The states of messages 1 to `last_seq` in a window. `read` takes the rewrites up to the
     version of the window, the newest first, until `is_complete`."""
 
-    def __init__(self, items: Sequence[Item], last_seq: int) -> None:
+    def __init__(
+        self, items: Sequence[Item], last_seq: int, branch: Sequence[Range] | None = None
+    ) -> None:
+        """`branch` has the messages of the window's branch; by default all."""
         self._rest: list[Range] = [(1, last_seq)] if last_seq else []
         """The messages without a cause yet, ascending."""
         self._found: list[tuple[int, int, Cause]] = []
         self._edited = _edited_states(items)
         """The messages whose change is not found yet."""
         self._cuts = {(item.seq, item.cuts) for item in items if item.cuts}
+        if branch is not None:
+            self._note(without(self._rest, branch), Cause("other_branch"))
         for seq in self._edited:
             self._take(seq, seq)
         self._note(merged([(item.seq, item.seq) for item in items if item.kind == LIVE]), HERE)

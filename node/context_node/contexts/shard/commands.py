@@ -89,6 +89,35 @@ class FoundCall(msgspec.Struct, frozen=True, array_like=True):
     unit: tuple[StoredMessage, ...] = ()
 
 
+class NewHead(msgspec.Struct, frozen=True, array_like=True):
+    """The message that becomes the last one of the active branch, with the window of that branch.
+    It is valid for the `incarnation` and `rewritten_version` that the leader saw."""
+
+    seq: int
+    incarnation: int = 0
+    rewritten_version: int = 0
+    extents: list[Extent] | None = None
+    """None if the leader expects that no switch is needed."""
+    messages: tuple[StoredMessage, ...] = ()
+    """Those at `extents` that the present window does not have unchanged."""
+    prompt_seq: int = 0
+    """See `ContextMeta`."""
+    base_version: int = 0
+    """The version of the rewrite that the window comes from; 0 if there was none."""
+
+
+class SwitchBranch(msgspec.Struct, frozen=True, array_like=True, tag="branch/1"):
+    """Make the branch that ends at `head` the active one."""
+
+    context_id: str
+    at_ms: int
+    rules: Rules
+    head: NewHead
+    if_version: int | None = None
+    if_seq: int | None = None
+    key: KeyUse | None = None
+
+
 class AppendMessages(msgspec.Struct, frozen=True, gc=False, array_like=True, tag="append/1"):
     """Append messages to a context. `create` holds the defaults if an unknown context is to be
     created. `found` holds the calls of late results."""
@@ -103,6 +132,8 @@ class AppendMessages(msgspec.Struct, frozen=True, gc=False, array_like=True, tag
     create: Defaults | None = None
     key: KeyUse | None = None
     found: tuple[FoundCall, ...] = ()
+    parent: NewHead | None = None
+    """The message that the first new one follows, if the request names it."""
 
 
 class GrowMessage(msgspec.Struct, frozen=True, gc=False, array_like=True, tag="grow/1"):
@@ -272,6 +303,8 @@ class RebuildWindow(msgspec.Struct, frozen=True, array_like=True, tag="rebuild/1
     through_seq: int
     if_version: int | None = None
     key: KeyUse | None = None
+    switched_version: int = 0
+    """That of the tree whose active branch has `messages`."""
 
 
 class PinMessage(msgspec.Struct, frozen=True, array_like=True, tag="pin/1"):
@@ -332,6 +365,9 @@ class ForkContext(msgspec.Struct, frozen=True, array_like=True, tag="fork/1"):
     key: KeyUse | None = None
     history_bytes: int = 0
     """Size of the history that the fork shares."""
+    prompt_seq: int = 0
+    base_version: int | None = None
+    """Both as in `NewHead`, if there are `extents`."""
 
 
 class KeepMessages(msgspec.Struct, frozen=True, array_like=True, tag="keep/1"):
@@ -420,6 +456,7 @@ class Compare(msgspec.Struct, frozen=True, array_like=True, tag="compare/1"):
 
 ContextCommand = (
     AppendMessages
+    | SwitchBranch
     | GrowMessage
     | CountCuts
     | PutConfig

@@ -11,6 +11,7 @@ from struct import Struct
 
 from context_node.contexts.api.errors import IdempotencyConflict
 from context_node.contexts.api.results import Appended, CommandResult
+from context_node.contexts.shard.branches import Tree
 from context_node.contexts.shard.commands import KeyUse, Rules, StoredMessage
 from context_node.contexts.shard.context import Context, IdRow, KeyRow
 from context_node.contexts.shard.prepared_messages import PreparedMessage
@@ -88,28 +89,31 @@ def known_rows(
     }
 
 
-def first_result(messages: Sequence[PreparedMessage], rows: Mapping[str, IdRow]) -> CommandResult:
+def first_result(
+    tree: Tree, messages: Sequence[PreparedMessage], rows: Mapping[str, IdRow]
+) -> CommandResult:
     """The result of the first append of these messages. Raises `IdempotencyConflict` for a mixture
     of known and new ids, different content or a different order."""
-    first = next(iter(rows.values()))
     forms: list[IdRow] = []
-    for position, message in enumerate(messages):
+    for message in messages:
         row = rows.get(message.id) if message.id is not None else None
         form = find_form(row, message.digest) if row is not None else None
-        if form is None or form.seq != first.seq + position:
+        if form is None or (forms and tree.parent(form.seq) != forms[-1].seq):
             break
         forms.append(form)
     if len(forms) < len(messages):
         known = sorted(rows.items(), key=lambda each: each[1].seq)[:100]
         raise IdempotencyConflict(
             "Some message ids were used before with different content or in a different order;"
-            " nothing was appended. Only the newest message can be replaced, while it is open.",
+            " nothing was appended. Only the newest message can be replaced, while it is open;"
+            " a later message or a switch of the branch seals it. To edit a message, append one"
+            " with a new id and `replaces`.",
             ids=[message_id for message_id, _ in known],
             seqs=[row.seq for _, row in known],
             seq=known[0][1].seq,
         )
     estimate = sum(form.estimate for form in forms)
-    return Appended(first.seq, forms[-1].seq, forms[-1].version, estimate)
+    return Appended(forms[0].seq, forms[-1].seq, forms[-1].version, estimate)
 
 
 FORMER_MAX = 32

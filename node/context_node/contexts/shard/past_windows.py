@@ -33,13 +33,24 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
     stable_count: int = 0
     rewritten_version: int = 0
     why: Why = UNCHANGED
+    head: int | None = None
+    """As in `Tree`."""
+    base_version: int | None = None
+    """After a switch of the branch: the version of the rewrite that the window comes from."""
+
+    @property
+    def head_seq(self) -> int:
+        """The last message of the branch that was active."""
+        return self.last_seq if self.head is None else self.head
 
 
 _encode = msgspec.msgpack.Encoder().encode
 read_rewrite = msgspec.msgpack.Decoder(RewriteRecord).decode
 
 
-def rewrite_record(context: Context, why: Why = UNCHANGED) -> bytes:
+def rewrite_record(
+    context: Context, why: Why = UNCHANGED, base_version: int | None = None
+) -> bytes:
     """The present window, directly after a rewrite gave the context its version."""
     version = context.meta.version
     extents = [
@@ -58,6 +69,8 @@ def rewrite_record(context: Context, why: Why = UNCHANGED) -> bytes:
             window.stable_count,
             window.rewritten_version,
             why,
+            context.meta.tree.head,
+            base_version,
         )
     )
 
@@ -110,6 +123,8 @@ class PastWindow(NamedTuple):
     window: Window
     last_seq: int
     """The newest seq at that time; 0 without messages."""
+    head_seq: int
+    """The last message of the branch that was active."""
 
 
 def past_window(
@@ -130,12 +145,12 @@ def past_window(
     Raises `VersionGone` if the newest message was replaced since: only its last form is stored.
     """
     window = Window()
-    newest = 0
+    newest = head = 0
     reached = max([rewritten_at, *(info.version for _, info in messages.values())])
     if reached > version:
         raise _form_gone(version)
     if rewrite is not None:
-        newest = rewrite.last_seq
+        newest, head = rewrite.last_seq, rewrite.head_seq
         window.replace_items(restore_items(extents, messages))
         window.forced = rewrite.forced
         window.stable_seq, window.stable_count = rewrite.stable_seq, rewrite.stable_count
@@ -148,13 +163,13 @@ def past_window(
             first_version = info.version
         reached = max(reached, info.version)
         window.join(live_item(seq, body, info))
-        newest = seq
+        newest = head = seq
         if info.version == first_version:  # the first append begins the stable part
             window.mark_stable(newest)
     if reached < version:
         raise _form_gone(version)
     window.settle()
-    return PastWindow(window, newest)
+    return PastWindow(window, newest, head)
 
 
 def _form_gone(version: int) -> VersionGone:

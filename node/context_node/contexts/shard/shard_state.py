@@ -263,9 +263,12 @@ class ShardState:
         self.touch(context)
         return event
 
-    def note_rewrite(self, context: Context, outcome: Outcome, command: str) -> None:
+    def note_rewrite(
+        self, context: Context, outcome: Outcome, command: str, base_version: int | None = None
+    ) -> None:
         """The window changed before its end: drop its cached data and store it for `at_version`.
-        `command` is the reason for changes that are not from the compaction; see `Why`."""
+        `command` is the reason for changes that are not from the compaction; see `Why`.
+        `base_version` is as in `RewriteRecord`."""
         before, context.window.extents = context.window.extents or [], None
         context.fitted = None
         context.mark_stable()
@@ -273,14 +276,15 @@ class ShardState:
         if (mark := context.meta.preamble).version is None:
             context.meta.preamble = msgspec.structs.replace(mark, version=context.meta.version)
         context.window.forced = outcome.forced
-        self.record_window(
-            context, diff_extents(before, context.window_extents(), outcome, command)
-        )
+        why = diff_extents(before, context.window_extents(), outcome, command)
+        self.record_window(context, why, base_version)
 
-    def record_window(self, context: Context, why: Why = UNCHANGED) -> None:
+    def record_window(
+        self, context: Context, why: Why = UNCHANGED, base_version: int | None = None
+    ) -> None:
         """Store the present window for `at_version`."""
         context.meta.has_recorded_open = context.meta.open_revision is not None
-        record = rewrite_record(context, why)
+        record = rewrite_record(context, why, base_version)
         context.meta.history_bytes += len(record)
         self.changes.rewrites.append((context.ordinal, context.meta.version, record))
 

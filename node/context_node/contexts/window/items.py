@@ -97,8 +97,12 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
     def is_edited(self) -> bool:
         """Whether a live item differs from the message in the history. Its record entry then
         contains the edits."""
+        return self.pinned or self.is_changed()
+
+    def is_changed(self) -> bool:
+        """Whether a live item has other parts or costs than the message in the history."""
         edits = self.skipped or self.cleared or self.shortened or self.cuts
-        return bool(edits) or self.pinned or self.counts is not None
+        return bool(edits) or self.counts is not None
 
     def part_tokens(self, part: int) -> int:
         """The cost of the part at this position, with its edits."""

@@ -351,6 +351,7 @@ def context_response(view: ContextView, scopes: frozenset[Scope]) -> ContextResp
         revision=view.revision,
         incarnation=view.incarnation,
         last_seq=view.last_seq,
+        head_seq=view.head_seq,
         archived_seq=view.archived_seq,
         used_tokens=view.used_tokens,
         created_at=timestamp(view.created_at_ms),

@@ -10,6 +10,7 @@ from aiohttp import web
 from context_node.admission.scheduler import in_slices, in_thread
 from context_node.contexts.api.errors import ApiError, InvalidRequest
 from context_node.contexts.api.requests import Append, NewMessage, ReadWindow
+from context_node.contexts.api.views import Page
 from context_node.http.auth import require
 from context_node.http.environment import ENVIRONMENT, Environment
 from context_node.http.handlers.new_messages import new_messages, read_message
@@ -57,6 +58,8 @@ async def append(request: web.Request) -> web.Response:
     messages = await _new_messages(body, query.format, len(data), limits)
     if body.window_version is not None:
         messages = [_with_window_version(message, body.window_version) for message in messages]
+    if body.parent is not None and body.replaces is not None:
+        raise InvalidRequest("Give either parent or replaces, not both.", field="replaces")
     operation = Append(
         messages=messages,
         batch=body.messages is not None,
@@ -66,6 +69,8 @@ async def append(request: web.Request) -> web.Response:
         key=read_idempotency_key(request),
         model=query.model,
         model_family=query.model_family,
+        parent=body.parent,
+        replaces=body.replaces,
     )
     service = environment.service
     if body.window is None:
@@ -145,10 +150,15 @@ async def page(request: web.Request) -> web.Response:
             )
         from_seq = before - 1 if before is not None else (after or 0) + 1
     result = await environment.service.page(
-        context_id, from_seq, limit, is_descending or before is not None, local_version(query)
+        context_id,
+        from_seq,
+        limit,
+        is_descending or before is not None,
+        local_version(query),
+        query.branch == "all",
     )
     messages = result.messages if before is None else result.messages[::-1]
-    return await _page_response(environment, context_id, messages, result.last_seq, query.format)
+    return await _page_response(environment, context_id, messages, result, query.format)
 
 
 async def by_id(request: web.Request) -> web.Response:
@@ -164,7 +174,7 @@ async def by_id(request: web.Request) -> web.Response:
     except UnicodeError:
         raise InvalidRequest("The message id in the path is not valid UTF-8.", field="id") from None
     seq = await environment.service.find_seq(context_id, message_id, local)
-    result = await environment.service.page(context_id, seq, 1, False, local)
+    result = await environment.service.page(context_id, seq, 1, False, local, True)
     (message,) = result.messages
     if query.format != "parts":
         message = await in_thread(message_as, message, query.format)
@@ -182,11 +192,13 @@ async def tail(request: web.Request) -> web.Response:
     query = read_query(request, TailQuery)
     check_format(query.format)
     result = await environment.service.tail(
-        context_id, query.offset, _limit(query.limit, environment), local_version(query)
+        context_id,
+        query.offset,
+        _limit(query.limit, environment),
+        local_version(query),
+        query.branch == "all",
     )
-    return await _page_response(
-        environment, context_id, result.messages, result.last_seq, query.format
-    )
+    return await _page_response(environment, context_id, result.messages, result, query.format)
 
 
 def _limit(limit: int, environment: Environment) -> int:
@@ -201,29 +213,25 @@ async def _page_response(
     environment: Environment,
     context_id: str,
     messages: Sequence[bytes],
-    last_seq: int,
+    page: Page,
     format: str,
 ) -> web.Response:
-    ends = sorted((_read_seq(messages[0]), _read_seq(messages[-1]))) if messages else [1, last_seq]
     if format == "parts":
         # Messages are stored as JSON, so a page only joins them.
         members = b'"messages":[%b]' % b",".join(messages)
     else:
         members = await in_thread(page_as, messages, format)
-    body = b'{%b,"last_seq":%d,"previous":%b,"next":%b}' % (
-        members,
-        last_seq,
-        b"%d" % ends[0] if ends[0] > 1 else b"null",
-        b"%d" % ends[1] if ends[1] < last_seq else b"null",
-    )
+    facts = {
+        "last_seq": page.last_seq,
+        "previous": page.previous,
+        "next": page.next,
+        "head_seq": page.head_seq,
+        "siblings": page.siblings,
+    }
+    body = b"{%b,%b" % (members, msgspec.json.encode(facts)[1:])
     return json_response(
         200, body, (("X-Context-Leader", environment.service.leader_name(context_id)),)
     )
-
-
-def _read_seq(message: bytes) -> int:
-    """The seq of an encoded message, which always begins with it."""
-    return int(message[len(b'{"seq":') : message.index(b",")])
 
 
 async def pin(request: web.Request) -> web.Response:
@@ -257,7 +265,8 @@ async def export(request: web.Request) -> web.StreamResponse:
     context_id = read_context_id(request)
     query = read_query(request, ExportQuery)
     check_format(query.format)
-    chunks = environment.service.export(context_id)
+    has_all = query.format == "parts" if query.branch is None else query.branch == "all"
+    chunks = environment.service.export(context_id, has_all)
     if query.format != "parts":
         chunks = _formatted(chunks, query.format)
     # Read the first chunk before the response starts, so that an error can still set the status.

@@ -103,6 +103,8 @@ def new_message(body: MessageBody, field: str, body_bytes: int, limits: HttpLimi
         body.source,
         open=body.open is True,
         usage=parse_usage(body.usage, metadata, field) if body.usage else None,
+        seq=body.seq,
+        parent=body.parent,
     )
 
 

@@ -18,8 +18,10 @@ from context_node.http.schema.fields import (
     Instructions,
     JsonObject,
     MessageId,
+    MessageName,
     MetadataObject,
     ModelFamily,
+    Parent,
     Parts,
     Ratio,
     Role,
@@ -77,7 +79,11 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
         ]
         | None
     ) = None
-    seq: Annotated[int, Meta(description="Ignored; the server assigns it.")] | None = None
+    seq: (
+        Annotated[int, Meta(ge=-SEQ_MAX, le=SEQ_MAX, description="Ignored; the server assigns it.")]
+        | None
+    ) = None
+    parent: Parent | None = None
     revision: Annotated[int, Meta(description="Ignored; the server counts it.")] | None = None
     inserted_at: Annotated[str, Meta(description="Ignored; the server sets it.")] | None = None
     covers: (
@@ -99,7 +105,9 @@ class WindowBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fal
 
 
 class AppendBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """Either `message`, or `messages` for an atomic batch."""
+    """Either `message`, or `messages` for an atomic batch. They join the active branch, or begin
+    a new one: behind the message `parent` (0: at the beginning), or as an alternative to the
+    message `replaces`. Both take a seq or a message id."""
 
     message: Annotated[msgspec.Raw, Meta(extra_json_schema=MESSAGE)] | msgspec.UnsetType = (
         msgspec.UNSET
@@ -125,6 +133,19 @@ class AppendBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fal
         | None
     ) = None
     window: WindowBody | None = None
+    parent: MessageName | None = None
+    replaces: MessageName | None = None
+
+
+class BranchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The branch that becomes active, by one seq or message id: it ends at `head`, at the parent of
+    `before`, or at the newest message under `through`. `if_seq` must equal `last_seq`."""
+
+    head: MessageName | None = None
+    before: MessageName | None = None
+    through: MessageName | None = None
+    if_version: Version | None = None
+    if_seq: Annotated[int, Meta(ge=0, le=SEQ_MAX)] | None = None
 
 
 class NewTextBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):

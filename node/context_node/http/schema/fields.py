@@ -51,6 +51,26 @@ MessageId = Annotated[
         description="Optional id from the client. The same id is never appended twice.",
     ),
 ]
+MessageName = (
+    Annotated[int, Meta(ge=0, le=SEQ_MAX)] | Annotated[str, Meta(min_length=1, max_length=256)]
+)
+"""The seq or the id of a message."""
+Parent = Annotated[
+    int,
+    Meta(
+        ge=0,
+        le=SEQ_MAX,
+        description="The seq of the message that this one follows, 0 for none. It is absent if "
+        "that is the seq before its own.",
+    ),
+]
+Siblings = Annotated[
+    dict[str, list[int]],
+    Meta(
+        description="By seq, for the messages of the page that have alternatives: the seqs of all "
+        "messages with the same parent, oldest first."
+    ),
+]
 Role = Annotated[
     str, Meta(min_length=1, max_length=32, extra_json_schema={"pattern": "^[a-z_]{1,32}$"})
 ]

@@ -54,6 +54,10 @@ AfterSeq = Annotated[
     int,
     Meta(ge=0, le=SEQ_MAX, description="Return the oldest messages after this seq."),
 ]
+Branches = Annotated[
+    Literal["active", "all"],
+    Meta(description="The active branch, or the messages of all branches in the order of seq."),
+]
 Consistency = Literal["linearizable", "local"]
 StreamCursor = Annotated[
     int,
@@ -154,6 +158,7 @@ class PageQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     after_seq: AfterSeq | None = None
     limit: Limit = 100
     direction: Literal["asc", "desc"] = "asc"
+    branch: Branches = "active"
     format: Format = "parts"
     consistency: Consistency = "linearizable"
     min_version: MinVersion | None = None
@@ -164,6 +169,7 @@ class TailQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         int, Meta(ge=0, le=SEQ_MAX, description="Number of messages to skip from the end.")
     ] = 0
     limit: Limit = 100
+    branch: Branches = "active"
     format: Format = "parts"
     consistency: Consistency = "linearizable"
     min_version: MinVersion | None = None
@@ -212,6 +218,15 @@ class WindowQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    branch: (
+        Annotated[
+            Literal["active", "all"],
+            Meta(
+                description="The default is `all` for `parts`, whose messages name their parents."
+            ),
+        ]
+        | None
+    ) = None
     format: Format = "parts"
 
 

@@ -15,10 +15,12 @@ from context_node.http.schema.fields import (
     Instructions,
     JsonObject,
     Overtaken,
+    Parent,
     Parts,
     Ranges,
     Revision,
     Seq,
+    Siblings,
     Source,
     Timestamp,
     Tools,
@@ -168,6 +170,7 @@ class ContextResponse(msgspec.Struct, frozen=True):
     revision: int
     incarnation: str
     last_seq: Count
+    head_seq: Annotated[int, Meta(ge=0, description="The last message of the active branch.")]
     archived_seq: Count
     used_tokens: Count
     created_at: Timestamp
@@ -209,6 +212,7 @@ class Message(msgspec.Struct, frozen=True):
     inserted_at: Timestamp
     window_version: Version | msgspec.UnsetType = msgspec.UNSET
     overtaken: Overtaken | msgspec.UnsetType = msgspec.UNSET
+    parent: Parent | msgspec.UnsetType = msgspec.UNSET
     source: Source | msgspec.UnsetType = msgspec.UNSET
     revision: Revision | msgspec.UnsetType = msgspec.UNSET
     id: str | msgspec.UnsetType = msgspec.UNSET
@@ -219,12 +223,14 @@ class Message(msgspec.Struct, frozen=True):
 class MessagesResponse(msgspec.Struct, frozen=True):
     """A page of messages. `last_seq` is the newest seq of the context. `previous` is the
     `before_seq` of the page with older messages, `next` the `after_seq` of the page with newer
-    ones; null if there are none."""
+    ones; null if there are none. `head_seq` is the last message of the active branch."""
 
     messages: list[Message]
     last_seq: Count
     previous: Seq | None
     next: Seq | None
+    head_seq: Count
+    siblings: Siblings
 
 
 class FormattedMessage(msgspec.Struct, frozen=True):
@@ -248,6 +254,8 @@ class FormattedMessagesResponse(msgspec.Struct, frozen=True):
         dict[str, JsonObject], Meta(description="By seq, for the messages that have any.")
     ]
     last_seq: Count
+    head_seq: Count
+    siblings: Siblings
 
 
 class WindowItem(msgspec.Struct, frozen=True):
@@ -267,6 +275,7 @@ class WindowItem(msgspec.Struct, frozen=True):
     ) = msgspec.UNSET
     window_version: Version | msgspec.UnsetType = msgspec.UNSET
     overtaken: Overtaken | msgspec.UnsetType = msgspec.UNSET
+    parent: Parent | msgspec.UnsetType = msgspec.UNSET
     source: Source | msgspec.UnsetType = msgspec.UNSET
     revision: Revision | msgspec.UnsetType = msgspec.UNSET
     id: str | msgspec.UnsetType = msgspec.UNSET
@@ -298,6 +307,7 @@ class Explained(msgspec.Struct, frozen=True):
         "replaced",
         "blank",
         "unknown",
+        "other_branch",
     ]
     version: Version | msgspec.UnsetType = msgspec.UNSET
     reason: str | msgspec.UnsetType = msgspec.UNSET

@@ -37,10 +37,10 @@ class StreamReads(WindowReads):
     """The operations on streams."""
 
     async def subscribe(self, context_id: str, cursor: int, format: str = "parts") -> FrameSource:
-        """Follow a context, beginning after the seq `cursor` (0: with the first message, -1: after
-        the newest). The message at the cursor comes again if it has grown. Raises `CursorAhead` for
-        a cursor beyond the newest message. Deltas are for `format`; whole messages are as
-        stored."""
+        """Follow the active branch of a context, beginning after the seq `cursor` (0: with the
+        first message, -1: after the head). The message at the cursor comes again if it has grown.
+        Raises `CursorAhead` for a cursor beyond the newest message. Deltas are for `format`; whole
+        messages are as stored."""
         if self._router is None or self._router.can_read(context_id):
             return await self._subscribe_here(context_id, cursor, format)
         node, handle = await self.open_stream(context_id, cursor, format)
@@ -84,10 +84,15 @@ class StreamReads(WindowReads):
                 last_seq=last_seq,
             )
         ordinal = context.ordinal
-        begin = last_seq if cursor < 0 else cursor
-        if 0 < cursor <= context.meta.grown_seq and _may_have_grown(replica, context, cursor):
+        meta = context.meta
+        begin = meta.head_seq if cursor < 0 else cursor
+        if (
+            0 < cursor <= meta.grown_seq
+            and cursor in meta.branch
+            and _may_have_grown(replica, context, cursor)
+        ):
             # The client may have an earlier form of this message.
-            begin -= 1
+            begin = meta.tree.parent(cursor)
 
         def read_hot(first: int, last: int) -> Iterable[BodyRow] | None:
             present = replica.context(context_id)
@@ -111,7 +116,7 @@ class StreamReads(WindowReads):
             replica,
             context_id,
             begin,
-            last_seq,
+            meta,
             lag_max=self._parts.stream_lag_max,
             read=read_hot,
             read_cold=read_cold,

@@ -7,6 +7,9 @@ Messages come in order of seq. The newest one comes again whenever it has grown,
 was saved so; a slow consumer gets only its last form. If a live consumer falls more than `lag_max`
 messages behind, one `gap` frame replaces them. A frame about the window comes after the messages
 that caused it.
+
+A subscription follows the active branch. After a switch, and for a cursor on another branch, a
+`branch` frame names the consumer's last message that stays, and the others of the branch follow.
 """
 
 import asyncio
@@ -15,7 +18,8 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.api.views import Frame
-from context_node.contexts.shard.context import BodyRow
+from context_node.contexts.shard.branches import count_in
+from context_node.contexts.shard.context import BodyRow, ContextMeta
 from context_node.contexts.shard.shard_state import Event
 from context_node.contexts.window.parts import encode_json
 from context_node.replication.replica import Replica
@@ -38,7 +42,7 @@ class Subscription:
         replica: Replica,
         context_id: str,
         cursor: int,
-        last_seq: int,
+        meta: ContextMeta,
         *,
         lag_max: int,
         read: Callable[[int, int], Iterable[BodyRow] | None],
@@ -46,7 +50,7 @@ class Subscription:
         state: Callable[[], bytes],
         format: str = "parts",
     ) -> None:
-        """Begins with a replay of the messages after `cursor` up to `last_seq`, the newest.
+        """Begins with a replay of the messages after `cursor`. `meta` is that of the context.
 
         `read` returns the messages of a range of seq, or None if the first of them is in the
         archive; `read_cold` reads those. `state` returns the window's state as JSON. `format`
@@ -70,7 +74,9 @@ class Subscription:
         self._ready: deque[Frame] = deque()
         self._notices: deque[tuple[int, Frame]] = deque()
         self._wake = asyncio.Event()
-        self._last_seq = last_seq
+        self._tree, self._head = meta.tree, meta.head_seq
+        self._is_switched = cursor > 0 and cursor not in meta.branch
+        """Whether a `branch` frame is due."""
         self._is_purged = False
         self._is_over = False
         self.lagged = 0
@@ -78,24 +84,27 @@ class Subscription:
         self._error: Exception | None = None
         replica.followed.setdefault(context_id, []).append(self)
 
-    def notify(self, event: Event, last_seq: int) -> None:
-        """Note an event that the replica has just applied. Copies no message."""
+    def notify(self, event: Event, meta: ContextMeta | None) -> None:
+        """Note an event that the replica has just applied. `meta` is None after a purge. Copies no
+        message."""
         if self._is_purged:
             return  # the event belongs to a new context with the same id
-        self._last_seq = max(self._last_seq, last_seq)
+        if meta is not None:
+            self._is_switched |= meta.tree.switched_version != self._tree.switched_version
+            self._tree, self._head = meta.tree, meta.head_seq
         if event.grown and not event.is_delta:
             self._frames.forget()  # The message may be quite another one.
         if event.grown and event.first_seq <= max(self._position, self._reading_upto):
             # The consumer has an earlier form, or one is being read.
-            self._position = min(self._position, event.first_seq - 1)
+            self._go_back_before(event.first_seq)
             self._grown_seq = event.first_seq
         if event.kind in ("tombstoned", "purged"):
             self._is_purged = event.kind == "purged"
             self._notices.append(
-                (self._last_seq, Frame(event.kind, None, encode_json({"id": self._context_id})))
+                (self._head, Frame(event.kind, None, encode_json({"id": self._context_id})))
             )
         elif event.compacted:
-            self._notices.append((self._last_seq, Frame("compaction", None, self._state())))
+            self._notices.append((self._head, Frame("compaction", None, self._state())))
         if len(self._notices) > NOTICES_MAX:
             # Drop the oldest compaction: each contains the whole state of the window, so the next
             # one replaces it. Without compactions, drop the oldest frame.
@@ -129,7 +138,7 @@ class Subscription:
                 self._take(await self._read_cold(first, upto), upto)
                 self._reading_upto = 0
                 if self._grown_seq:
-                    self._position = min(self._position, self._grown_seq - 1)
+                    self._go_back_before(self._grown_seq)
                 continue
             if self._is_over:
                 await asyncio.sleep(0)
@@ -147,40 +156,56 @@ class Subscription:
             self._fill()
         return self._ready.popleft() if self._ready else None
 
+    def _go_back_before(self, seq: int) -> None:
+        """Send message `seq` again, if the consumer has it."""
+        if self._position >= seq:
+            self._position = self._tree.parent(seq)
+
     def _fill(self) -> bool:
         """Put the next frames into `_ready`. Returns whether there are any."""
-        if self._notices and self._notices[0][0] <= self._position:
+        if self._is_switched:
+            self._switch()
+            return True
+        if self._notices and min(self._notices[0][0], self._head) <= self._position:
             frame = self._notices.popleft()[1]
             self._is_over = self._is_over or frame.event == "purged"
             self._ready.append(frame)
             return True
         if self._is_over:
             return False
-        behind = self._last_seq - self._position
-        if behind > 0:
-            if self._is_live and behind > self._lag_max:
-                self._skip()
+        if self._position < self._head:
+            unsent = self._tree.branch(self._head).between(self._position + 1, self._head)
+            if self._is_live and count_in(unsent) > self._lag_max:
+                self._skip(unsent[0][0])
                 return True
-            return self._pull()
+            return self._pull(*unsent[0])
         if not self._is_live:
             self._is_live = True
             self._ready.append(Frame("context", None, self._state()))
             return True
         return False
 
-    def _skip(self) -> None:
-        gap = {"from_seq": self._position + 1, "to_seq": self._last_seq}
+    def _switch(self) -> None:
+        tree, head = self._tree, self._head
+        self._position = keep = tree.branch(self._position).shared_seq(tree.branch(head))
+        self._is_switched = False
+        self._frames.forget()
+        data = {"head_seq": head, "keep_seq": keep, "version": tree.switched_version}
+        self._ready.append(Frame("branch", keep, encode_json(data)))
+
+    def _skip(self, first: int) -> None:
+        gap = {"from_seq": first, "to_seq": self._head}
         self._ready.append(Frame("gap", None, encode_json(gap)))
-        self._position = self._last_seq
+        self._position = self._head
         self.lagged += 1
 
-    def _pull(self) -> bool:
-        upto = min(self._last_seq, self._position + MESSAGES_PER_PULL)
+    def _pull(self, first: int, last: int) -> bool:
+        upto = min(last, first + MESSAGES_PER_PULL - 1)
         if self._notices:
-            upto = min(upto, max(self._notices[0][0], self._position + 1))
-        rows = self._read(self._position + 1, upto)
+            upto = min(upto, max(self._notices[0][0], first))
+        rows = self._read(first, upto)
         if rows is None:
-            self._cold = (self._position + 1, upto)
+            self._cold = (first, upto)
             return False
         self._take(rows, upto)
         return True
@@ -222,10 +247,10 @@ def notify_subscriptions(replica: Replica, event: Event) -> None:
     if not subscriptions:
         return
     context = replica.machine.contexts.get(event.context_id)
-    last_seq = context.meta.last_seq if context is not None else 0
+    meta = None if context is None else context.meta
     for subscription in tuple(subscriptions):
         try:
-            subscription.notify(event, last_seq)
+            subscription.notify(event, meta)
         except Exception as error:
             # The error ends only this subscription, not the shard.
             subscription.fail(error)

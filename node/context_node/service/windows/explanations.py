@@ -28,7 +28,7 @@ async def explain_window(
             unknown_to = former.last_seq
             break
         explanation.read(found.version, rewrite.why)
-        version = found.version - 1
+        version = found.version - 1 if rewrite.base_version is None else rewrite.base_version
         # Other requests run between, because the window of a rewrite may have many entries.
         await next_slice()
     return encode_json(

@@ -1,9 +1,12 @@
-"""Reads windows of earlier times: at a version, or when a message was the newest."""
+"""Reads windows of earlier times: at a version, or when a message was the head."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import count
+from typing import NamedTuple
 
-from context_node.admission.scheduler import in_thread
+from context_node.admission.scheduler import in_thread, next_slice
 from context_node.contexts.api.errors import VersionConflict, VersionGone
+from context_node.contexts.shard.branches import Branch, count_in, seqs_in
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.past_windows import (
@@ -30,11 +33,14 @@ from context_node.contexts.window.items import (
     recent_info,
     stored_tokens,
 )
+from context_node.contexts.window.ranges import Range, merged, without
 from context_node.contexts.window.window import Window
 from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader
 
 MESSAGES_PER_READ = 200
+PROMPT_MESSAGES_PER_READ = 4
+REWRITES_PER_SLICE = 50
 
 MESSAGES_AT_ONCE = 1_000
 """Number of messages above which a thread makes a window. It takes up to 5 µs for each."""
@@ -107,63 +113,142 @@ def _extents(replica: Replica, context: Context, rewrite: RewriteRecord) -> list
     return whole_extents(rewrite, others)
 
 
+class WindowAtMessage(NamedTuple):
+    """An earlier window, for a fork or a switch of the branch."""
+
+    base_version: int
+    """The version of the rewrite that it comes from; 0 if there was none."""
+    extents: list[Extent]
+    messages: tuple[StoredMessage, ...]
+    """Those at the extents."""
+
+
 async def read_window_at_message(
-    histories: HistoryReader, replica: Replica, context: Context, seq: int
-) -> tuple[int, list[Extent], tuple[StoredMessage, ...]]:
-    """The window of the time when `seq` was the newest message, for a fork: its extents, and the
-    messages at them. With it the newest version at which the context had no later message.
+    histories: HistoryReader,
+    replica: Replica,
+    context: Context,
+    seq: int,
+    known: Mapping[int, StoredMessage] | None = None,
+) -> WindowAtMessage:
+    """The window of the last time when message `seq` was the head. `known` are messages that need
+    not be read.
 
-    If the window is not known, because the context was restored since, it is the newest messages
-    that the budget takes, and the system messages at the beginning."""
-    if not _is_stored(replica, context, seq + 1):
-        await replica.stored()
-    store, ordinal, meta = replica.store, context.ordinal, context.meta
-
-    async def read(first: int, last: int) -> list[StoredMessage]:
-        rows = await histories.stored_messages(replica, context, first, last)
-        if len(rows) < last - first + 1:
-            raise not_found(context.id)  # it was purged during the read
-        return rows
-
+    If the window is not known, because the context was restored since, it is the newest messages of
+    the branch that the budget takes, and the system messages at its beginning."""
     if not seq:
-        return 0, [], ()
-    versions = [info_decoder.decode(row.info).version for row in await read(seq, seq + 1)]
-    found = store.last_rewrite(ordinal, versions[1], meta.sources)
-    while found is not None and read_rewrite(found.record).last_seq > seq:
-        found = store.last_rewrite(ordinal, found.version - 1, meta.sources)
-    rewrite = None if found is None else read_rewrite(found.record)
-
+        return WindowAtMessage(0, [], ())
+    meta, branch = context.meta, context.meta.tree.branch(seq)
+    # It stopped being the head when a message followed it, or with a switch.
+    newest = max([seq, *meta.tree.children(seq, meta.last_seq)])
+    version = meta.version if seq == meta.head_seq else dict(meta.tree.left).get(seq, 0)
+    if not _is_stored(replica, context, newest):
+        await replica.stored()
+    (row,) = await _read(histories, replica, context, [(newest, newest)])
+    version = max(version, info_decoder.decode(row.info).version)
+    base_version, rewrite = await _last_rewrite_on(replica, context, branch, version)
     extents: list[Extent] = []
-    if rewrite is not None and rewrite.last_seq >= 0:
+    if rewrite is None:
+        later = branch.ranges
+    elif rewrite.last_seq >= 0:
         extents = _extents(replica, context, rewrite)
-        later = range(rewrite.last_seq + 1, seq + 1)
-    elif rewrite is None:
-        later = range(1, seq + 1)
+        later = branch.between(rewrite.head_seq + 1, seq)
     else:
-        prompt_seq = min(seq, meta.prompt_seq)
-        if prompt_seq:
-            extents = [Unchanged(1, prompt_seq)]
-        first, tokens = seq + 1, 0
-        while first > prompt_seq + 1 and tokens <= meta.config.token_budget:
-            newest = await read(max(prompt_seq + 1, first - MESSAGES_PER_READ), first - 1)
-            tokens += sum(stored_tokens(row.info) for row in newest)
-            first = newest[0].seq
-        later = range(first, seq + 1)
-    rows: dict[int, StoredMessage] = {}
-    for held in (*held_ranges(extents), (later.start, seq)):
-        rows.update((row.seq, row) for row in await read(*held))
+        later = await _newest_ranges(histories, replica, context, branch)
+    rows = dict(known or {})
+    wanted = merged([*held_ranges(extents), *later])
+    missing = without(wanted, merged((at, at) for at in rows))
+    rows.update((row.seq, row) for row in await _read(histories, replica, context, missing))
+    rows = {at: rows[at] for at in seqs_in(wanted)}
     if len(rows) > MESSAGES_AT_ONCE:
         extents, held_seqs = await in_thread(_with_later, extents, later, rows)
     else:
         extents, held_seqs = _with_later(extents, later, rows)
+    return WindowAtMessage(base_version, extents, tuple(rows[at] for at in sorted(held_seqs)))
 
+
+async def read_version_at_message(
+    histories: HistoryReader, replica: Replica, context: Context, seq: int
+) -> int:
+    """The newest version at which the context had no message after `seq`, which is not its
+    newest."""
+    if not seq:
+        return 0
+    if not _is_stored(replica, context, seq + 1):
+        await replica.stored()
+    rows = await _read(histories, replica, context, [(seq, seq + 1)])
+    own, following = (info_decoder.decode(row.info).version for row in rows)
+    store, ordinal, sources = replica.store, context.ordinal, context.meta.sources
+    found = store.last_rewrite(ordinal, following, sources)
+    while found is not None and read_rewrite(found.record).last_seq > seq:
+        found = store.last_rewrite(ordinal, found.version - 1, sources)
     # A batch has one version, so a fork within it begins before that.
-    batch = store.rewrites(ordinal, versions[0], versions[0], meta.sources)
-    is_within = versions[0] == versions[1] or any(
-        read_rewrite(record).last_seq > seq for _, record in batch
+    is_within = own == following or any(
+        read_rewrite(record).last_seq > seq
+        for _, record in store.rewrites(ordinal, own, own, sources)
     )
-    version = max(0 if found is None else found.version, versions[0] - is_within)
-    return version, extents, tuple(rows[each] for each in sorted(held_seqs))
+    return max(0 if found is None else found.version, own - is_within)
+
+
+async def read_prompt_seq(
+    histories: HistoryReader, replica: Replica, context: Context, head: int
+) -> int:
+    """`ContextMeta.prompt_seq` for the branch that ends at message `head`."""
+    meta, branch = context.meta, context.meta.tree.branch(head)
+    prompt_seq = branch.shared_seq(meta.branch)
+    if prompt_seq > meta.prompt_seq:
+        return meta.prompt_seq
+    while ranges := branch.after(prompt_seq, PROMPT_MESSAGES_PER_READ):
+        await replica.stored()
+        for row in await _read(histories, replica, context, ranges):
+            info = info_decoder.decode(row.info)
+            if not info.is_prompt and not all(mark.is_unseen() for mark in info.marks):
+                return prompt_seq
+            prompt_seq = row.seq
+    return prompt_seq
+
+
+async def _read(
+    histories: HistoryReader, replica: Replica, context: Context, ranges: Sequence[Range]
+) -> list[StoredMessage]:
+    rows = await histories.stored_ranges(replica, context, ranges)
+    if len(rows) < count_in(ranges):
+        raise not_found(context.id)  # it was purged during the read
+    return rows
+
+
+async def _last_rewrite_on(
+    replica: Replica, context: Context, branch: Branch, version: int
+) -> tuple[int, RewriteRecord | None]:
+    """The last rewrite up to `version` whose window is for a beginning of the branch, or that of a
+    restore, with its version."""
+    for number in count(1):
+        found = replica.store.last_rewrite(context.ordinal, version, context.meta.sources)
+        if found is None:
+            break
+        rewrite = read_rewrite(found.record)
+        if rewrite.head_seq <= 0 or rewrite.head_seq in branch:
+            return found.version, rewrite
+        version = found.version - 1
+        if number % REWRITES_PER_SLICE == 0:
+            await next_slice()
+    return 0, None
+
+
+async def _newest_ranges(
+    histories: HistoryReader, replica: Replica, context: Context, branch: Branch
+) -> list[Range]:
+    """The system messages at the beginning of a branch, and as many of its newest messages as the
+    budget takes."""
+    prompt_seq = await read_prompt_seq(histories, replica, context, branch.head)
+    rest = Branch(branch.between(prompt_seq + 1, branch.head))
+    first, tokens = branch.head + 1, 0
+    while tokens <= context.meta.config.token_budget and (
+        ranges := rest.before(first, MESSAGES_PER_READ)
+    ):
+        rows = await _read(histories, replica, context, ranges)
+        tokens += sum(stored_tokens(row.info) for row in rows)
+        first = ranges[0][0]
+    return branch.between(1, prompt_seq) + rest.between(first, branch.head)
 
 
 def _is_stored(replica: Replica, context: Context, seq: int) -> bool:
@@ -180,7 +265,7 @@ def _is_stored(replica: Replica, context: Context, seq: int) -> bool:
 
 
 def _with_later(
-    extents: list[Extent], later: range, rows: Mapping[int, StoredMessage]
+    extents: list[Extent], later: Sequence[Range], rows: Mapping[int, StoredMessage]
 ) -> tuple[list[Extent], Iterable[int]]:
     """The extents of a window after the messages `later` have joined it, and the seqs of the
     messages that it then has."""
@@ -188,11 +273,11 @@ def _with_later(
     if all(type(extent) is Unchanged for extent in extents) and are_alone(infos.values()):
         # The window has these messages and nothing else. To build it would double the time of a
         # fork.
-        return [*extents, Unchanged(later.start, later.stop - 1)] if later else extents, infos
+        return [*extents, *[Unchanged(*each) for each in later]], infos
     window = Window()
     window.replace_items(
         restore_items(extents, {seq: (row.body, infos[seq]) for seq, row in rows.items()})
     )
-    for seq in later:
+    for seq in seqs_in(later):
         window.join(live_item(seq, rows[seq].body, infos[seq]))
     return to_extents(window.items), {item.seq for item in window.items if item.kind == LIVE}

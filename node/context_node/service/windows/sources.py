@@ -33,6 +33,7 @@ class Source:
     """The window before it was fitted."""
     version: int
     last_seq: int
+    head_seq: int
     epoch: object
     """While it is equal, the first `sealed_count` items have only grown at their end."""
     sealed_count: int
@@ -56,7 +57,7 @@ def present_source(replica: Replica, context: Context, items_max: int) -> Source
     meta, window = replica.machine.live_meta(context), context.window
     preamble = replica.machine.preamble(meta.config, context.preamble)
     plan = replica.machine.live_plan(context, items_max)
-    position = meta.version, meta.last_seq, context.epoch, context.sealed_count
+    position = meta.version, meta.last_seq, meta.head_seq, context.epoch, context.sealed_count
     return Source(meta, preamble, plan, window, window, *position)
 
 
@@ -68,11 +69,12 @@ async def past_source(
     meta = msgspec.structs.replace(replica.machine.live_meta(context))
     preamble = replica.machine.preamble(meta.config, context.preamble)
     plan = replica.machine.live_plan(context, items_max)
-    window, last_seq = await read_past_window(histories, replica, context, version)
+    window, last_seq, head_seq = await read_past_window(histories, replica, context, version)
     if meta.preamble.version is None or version < meta.preamble.version:
         preamble, meta.preamble = NO_PREAMBLE, PreambleMark()
         plan = replace(plan, budget=messages_budget(meta))
-    return Source(meta, preamble, plan, window, window, version, last_seq, object(), window.count)
+    position = version, last_seq, head_seq, object(), window.count
+    return Source(meta, preamble, plan, window, window, *position)
 
 
 async def fitted(

@@ -1,0 +1,134 @@
+"""Switches the active branch of a context.
+
+The leader reads the window that the context had when the new head was last its head, and sends it
+with the command. Invariants: a window has only messages of the active branch; a switch is a
+rewrite, so it is recorded, and it seals the open message.
+"""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from context_node.contexts.api.errors import Unprocessable, VersionConflict
+from context_node.contexts.api.results import CommandResult, Rewritten
+from context_node.contexts.apply.archive_marks import bring_back
+from context_node.contexts.apply.checks import check_active, check_guards
+from context_node.contexts.compaction.plan import Outcome, compact
+from context_node.contexts.compaction.run_state import rewritten
+from context_node.contexts.shard.branches import BRANCHES_MAX, seqs_in
+from context_node.contexts.shard.commands import NewHead, Rules, SwitchBranch
+from context_node.contexts.shard.context import Context, ContextMeta
+from context_node.contexts.shard.idempotency import Found
+from context_node.contexts.shard.shard_state import Event, ShardState, compaction_event
+from context_node.contexts.window.extents import (
+    BodyWithInfo,
+    Edited,
+    Extent,
+    held_ranges,
+    restore_items,
+)
+from context_node.contexts.window.items import LIVE, Info, Item, recent_info
+from context_node.contexts.window.window import Window
+
+
+class Switch(NamedTuple):
+    """A switch that was checked, with the compacted window of the new branch."""
+
+    head: NewHead
+    window: Window
+    outcome: Outcome
+
+
+def switch_branch(
+    state: ShardState, command: SwitchBranch, found: Found
+) -> tuple[CommandResult, Event | None]:
+    """Apply a switch. Raises an `ApiError`; the state is then unchanged."""
+    context = state.existing(command)
+    known = state.known_key(context, command.key, command.rules, found)
+    if known is not None:
+        return known, None
+    check_active(context)
+    check_guards(command, context.meta.version, context.meta.last_seq)
+    switch = prepare_switch(state, context, command.head, command.rules)
+    if switch is not None:
+        carry_out_switch(state, context, switch, command.rules)
+        state.touch(context)
+    result = Rewritten(context.meta.version)
+    if command.key is not None:
+        state.remember(context, command.key, command.rules, result)
+        state.changes.touch(context)
+    return result, None if switch is None else compaction_event(context)
+
+
+def prepare_switch(
+    state: ShardState, context: Context, head: NewHead, rules: Rules
+) -> Switch | None:
+    """The switch to `head`; None if that is the head already. Changes nothing. Raises
+    `VersionConflict` with the detail `switch` if the leader must read the window again."""
+    meta = context.meta
+    if head.seq and head.incarnation != meta.incarnation:
+        raise stale_read(meta)
+    if head.seq == meta.head_seq:
+        return None
+    if head.extents is None or head.rewritten_version != context.window.rewritten_version:
+        raise stale_read(meta)
+    messages = whole_messages(context.window.items)
+    messages.update((each.seq, (each.body, recent_info(each.info))) for each in head.messages)
+    if any(seq not in messages for seq in seqs_in(held_ranges(head.extents))):
+        raise stale_read(meta)
+    window = Window()
+    window.replace_items(restore_items(head.extents, messages))
+    window.extents = list(head.extents)
+    return Switch(head, window, compact(window, state.live_plan(context, rules.window_items_max)))
+
+
+def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules: Rules) -> None:
+    """Make the branch active, at the next version. `touch` must follow."""
+    meta, head, before = context.meta, switch.head, context.meta.branch
+    meta.version += 1
+    pins = pinned_seqs(context.window_extents())
+    meta.tree = meta.tree.switched(head.seq, meta.last_seq, meta.version, pins)
+    meta.prompt_seq = head.prompt_seq
+    meta.open_revision, meta.has_cut_bounds = None, False
+    context.window = switch.window
+    state.plan(context, rules)  # adopts the policy that `prepare_switch` has used
+    bring_back(state, context, head.messages)
+    # A summary in progress stays valid if both branches have all of its messages.
+    changed = before.shared_seq(meta.branch) + 1, meta.last_seq
+    context.mark_rewritten(meta.version, *changed)
+    meta.run = rewritten(meta.run, changed)
+    state.note_rewrite(context, switch.outcome, "branch", head.base_version)
+
+
+def check_may_branch(meta: ContextMeta, parent: int) -> None:
+    """Raises `Unprocessable` if a new message behind `parent` would exceed `BRANCHES_MAX`."""
+    if parent != meta.last_seq and len(meta.tree.parents) >= BRANCHES_MAX:
+        raise Unprocessable(
+            f"This context has {BRANCHES_MAX} branches, which is the maximum. Continue behind its"
+            f" newest message, {meta.last_seq}, or append this branch to a new context.",
+            branches_max=BRANCHES_MAX,
+            last_seq=meta.last_seq,
+        )
+
+
+def whole_messages(items: Iterable[Item]) -> dict[int, BodyWithInfo]:
+    """By seq, the messages that a window has as the history does. A switch need not carry them."""
+    return {
+        item.seq: (item.original, Info(item.role, item.tokens, item.marks, 0, item.is_prompt))
+        for item in items
+        if item.kind == LIVE and not item.is_changed()
+    }
+
+
+def pinned_seqs(extents: Iterable[Extent]) -> set[int]:
+    """The pinned messages of a window."""
+    return {extent.seq for extent in extents if isinstance(extent, Edited) and extent.pinned}
+
+
+def stale_read(meta: ContextMeta) -> VersionConflict:
+    """The error for a command that the leader has made for another window."""
+    return VersionConflict(
+        "The window has just changed; retry.",
+        version=meta.version,
+        last_seq=meta.last_seq,
+        switch=True,
+    )
