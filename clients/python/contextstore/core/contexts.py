@@ -338,7 +338,7 @@ class ContextCalls:
         """`options` are the fields of the request."""
         yield from self._configure()
         response = yield from self._send("PUT", "/branch", body=_given(options), key=new_key())
-        return _info(response.json(), self._prefix)
+        return parse_info(response.json(), self._prefix)
 
     def fork(self, seq: int | None, metadata: Mapping[str, Any] | None) -> Steps[str]:
         body = _given({"seq": seq, "metadata": metadata, "prefix": self._prefix or None})
