@@ -5,6 +5,7 @@ import re
 import signal
 import urllib.request
 from contextlib import ExitStack
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -19,6 +20,7 @@ from support.archive.archive_calls import (
     query,
 )
 from support.archive.postgres import PostgresServer
+from support.disks.filled_nodes import ask, wait_archived
 from support.machine.waiting import wait_until
 from support.nodes.cluster_calls import FAST, call
 from support.nodes.clusters import free_port
@@ -187,3 +189,19 @@ def test_the_uri_appears_neither_in_the_log_nor_in_the_settings(
         output = json.dumps([node.errors, node.said])
         assert "a%20password" not in output
         assert "a password of a test" not in output
+
+
+def test_the_archive_has_what_a_sidebar_shows(dsn: str, tmp_path: Path) -> None:
+    with running_node(tmp_path / "data", *QUICK, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn) as node:
+        ask(node, "/contexts/talk", "PUT", {})
+        wait_archived(node, dsn)
+        append(node, "talk", "Where is \u0000 my order? 🙂", "And the bill?")
+        fork = ask(node, "/contexts/talk/fork", "POST", {"seq": 1})
+        source = ask(node, "/contexts/talk")
+        wait_archived(node, dsn)
+    columns = "last_message_at, preview, forked_from, forked_at_seq"
+    at = [datetime.fromisoformat(view["last_message_at"]) for view in (fork, source)]
+    assert query(dsn, f"SELECT {columns} FROM contextstore.contexts ORDER BY context_id") == [
+        (at[0], "Where is my order? 🙂", "talk", 1),
+        (at[1], "Where is my order? 🙂", None, None),
+    ]

@@ -22,6 +22,7 @@ from context_node.archive.rows import (
     context_columns,
     held_columns,
     joined_columns,
+    listed_column,
     message_columns,
     message_data,
     with_digest,
@@ -208,7 +209,7 @@ class Postgres:
             async with self._statement() as connection:
                 try:
                     row = await connection.fetchrow(
-                        sql.ADD_BATCH.format(schema=self._schema), *columns
+                        sql.ADD_BATCH.format(schema=self._schema), *columns, listed_column(contexts)
                     )
                 except asyncpg.UniqueViolationError:
                     return False
@@ -236,7 +237,9 @@ class Postgres:
             for at in range(0, len(messages), ROWS_AT_ONCE):
                 has_met |= await self._put_messages(connection, messages[at : at + ROWS_AT_ONCE])
             await connection.execute(
-                sql.PUT_CONTEXTS.format(schema=self._schema), *context_columns(contexts, shard)
+                sql.PUT_CONTEXTS.format(schema=self._schema),
+                *context_columns(contexts, shard),
+                listed_column(contexts),
             )
         if not has_met:
             self._likely_new[shard] = term, raised_by

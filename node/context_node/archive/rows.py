@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from context_node.contexts.shard.context import Context, IdRow, OpenMessage
+from context_node.contexts.shard.lineage import Lineage
 from context_node.contexts.window.preambles import encode_preamble
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -73,6 +74,9 @@ class ArchivedContext(msgspec.Struct, frozen=True, gc=False):
     """Its own instructions and tools, if the archive lacks them."""
     held_revision: int = 0
     """If not, the revision since which the archive should have them."""
+    last_message_at_ms: int | None = None
+    preview: str = ""
+    lineage: Lineage | None = None
 
 
 column_values = msgspec.json.Decoder(ColumnValues).decode
@@ -137,6 +141,9 @@ def context_row(
         context.record(opened),
         encode_preamble(context.preamble) if is_new else None,
         0 if is_new else meta.preamble_revision,
+        last_message_at_ms=meta.last_message_at_ms if meta.last_seq else None,
+        preview=meta.preview,
+        lineage=meta.lineage,
     )
 
 
@@ -234,6 +241,21 @@ def context_columns(contexts: Sequence[ArchivedContext], shard: int) -> tuple[An
             for one in contexts
         ],
     )
+
+
+def listed_column(contexts: Sequence[ArchivedContext]) -> list[str]:
+    """For each context, a JSON array of the columns from `last_message_at` to `forked_at_seq`."""
+    return [
+        msgspec.json.encode(
+            (
+                one.last_message_at_ms and _EPOCH + timedelta(milliseconds=one.last_message_at_ms),
+                one.preview or None,
+                one.lineage and one.lineage.source_id,
+                one.lineage and one.lineage.seq,
+            )
+        ).decode()
+        for one in contexts
+    ]
 
 
 def fits_jsonb(raw: bytes) -> bool:

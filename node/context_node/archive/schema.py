@@ -35,6 +35,10 @@ MIGRATIONS: Final = (
         archived_at timestamptz NOT NULL DEFAULT now(),
         node_data bytea NOT NULL,
         node_preamble bytea,
+        last_message_at timestamptz,
+        preview text,
+        forked_from text,
+        forked_at_seq bigint,
         PRIMARY KEY (context_id, incarnation)
     );
     CREATE INDEX contexts_by_update ON {schema}.contexts (updated_at);
@@ -151,20 +155,22 @@ DIFFERING: Final = """
 _INSERT_CONTEXTS: Final = """
     INSERT INTO {schema}.contexts AS held (
         context_id, incarnation, archived_seq, revision, status, metadata, created_at, updated_at,
-        node_data, node_preamble, shard
+        node_data, node_preamble, shard, last_message_at, preview, forked_from, forked_at_seq
     )
     SELECT
         context_id, incarnation, archived_seq, revision, status,
         CASE WHEN fits_jsonb THEN metadata::jsonb END, created_at, updated_at, node_data,
-        node_preamble, $11::integer
+        node_preamble, $11::integer, (listed->>0)::timestamptz, listed->>1, listed->>2,
+        (listed->>3)::bigint
     FROM unnest(
         $1::text[], $2::bigint[], $3::bigint[], $4::bigint[], $5::text[], $6::text[], $7::bool[],
-        $8::timestamptz[], $9::timestamptz[], $10::bytea[], $12::bytea[]
+        $8::timestamptz[], $9::timestamptz[], $10::bytea[], $12::bytea[], $LISTED::jsonb[]
     ) AS given(
         context_id, incarnation, archived_seq, revision, status, metadata, fits_jsonb,
-        created_at, updated_at, node_data, node_preamble
+        created_at, updated_at, node_data, node_preamble, listed
     )
 """
+"""`$LISTED` is the last parameter of a statement: `rows.listed_column`."""
 _OR_UPDATE_CONTEXTS: Final = """
     ON CONFLICT (context_id, incarnation) DO UPDATE SET
         archived_seq = greatest(held.archived_seq, excluded.archived_seq),
@@ -172,12 +178,16 @@ _OR_UPDATE_CONTEXTS: Final = """
         status = excluded.status,
         metadata = excluded.metadata,
         updated_at = excluded.updated_at,
+        last_message_at = excluded.last_message_at,
+        preview = excluded.preview,
+        forked_from = excluded.forked_from,
+        forked_at_seq = excluded.forked_at_seq,
         archived_at = now(),
         node_data = excluded.node_data,
         node_preamble = coalesce(excluded.node_preamble, held.node_preamble)
     WHERE held.revision <= excluded.revision
 """
-PUT_CONTEXTS: Final = _INSERT_CONTEXTS + _OR_UPDATE_CONTEXTS
+PUT_CONTEXTS: Final = _INSERT_CONTEXTS.replace("$LISTED", "$13") + _OR_UPDATE_CONTEXTS
 
 ADD_BATCH: Final = rf"""
     WITH raised AS (
@@ -222,7 +232,7 @@ ADD_BATCH: Final = rf"""
         (SELECT array_agg(context_id) FROM behind) AS behind,
         (SELECT array_agg(has) FROM behind) AS has
     FROM raised
-"""
+""".replace("$LISTED", "$24")
 """Writes a whole batch of new rows in one statement, which is its own transaction.
 
 $1 to $12 are those of `PUT_CONTEXTS`, $13 is the term, $14 the transaction that last raised the

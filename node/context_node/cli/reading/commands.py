@@ -32,6 +32,7 @@ last = click.option(
     metavar="KEY=VALUE",
     help="Only contexts with this metadata field. May be repeated.",
 )
+@click.option("--forks-of", metavar="ID", help="Only the forks of this context.")
 @click.option(
     "--limit",
     type=click.IntRange(1, PAGE),
@@ -41,9 +42,9 @@ last = click.option(
     help="Maximum number of contexts.",
 )
 def list_command(
-    prefix: str, url: str, key: str | None, where: tuple[str, ...], limit: int
+    prefix: str, url: str, key: str | None, where: tuple[str, ...], forks_of: str | None, limit: int
 ) -> None:
-    """List contexts, the most recently changed first. PREFIX is the beginning of their ids.
+    """List contexts, by their last message. PREFIX is the beginning of their ids.
 
     Examples:
 
@@ -56,15 +57,16 @@ def list_command(
     fields = [field.partition("=") for field in where]
     if any(not name or not sign for name, sign, _ in fields):
         raise click.UsageError("--where needs KEY=VALUE, such as user=42.")
-    query = {"order": "-updated_at", "limit": limit, "prefix": prefix}
+    query = {"order": "-last_message_at", "limit": limit, "prefix": prefix}
     query |= {f"metadata.{name}": value for name, _, value in fields}
+    query |= {"forked_from": forks_of} if forks_of else {}
 
     async def work(client: Any) -> None:
         page = (await client.call("GET", f"/v1/contexts?{urlencode(query)}")).body
         for line in context_lines(page["contexts"]):
             click.echo(line)
         if not page["contexts"]:
-            is_filtered = prefix or where
+            is_filtered = prefix or where or forks_of
             click.echo("No context matches." if is_filtered else "No contexts yet.", err=True)
         if page["next_cursor"]:
             click.echo("There are more: use --limit, PREFIX or --where.", err=True)

@@ -72,10 +72,11 @@ def context_lines(contexts: list[dict[str, Any]]) -> Iterator[str]:
     """A table of contexts."""
     width = min(max((len(one["id"]) for one in contexts), default=0), ID_CHARACTERS)
     for one in contexts:
-        title = one["metadata"].get("title")
+        title = one["metadata"].get("title") or one["preview"]
+        time = local_time(one["last_message_at"] or one["created_at"])
         used = f"{one['used_tokens']:,} of {one['token_budget']:,} tokens"
         yield (
-            f"{one['id']:<{width}}  {click.style(local_time(one['updated_at']), dim=True)}"
+            f"{one['id']:<{width}}  {click.style(time, dim=True)}"
             f"  {counted(one['last_seq'], 'message'):>16}  {used:>26}"
             + (f"  {shortened(safe(title))}" if isinstance(title, str) else "")
         ).rstrip()
