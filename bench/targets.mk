@@ -30,6 +30,9 @@ bench-backup: setup ## Compare a restore with an import, and appends during a ba
 bench-growth: setup ## Measure whether requests cost more with more messages, contexts or shards (ARGS="messages"; 20 min; needs wrk)
 	$(BIN)/python bench/node/growth.py $(ARGS)
 
+bench-sidebar: setup ## Compare a user's list of chats among 1,000,000 with that among 1,000 (2 min; 1.5 GB of disk; ARGS="--contexts 50000")
+	$(BIN)/python bench/node/sidebar.py $(ARGS)
+
 bench-streaming: setup ## Measure an answer that is saved 400 times, by deltas and whole (2 min; 30 s with ARGS=--quick; DATA=TEXT FILE)
 	$(BIN)/python bench/node/streaming.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 
