@@ -1,5 +1,6 @@
 """Windows over HTTP, from a real node: as they are, as they were, and as they would be."""
 
+import random
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -276,3 +277,30 @@ async def test_a_window_explains_what_became_of_each_message(tmp_path: Path) -> 
         assert {"state": "evicted", "reason": "read"}.items() <= smaller[-2].items()
         refused = await api.get(f"{path}?explain=true&if_version=1")
         assert (refused.status, refused.json["details"]["field"]) == (400, "explain")
+
+
+async def test_nearest_gives_the_next_version_that_is_not_gone(tmp_path: Path) -> None:
+    path, rng = "/v1/contexts/c1", random.Random(0)
+    async with node_api(tmp_path) as api:
+        await api.call("PUT", path, {"token_budget": 120})
+        for turn in range(7):
+            question = [text(f"Question {turn}")]
+            if turn % 3:  # otherwise in one batch with the beginning of its answer
+                await api.call("POST", f"{path}/messages", {"message": question.pop()})
+                await api.call("PUT", path, {"token_budget": 110 + turn})
+            for words in range(1, rng.randint(2, 6)):
+                answer = {**text("word " * 9 * words, "assistant"), "id": f"a{turn}", "open": True}
+                await api.call("POST", f"{path}/messages", {"messages": [*question, answer]})
+                question = []
+        versions = range(1, (await api.get(path)).json["version"] + 1)
+        read = f"{path}/context?at_version="
+        kept = [one for one in versions if (await api.get(f"{read}{one}")).status == 200]
+        assert kept[0] > 1 and 10 < len(kept) < len(versions) - 8
+
+        for version in versions:
+            later = min(one for one in kept if one >= version)
+            earlier = max((one for one in kept if one <= version), default=later)
+            for side, nearest in (("earlier", earlier), ("later", later)):
+                window = (await api.get(f"{read}{version}&nearest={side}")).json
+                assert window["version"] == nearest, (version, side)
+        assert (await api.get(f"{path}/context?nearest=later")).status == 400

@@ -5,11 +5,12 @@ In `windows/`, `sources` finds the items, `written` writes the new ones in the r
 """
 
 from dataclasses import replace
+from functools import partial
 
 import msgspec
 
 from context_node.admission.scheduler import in_thread
-from context_node.contexts.api.errors import ContextNotFound, VersionConflict
+from context_node.contexts.api.errors import ContextNotFound, VersionConflict, VersionGone
 from context_node.contexts.api.requests import ReadWindow
 from context_node.contexts.api.views import RenderedWindow
 from context_node.contexts.apply.checks import check_whole
@@ -33,6 +34,7 @@ from context_node.service.windows.sources import (
     past_source,
     present_source,
 )
+from context_node.service.windows.versions import Versions
 from context_node.service.windows.written import Facts
 
 
@@ -119,9 +121,15 @@ class WindowReads(Operations):
         """The window at the request's version, fitted to its budget or to a newer policy."""
         items_max, budget_tokens = self._rules.window_items_max, request.budget_tokens
         if request.at_version is not None:
-            source = await past_source(
-                self._histories, replica, context, items_max, request.at_version
-            )
+            read_at = partial(past_source, self._histories, replica, context, items_max)
+            try:
+                source = await read_at(request.at_version)
+            except VersionGone:
+                if request.nearest is None:
+                    raise
+                await replica.stored()
+                versions = Versions(self._histories, replica, context)
+                source = await read_at(await versions.nearest(request.at_version, request.nearest))
             if budget_tokens is not None:
                 source, _ = await fitted(source, budget_tokens, None)
             return source

@@ -102,6 +102,8 @@ class ReadWindow(msgspec.Struct, frozen=True, gc=False):
     """None for the present window."""
     local: int | None = None
     """See `find_context`."""
+    nearest: Literal["earlier", "later"] | None = None
+    """On which side to take the nearest version if `at_version` is gone."""
 
 
 class NewText(msgspec.Struct, frozen=True, gc=False):

@@ -175,5 +175,5 @@ def past_window(
 def _form_gone(version: int) -> VersionGone:
     return VersionGone(
         f"At version {version} the newest message had another form, which is not stored; read the"
-        " window at a later version."
+        " window at a later version, or add nearest=earlier or nearest=later."
     )

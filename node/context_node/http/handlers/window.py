@@ -45,6 +45,8 @@ async def get(request: web.Request) -> web.Response:
         raise InvalidRequest(
             f"if_version cannot be combined with {name}; omit one of them.", field=name
         )
+    if query.nearest is not None and query.at_version is None:
+        raise InvalidRequest("nearest needs at_version; add it, or omit nearest.", field="nearest")
     read = ReadWindow(
         format=query.format,
         model=query.model,
@@ -55,6 +57,7 @@ async def get(request: web.Request) -> web.Response:
         etag=request.headers.get("If-None-Match"),
         if_version=query.if_version,
         at_version=query.at_version,
+        nearest=query.nearest,
         local=None if is_about_past else local_version(query),
     )
     window = await service.window(context_id, read)

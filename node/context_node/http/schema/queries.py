@@ -196,6 +196,13 @@ class WindowQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         ]
         | None
     ) = None
+    nearest: (
+        Annotated[
+            Literal["earlier", "later"],
+            Meta(description="If `at_version` is gone, read the nearest version on this side."),
+        ]
+        | None
+    ) = None
     explain: Annotated[
         bool, Meta(description="Add `explanation`: what became of each message, and why.")
     ] = False
