@@ -33,6 +33,7 @@ def compacting(node: NodeLife) -> "asyncio.Task[None]":
     compactors = Compactors(
         node.node.runs,
         node.service.compact,
+        node.service.with_files,
         CompactorOptions(backoff_s=0.02),
         now_ms=node.clock,
         jitter=lambda: 0.5,

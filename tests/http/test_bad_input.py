@@ -224,7 +224,7 @@ async def test_input_above_a_limit_causes_413() -> None:
 
 
 async def test_a_body_above_the_limit_is_not_read_completely() -> None:
-    limits = HttpLimits(message_bytes_max=1000, batch_bytes_max=1000)
+    limits = HttpLimits(message_bytes_max=1000, batch_bytes_max=1000, file_bytes_max=3)
     async with http_api(limits=limits) as api:
         declared = (
             b"POST /v1/contexts/c1/messages HTTP/1.1\r\nHost: localhost\r\nContent-Length:"

@@ -23,7 +23,14 @@ from contextstore.core.contexts import (
 from contextstore.core.errors import Unavailable
 from contextstore.core.exchange import PROBE_TIMEOUT_S, Lost, Probe, Response, Send, Spawn, Steps
 from contextstore.core.following import Follower
-from contextstore.core.options import AsyncHttp, AsyncHttpClient, find_transport_error, shared
+from contextstore.core.messages import Media
+from contextstore.core.options import (
+    AsyncHttp,
+    AsyncHttpClient,
+    find_transport_error,
+    shared,
+    timeout_for,
+)
 from contextstore.core.responses import (
     Appended,
     ContextInfo,
@@ -78,7 +85,7 @@ class AsyncStore:
             api_key: By default `CONTEXTSTORE_API_KEY`.
             prefix: For a key with a prefix; by default `CONTEXTSTORE_PREFIX`. The store adds it
                 before every id that it sends, and removes it from those that it returns.
-            timeout_s: Seconds that a node has to respond.
+            timeout_s: Seconds that a node has to respond, and one more for each MiB of a request.
             retry_s: Seconds for which a call is retried after its first failure.
             window_cache_bytes: Memory for the windows that were read, of which nodes then send only
                 what is new. 0 turns the cache off.
@@ -249,7 +256,7 @@ class AsyncStore:
                 step.url,
                 content=step.body,
                 headers=step.headers,
-                timeout=self._shared.timeout,
+                timeout=timeout_for(self._shared.timeout, step.body),
                 # The SDKs' clients follow redirects, which can turn a write into a GET.
                 follow_redirects=False,
             )
@@ -495,7 +502,12 @@ class AsyncContext:
         return turn
 
     async def history(
-        self, format: str = "parts", *, newest_first: bool = False, all_branches: bool = False
+        self,
+        format: str = "parts",
+        *,
+        newest_first: bool = False,
+        all_branches: bool = False,
+        media: Media = "inline",
     ) -> AsyncGenerator[dict[str, Any], None]:
         """The messages of the active branch, read page by page. A context that has not begun has
         none.
@@ -508,6 +520,8 @@ class AsyncContext:
             newest_first: Begin at the end.
             all_branches: All messages, in the order of their seq. With `parts`, those that do not
                 follow the one before them have `parent`.
+            media: `inline` gives files as they were sent. `reference` gives their paths instead,
+                which `file` reads and `append` accepts.
         """
         before, after = None, None if newest_first else 0
         while True:
@@ -517,6 +531,7 @@ class AsyncContext:
                 limit=PAGE,
                 all_branches=all_branches,
                 format=format,
+                media=media,
             )
             for message in reversed(page.messages) if newest_first else page.messages:
                 yield message
@@ -532,6 +547,7 @@ class AsyncContext:
         limit: int = 50,
         all_branches: bool = False,
         format: str = "parts",
+        media: Media = "inline",
     ) -> Page:
         """The newest messages, or those next to a seq (`GET /contexts/{id}/messages`). A context
         that has not begun has none.
@@ -546,9 +562,10 @@ class AsyncContext:
             limit: Maximum number of messages, 1 to 1,000.
             all_branches: As in `history`.
             format: As in `history`.
+            media: As in `history`.
         """
         return await self._store._run(
-            self._calls.page(before_seq, after_seq, limit, format, all_branches)
+            self._calls.page(before_seq, after_seq, limit, format, all_branches, media)
         )
 
     async def follow(
@@ -558,6 +575,7 @@ class AsyncContext:
         *,
         on_delta: Callable[[dict[str, Any]], object] | None = None,
         on_branch: Callable[[dict[str, Any]], object] | None = None,
+        media: Media = "inline",
     ) -> AsyncGenerator[dict[str, Any], None]:
         """The messages after a seq, and then each new one (`GET /contexts/{id}/stream`).
 
@@ -570,13 +588,20 @@ class AsyncContext:
         Args:
             after_seq: The last message that you have, 0 for none. -1 begins with the next new one.
             format: As in `history`.
+            media: As in `history`.
             on_delta: Gets each `delta` event, `{"seq", "revision", "changes"}`, before the grown
                 message comes. A message may also grow without one.
             on_branch: Gets `{"head_seq", "keep_seq", "version"}` when another branch is active.
                 Drop your messages after `keep_seq`; those of the new branch follow.
         """
         follower = Follower(
-            self._store._shared.exchange, self._calls.path, after_seq, format, on_delta, on_branch
+            self._store._shared.exchange,
+            self._calls.path,
+            after_seq,
+            format,
+            on_delta,
+            on_branch,
+            media,
         )
         timeout = self._store._shared.stream_timeout
         while not follower.is_over:

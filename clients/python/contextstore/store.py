@@ -22,7 +22,14 @@ from contextstore.core.contexts import (
 from contextstore.core.errors import Unavailable
 from contextstore.core.exchange import PROBE_TIMEOUT_S, Lost, Probe, Response, Send, Spawn, Steps
 from contextstore.core.following import Follower
-from contextstore.core.options import Http, HttpClient, find_transport_error, shared
+from contextstore.core.messages import Media
+from contextstore.core.options import (
+    Http,
+    HttpClient,
+    find_transport_error,
+    shared,
+    timeout_for,
+)
 from contextstore.core.responses import (
     Appended,
     ContextInfo,
@@ -77,7 +84,7 @@ class Store:
             api_key: By default `CONTEXTSTORE_API_KEY`.
             prefix: For a key with a prefix; by default `CONTEXTSTORE_PREFIX`. The store adds it
                 before every id that it sends, and removes it from those that it returns.
-            timeout_s: Seconds that a node has to respond.
+            timeout_s: Seconds that a node has to respond, and one more for each MiB of a request.
             retry_s: Seconds for which a call is retried after its first failure.
             window_cache_bytes: Memory for the windows that were read, of which nodes then send only
                 what is new. 0 turns the cache off.
@@ -247,7 +254,7 @@ class Store:
                 step.url,
                 content=step.body,
                 headers=step.headers,
-                timeout=self._shared.timeout,
+                timeout=timeout_for(self._shared.timeout, step.body),
                 # The SDKs' clients follow redirects, which can turn a write into a GET.
                 follow_redirects=False,
             )
@@ -493,7 +500,12 @@ class Context:
         return turn
 
     def history(
-        self, format: str = "parts", *, newest_first: bool = False, all_branches: bool = False
+        self,
+        format: str = "parts",
+        *,
+        newest_first: bool = False,
+        all_branches: bool = False,
+        media: Media = "inline",
     ) -> Generator[dict[str, Any], None, None]:
         """The messages of the active branch, read page by page. A context that has not begun has
         none.
@@ -506,6 +518,8 @@ class Context:
             newest_first: Begin at the end.
             all_branches: All messages, in the order of their seq. With `parts`, those that do not
                 follow the one before them have `parent`.
+            media: `inline` gives files as they were sent. `reference` gives their paths instead,
+                which `file` reads and `append` accepts.
         """
         before, after = None, None if newest_first else 0
         while True:
@@ -515,6 +529,7 @@ class Context:
                 limit=PAGE,
                 all_branches=all_branches,
                 format=format,
+                media=media,
             )
             yield from reversed(page.messages) if newest_first else page.messages
             before, after = (page.previous, None) if newest_first else (None, page.next)
@@ -529,6 +544,7 @@ class Context:
         limit: int = 50,
         all_branches: bool = False,
         format: str = "parts",
+        media: Media = "inline",
     ) -> Page:
         """The newest messages, or those next to a seq (`GET /contexts/{id}/messages`). A context
         that has not begun has none.
@@ -543,9 +559,10 @@ class Context:
             limit: Maximum number of messages, 1 to 1,000.
             all_branches: As in `history`.
             format: As in `history`.
+            media: As in `history`.
         """
         return self._store._run(
-            self._calls.page(before_seq, after_seq, limit, format, all_branches)
+            self._calls.page(before_seq, after_seq, limit, format, all_branches, media)
         )
 
     def follow(
@@ -555,6 +572,7 @@ class Context:
         *,
         on_delta: Callable[[dict[str, Any]], object] | None = None,
         on_branch: Callable[[dict[str, Any]], object] | None = None,
+        media: Media = "inline",
     ) -> Generator[dict[str, Any], None, None]:
         """The messages after a seq, and then each new one (`GET /contexts/{id}/stream`).
 
@@ -567,13 +585,20 @@ class Context:
         Args:
             after_seq: The last message that you have, 0 for none. -1 begins with the next new one.
             format: As in `history`.
+            media: As in `history`.
             on_delta: Gets each `delta` event, `{"seq", "revision", "changes"}`, before the grown
                 message comes. A message may also grow without one.
             on_branch: Gets `{"head_seq", "keep_seq", "version"}` when another branch is active.
                 Drop your messages after `keep_seq`; those of the new branch follow.
         """
         follower = Follower(
-            self._store._shared.exchange, self._calls.path, after_seq, format, on_delta, on_branch
+            self._store._shared.exchange,
+            self._calls.path,
+            after_seq,
+            format,
+            on_delta,
+            on_branch,
+            media,
         )
         timeout = self._store._shared.stream_timeout
         while not follower.is_over:

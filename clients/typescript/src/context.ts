@@ -87,6 +87,8 @@ export interface PageOptions<F extends Format = "parts"> {
   branch?: "active" | "all";
   /** By default `parts`: a message has `seq`, `role`, `parts` and `metadata`. */
   format?: F;
+  /** `reference` gives the paths of files instead of their contents; `append` accepts them. */
+  media?: "inline" | "reference";
 }
 
 /** Messages in chronological order. `previous` and `next` lead to the neighbouring pages. */
@@ -360,15 +362,15 @@ export class Context {
    *
    *     for await (const message of chat.history({ format: "openai" })) console.log(message);
    *
-   * @param options - `format` and `branch` are as in `page`. `newestFirst` begins at the end.
+   * @param options - `format`, `branch` and `media` are as in `page`. `newestFirst` begins at the end.
    */
   async *history<F extends Format = "parts">(
-    options: { format?: F; newestFirst?: boolean; branch?: "active" | "all" } = {},
+    options: Pick<PageOptions<F>, "format" | "branch" | "media"> & { newestFirst?: boolean } = {},
   ): AsyncGenerator<Formatted<F>, void, undefined> {
-    const { format, newestFirst, branch } = options;
+    const { format, newestFirst, branch, media } = options;
     let cursor: PageOptions = newestFirst ? {} : { afterSeq: 0 };
     for (;;) {
-      const page = await this.page<F>({ ...cursor, limit: PAGE, branch, format });
+      const page = await this.page<F>({ ...cursor, limit: PAGE, branch, format, media });
       yield* newestFirst ? page.messages.reverse() : page.messages;
       const next = newestFirst ? page.previous : page.next;
       if (next === null) return;
@@ -384,9 +386,9 @@ export class Context {
    *     const older = page.previous && (await chat.page({ beforeSeq: page.previous, limit: 20 }));
    */
   async page<F extends Format = "parts">(options: PageOptions<F> = {}): Promise<Page<F>> {
-    const { beforeSeq, afterSeq, limit = 50, branch, format } = options;
+    const { beforeSeq, afterSeq, limit = 50, branch, format, media } = options;
     const path = beforeSeq === undefined && afterSeq === undefined ? "/tail" : "/messages";
-    const query = { before_seq: beforeSeq, after_seq: afterSeq, limit, branch, format };
+    const query = { before_seq: beforeSeq, after_seq: afterSeq, limit, branch, format, media };
     try {
       return toPage(withBytes(read(await this.send("GET", path, { query })), format));
     } catch (error) {

@@ -115,6 +115,7 @@ export class Exchange {
     const headers = { ...this.headers };
     if (body !== undefined) headers["Content-Type"] = "application/json";
     if (key !== undefined) headers["Idempotency-Key"] = key;
+    const timeoutMs = this.timeoutMs + 1000 * ((body?.length ?? 0) >> 20); // Files take longer.
     const retries = new RetryBudget(this);
     const contextId = contextInPath(path);
     let triesLeader = true;
@@ -126,7 +127,7 @@ export class Exchange {
       let received: Fetched | undefined;
       let error: ContextStoreError | undefined;
       try {
-        received = await this.fetch(url + path, { method, headers, body }, this.timeoutMs);
+        received = await this.fetch(url + path, { method, headers, body }, timeoutMs);
         if (!received.response.ok) error = responseError(received.response, received.text);
       } catch (reason) {
         error = lost(url, reason);
@@ -150,7 +151,8 @@ export class Exchange {
 
   private async fetch(url: string, init: RequestInit, timeoutMs: number): Promise<Fetched> {
     const stop = new AbortController();
-    const timer = setTimeout(() => stop.abort(new Error("timeout")), timeoutMs);
+    const start = () => setTimeout(() => stop.abort(new Error("timeout")), timeoutMs);
+    let timer = start();
     try {
       const response = await this.runtime.fetch(url, {
         ...init,
@@ -158,7 +160,18 @@ export class Exchange {
         cache: "no-store", // Next.js would cache responses
         redirect: "manual", // `fetch` would follow with a GET, and so lose a write
       });
-      return { response, text: await response.text(), headers: response.headers };
+      const { headers, body } = response;
+      if (!body || !headers.has("Transfer-Encoding")) {
+        return { response, text: await response.text(), headers };
+      }
+      // A response with files may take any time while its bytes keep coming.
+      const transform: TransformerTransformCallback<any, any> = (chunk, next) => {
+        clearTimeout(timer);
+        timer = start();
+        next.enqueue(chunk);
+      };
+      const text = await new Response(body.pipeThrough(new TransformStream({ transform }))).text();
+      return { response, text, headers };
     } finally {
       clearTimeout(timer);
     }

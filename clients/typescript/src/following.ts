@@ -14,6 +14,8 @@ export interface FollowOptions<F extends Format = "parts"> {
   afterSeq?: number;
   /** By default `parts`: the messages as stored. */
   format?: F;
+  /** As in `page`. */
+  media?: "inline" | "reference";
   /** Ends the stream. */
   signal?: AbortSignal;
   /** Gets each delta before the grown message comes. A message may also grow without one. */
@@ -30,7 +32,7 @@ export async function* follow<F extends Format>(
   exchange: Exchange,
   path: string,
   ticket: (() => Promise<string>) | undefined,
-  { afterSeq: seq = 0, format, signal, onDelta, onBranch }: FollowOptions<F>,
+  { afterSeq: seq = 0, format, media, signal, onDelta, onBranch }: FollowOptions<F>,
 ): AsyncGenerator<Formatted<F>, void, undefined> {
   let revision = 0;
   let newest: any;
@@ -53,6 +55,7 @@ export async function* follow<F extends Format>(
     let busyMs = 0;
     try {
       const query = new URLSearchParams({ cursor: `${seq}`, format: format ?? "parts" });
+      if (media) query.set("media", media);
       if (ticket) query.set("ticket", await ticket());
       const response = await within(
         timeoutMs,
@@ -139,7 +142,9 @@ export class Events {
 
   /** The name and data of each event that these bytes complete. */
   *in(bytes: Uint8Array): Generator<[string, string]> {
-    const lines = (this.rest + this.decoder.decode(bytes, { stream: true })).split("\n");
+    // Only the new text is searched: a line with a file has thousands of chunks.
+    const lines = this.decoder.decode(bytes, { stream: true }).split("\n");
+    lines[0] = this.rest + lines[0];
     this.rest = lines.pop()!;
     for (const line of lines) {
       const [, name, value] = /^([^:\r]*)(?:: ?(.*?))?\r?$/.exec(line)!;

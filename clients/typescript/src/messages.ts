@@ -104,9 +104,10 @@ function decoded(value: any, name = ""): any {
     return Object.fromEntries(members);
   }
   if (typeof value !== "string" || !["bytes", "redactedContent"].includes(name)) return value;
+  if (/^\/v1\/contexts\/[^/]+\/files\/\w{64}$/.test(value)) return value; // a reference
   try {
     const text = atob(value.replace(/-/g, "+").replace(/_/g, "/"));
-    return Uint8Array.from(text, (character) => character.charCodeAt(0));
+    return new Uint8Array(text.length).map((_, at) => text.charCodeAt(at));
   } catch {
     return value;
   }
@@ -118,7 +119,9 @@ export function encode(value: unknown): string {
     const original = this[name]; // without the `toJSON` of Node's buffers
     if (!(original instanceof Uint8Array)) return plain;
     let text = "";
-    for (const byte of original) text += String.fromCharCode(byte);
+    for (let at = 0; at < original.length; at += 8192) {
+      text += String.fromCharCode.apply(null, original.subarray(at, at + 8192) as any);
+    }
     return btoa(text);
   });
 }

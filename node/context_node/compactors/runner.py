@@ -9,7 +9,7 @@ import logging
 import traceback
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
@@ -90,6 +90,7 @@ class Compactors:
         self,
         runs: Scheduler,
         compact: Callable[[str, Compact], Awaitable[Rewritten]],
+        with_files: Callable[[str, bytes], Awaitable[bytes]],
         options: CompactorOptions,
         *,
         now_ms: Callable[[], int],
@@ -99,6 +100,7 @@ class Compactors:
         self.circuits = Circuits()
         self._runs = runs
         self._compact = compact
+        self._with_files = with_files
         self._options = options
         self._now_ms = now_ms
         self._jitter = jitter
@@ -204,10 +206,19 @@ class Compactors:
             case Summarize() as config:
                 return await self._summaries.replacement(run, config)
             case Webhook() as config:
-                return await self._webhooks.replacement(run, config)
+                return await self._webhooks.replacement(await self._inlined(run), config)
             case Plugin() as config:
-                return await plugin_replacement(run, config)
+                return await plugin_replacement(await self._inlined(run), config)
         raise AssertionError(f"no compactor for {type(run.compactor).__name__}")
+
+    async def _inlined(self, run: CompactorRun) -> CompactorRun:
+        """The run with the files of its messages."""
+        try:
+            prefix = await self._with_files(run.context_id, run.prefix)
+            messages = await self._with_files(run.context_id, run.messages)
+        except ApiError as error:
+            raise RunError("conflict", error.message, blames_endpoint=False) from None
+        return replace(run, prefix=prefix, messages=messages)
 
     async def _write(self, run: CompactorRun, messages: list[NewMessage]) -> None:
         request = Compact(

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from context_node.file_stubs import with_notes
 from context_node.formats.pieces import CALL, MEDIA, REASONING, RESULT, TEXT, Piece, to_pieces
 
 _encode = msgspec.json.Encoder().encode
@@ -18,7 +19,7 @@ _decode = msgspec.json.Decoder(list[dict[str, Any]]).decode
 def to_transcript(messages: bytes) -> str:
     """The messages (a JSON array) in order, with the ids and names of tool calls. Reasoning is left
     out."""
-    return "\n\n".join(_lines(_decode(messages)))
+    return with_notes("\n\n".join(_lines(_decode(messages))))
 
 
 def _lines(messages: list[dict[str, Any]]) -> Iterator[str]:

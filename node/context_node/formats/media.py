@@ -5,6 +5,7 @@ from base64 import b64decode, b64encode
 from string import ascii_letters, digits
 from typing import Any, NamedTuple
 
+from context_node.file_stubs import Spelling, parse_stub
 from context_node.formats.messages import Part
 
 
@@ -16,7 +17,7 @@ class Media(NamedTuple):
     mime: str
     """Its IANA media type, "" if unknown."""
     data: str = ""
-    """Base64."""
+    """Base64, or its stub (`file_stubs`)."""
     url: str = ""
     file_id: str = ""
     """An id that only the provider to which it was uploaded knows."""
@@ -58,7 +59,7 @@ def _made(kind: str, mime: Any, where: Any, name: Any = None, file_id: Any = Non
     else:
         data = where
     data = _standard_base64(data)
-    found = _detect_mime(data, mime)
+    found = detect_mime(data, mime)
     # A part without any type needs none, but a data URL does.
     is_stated = where.startswith("data:") or ("/" in mime and "*" not in mime)
     made = Media(_kind(kind, found), found, data, name=name)
@@ -68,6 +69,8 @@ def _made(kind: str, mime: Any, where: Any, name: Any = None, file_id: Any = Non
 def _standard_base64(data: str) -> str:
     """The same bytes in the only alphabet that all providers read, "" if there are none. Gemini's
     SDK writes the alphabet for URLs, and mail programs write lines."""
+    if stub := parse_stub(data):
+        return stub.spelled(Spelling())
     if len(data) % 4 == 0 and not data.encode().translate(None, _ALPHABET):
         return data  # Ten times faster than decoding it.
     plain = re.sub(r"[\s=]", "", data)
@@ -113,7 +116,7 @@ _BEGINNINGS = [
 _BINARY = ("image/", "audio/", "video/", PDF, "application/octet-stream")
 
 
-def _detect_mime(data: str, said: str) -> str:
+def detect_mime(data: str, said: str) -> str:
     """Clients name a type by a file's ending, or say `image/*`. Providers refuse a wrong one."""
     if said.startswith(("audio/pcm", "audio/L16", "audio/l16")):
         return said  # Raw samples may begin with anything.
@@ -147,7 +150,9 @@ def relabelled(part: Part, media: Media) -> Part:
 
 
 def decoded_text(data: str) -> str:
-    """The text in base64, "" if there is none."""
+    """The text in base64, "" if there is none. For a stub it is the stub of the text."""
+    if stub := parse_stub(data):
+        return stub.spelled(Spelling(is_text=True)) if stub.measures.text_tokens else ""
     try:
         return b64decode(data, validate=True).decode()
     except ValueError:

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from math import inf
 from typing import NamedTuple
 
+from context_node.file_stubs import base64_chars
 from context_node.formats.acceptance import MISTRAL_MODELS, model_named
 from context_node.formats.arrangement import MAKERS, Target
 from context_node.formats.media import BEDROCK_FORMATS, IMAGE_TYPES, PDF, Media
@@ -37,15 +38,15 @@ class Limits(NamedTuple):
     document_bytes: float = inf
     """Of each document."""
     pages: float = inf
-    file_bytes: float = inf
-    """Of all files. It leaves room for the text."""
+    file_bytes: float = 90 * MB
+    """Of all files. It leaves room for the text. No provider is known to take more than this."""
 
 
 CLAUDE = Limits(100, 5 * MB, 8000, 2000, 20, pages=100, file_bytes=28 * MB)
 LONG_CLAUDE = CLAUDE._replace(pages=600)
 """For models with more than 200,000 tokens."""
 OPENAI = Limits(images=500, file_bytes=46 * MB)
-GEMINI = Limits(images=3000, pages=1000, file_bytes=90 * MB)
+GEMINI = Limits(images=3000, pages=1000)
 MISTRAL = Limits(images=8, image_bytes=13 * MB, pages=1000)
 BEDROCK = Limits(20, 5 * MB, 8000, documents=5, document_bytes=6 * MB, file_bytes=22 * MB)
 
@@ -239,7 +240,7 @@ class MediaRules:
         return not is_text and not self._is_own(piece)
 
     def load(self, media: Media, measure: Callable[[Media], int]) -> Load:
-        limits, size = self._limits, len(media.data)
+        limits, size = self._limits, base64_chars(media.data)
         if media.kind == "image":
             side = measure(media) if media.data and limits.side_px != inf else 0
             return Load(1, int(side > limits.large_side_px), file_bytes=size, side_px=side)

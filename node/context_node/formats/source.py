@@ -13,6 +13,7 @@ from zlib import crc32
 
 import msgspec
 
+from context_node.file_stubs import by_digests
 from context_node.formats.messages import Message
 
 Rebuild = Callable[[Message, str | None], dict[str, Any]]
@@ -138,4 +139,4 @@ def _are_objects(value: Any) -> bool:
 
 
 def _checksum(value: Any) -> int:
-    return crc32(_encode(value))
+    return crc32(by_digests(_encode(value)))

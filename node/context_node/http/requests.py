@@ -10,7 +10,7 @@ import msgspec
 from aiohttp import HttpVersion11, StreamReader, web
 from aiohttp.http_exceptions import HttpProcessingError
 
-from context_node.admission.scheduler import hold_body, take_turn
+from context_node.admission.scheduler import hold_body, in_thread, take_turn
 from context_node.admission.storage_limits import Reserve
 from context_node.contexts.api.errors import InvalidRequest, TooLarge
 from context_node.contexts.shard.audit import Actor, Cause
@@ -167,7 +167,8 @@ async def _read_chunks(content: StreamReader, bytes_max: int) -> bytes:
     while size <= bytes_max and (chunk := await content.readany()):
         chunks.append(chunk)
         size += len(chunk)
-    return b"".join(chunks)
+    # A thread copies a large body without the interpreter's lock.
+    return await in_thread(b"".join, chunks) if size > 1 << 20 else b"".join(chunks)
 
 
 def _coding(given: str) -> str:

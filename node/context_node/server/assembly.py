@@ -88,6 +88,7 @@ def build_compactors(settings: Settings, node: Node) -> Compactors:
     return Compactors(
         node.runs,
         node.service.compact,
+        node.service.with_files,
         CompactorOptions(settings.compactor_keys_dir, settings.compactions_max),
         now_ms=now_ms,
         jitter=random.random,

@@ -28,6 +28,7 @@ from context_node.contexts.window.parts import (
     shown_part,
     with_short_arguments,
 )
+from context_node.file_stubs import STUB_CHARS, parse_stub
 from context_node.service.preparation import add_sent_beside
 
 FORMS_BYTES_MAX = 16 << 20
@@ -57,6 +58,7 @@ class OpenForm:
         stored = msgspec.json.decode(body)
         self._tokenizer, self._model = tokenizer, model
         self._role: str = stored["role"]
+        self._file_key: str = stored.get("file_key", "")
         self._format: str | None = stored["source"]["format"] if "source" in stored else None
         self._written: Any = {"parts": stored["parts"], "metadata": stored["metadata"]}
         if self._format is not None:
@@ -95,6 +97,7 @@ class OpenForm:
             source=source,
             window_version=delta.window_version if self._role == "assistant" else None,
             open=delta.open,
+            file_key=self._file_key,
         )
 
     def _read(self, message_id: str) -> tuple[Any, Any, Any]:
@@ -198,8 +201,9 @@ def _too_large(field: str, bytes_max: int) -> TooLarge:
 
 
 def _with_text(value: Any, path: Sequence[str | int], text: str) -> Any:
-    """A copy of JSON with more text in one string. Raises `LookupError` if there is none."""
-    if not path and type(value) is str:
+    """A copy of JSON with more text in one string. Raises `LookupError` if there is none, or if
+    it ends with a file."""
+    if not path and type(value) is str and not parse_stub(value[-STUB_CHARS:]):
         return value + text
     if not path or (type(value), type(path[0])) not in ((dict, str), (list, int)):
         raise LookupError(path)

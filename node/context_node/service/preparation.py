@@ -15,8 +15,9 @@ from context_node.contexts.api.usage import UNKNOWN_MODEL
 from context_node.contexts.shard.commands import Recount
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
 from context_node.contexts.window.cuts import WHOLE_TOKENS_MAX, all_cuts, cut_texts
-from context_node.contexts.window.items import Item
+from context_node.contexts.window.items import FileRef, Item
 from context_node.contexts.window.parts import shown_part, with_short_arguments
+from context_node.formats.file_members import typed_files
 
 STEP_MESSAGES_MAX = 32
 """Number of short messages that are prepared in one step, in about a millisecond."""
@@ -113,7 +114,12 @@ def _prepare(message: NewMessage, tokenizer: str, has_key: bool, model: str) -> 
         counts = tokens.distribute(message.token_count, counted)
     cuts = _count_cuts(tokenizer, parts, counted, counts, beside, model)
     needs_digest = has_key or message.id is not None
-    return prepare_message(message, counts, outputs, arguments, needs_digest, cuts)
+    prepared = prepare_message(message, counts, outputs, arguments, needs_digest, cuts)
+    if not message.file_key:
+        return prepared
+    found = typed_files(b"{%b}" % prepared.fields, message.file_key)
+    files = tuple([FileRef(stub.digest, stub.size_bytes, mime) for stub, mime in found])
+    return msgspec.structs.replace(prepared, files=files)
 
 
 def _count_cuts(

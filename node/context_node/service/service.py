@@ -5,8 +5,8 @@ from context_node.health.conditions import Readiness
 from context_node.service.backup_restores import BackupRestores
 from context_node.service.backups import Backups
 from context_node.service.deltas import Deltas
-from context_node.service.files import Files
 from context_node.service.forks import Forks
+from context_node.service.inlining import Inlining
 from context_node.service.lists import Lists
 from context_node.service.operations import ServiceParts
 from context_node.service.policies import NamedPolicies
@@ -45,7 +45,7 @@ class Service(
     Deltas,
     Previews,
     Forks,
-    Files,
+    Inlining,
     Restores,
     BackupRestores,
     Reads,

@@ -10,7 +10,12 @@ from functools import partial
 import msgspec
 
 from context_node.admission.scheduler import in_thread
-from context_node.contexts.api.errors import ContextNotFound, VersionConflict, VersionGone
+from context_node.contexts.api.errors import (
+    ContextNotFound,
+    Unprocessable,
+    VersionConflict,
+    VersionGone,
+)
 from context_node.contexts.api.requests import ReadWindow
 from context_node.contexts.api.views import RenderedWindow
 from context_node.contexts.apply.checks import check_whole
@@ -35,7 +40,11 @@ from context_node.service.windows.sources import (
     present_source,
 )
 from context_node.service.windows.versions import Versions
-from context_node.service.windows.written import Facts
+from context_node.service.windows.written import Facts, WrittenWindow
+
+WINDOW_FILE_BYTES_MAX = 256 << 20
+"""Maximum size of the base64 in a window. Only the format `parts` and signatures can reach it: in a
+request for a provider, old files give way much earlier."""
 
 
 class WindowReads(Operations):
@@ -53,11 +62,13 @@ class WindowReads(Operations):
     ) -> RenderedWindow:
         """As `window`, from what this replica has applied."""
         cache = self._parts.windows
-        entry = Entry()
+        references_to = context_id if request.has_references else None
         if request.at_version is None:
             is_fitted = request.budget_tokens is not None
-            variant = request.format, request.model, request.model_family, is_fitted
-            entry = cache.entry(replica.shard, context_id, variant)
+            variant = request.format, request.model, request.model_family, is_fitted, references_to
+            entry = cache.entry(replica.shard, context_id, variant, references_to)
+        else:
+            entry = Entry(written=WrittenWindow(references_to))
         try:
             # Reads that wait here find the window written.
             async with entry.lock:
@@ -66,9 +77,10 @@ class WindowReads(Operations):
                 assert document is not None
                 if request.etag is not None and _has_tag(request.etag, document.etag):
                     return RenderedWindow(None, document.etag, version)
+                _check_files(entry.written.file_bytes)
                 pieces, is_patch = document.render(request.base)
                 cache.counts.patches += is_patch
-                return RenderedWindow(pieces, document.etag, version)
+                return RenderedWindow(pieces, document.etag, version, entry.written.file_keys)
         except ContextNotFound:
             cache.forget(context_id)
             raise
@@ -189,6 +201,17 @@ def _checked_context(replica: Replica, context_id: str, if_version: int | None) 
             last_seq=meta.last_seq,
         )
     return context
+
+
+def _check_files(size: int) -> None:
+    if size > WINDOW_FILE_BYTES_MAX:
+        raise Unprocessable(
+            f"The files of the window have {size} bytes in base64, and may have"
+            f" {WINDOW_FILE_BYTES_MAX}; read it in a provider's format, with media=reference or"
+            " with a smaller budget_tokens, or use the strategy clear_media.",
+            field="media",
+            bytes_max=WINDOW_FILE_BYTES_MAX,
+        )
 
 
 async def _explained_facts(replica: Replica, context: Context, source: Source) -> bytes:

@@ -6,6 +6,7 @@ the log (W5). Everything is validated before it is proposed (S1). The result com
 applying, never from an earlier read.
 """
 
+from collections.abc import Sequence
 from hashlib import blake2b
 from typing import cast
 
@@ -46,6 +47,7 @@ from context_node.contexts.shard.context import (
     calibration_max,
 )
 from context_node.contexts.shard.idempotency import key_use
+from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.items import LIVE, MARKER, SYSTEM_ROLES, stored_tokens
 from context_node.contexts.window.parts import encode_json, shown_part
@@ -250,6 +252,7 @@ class Writes(Operations):
         prepared_messages = await self._parts.preparer.make(
             messages, config.tokenizer, model=config.model
         )
+        _check_replaced_files(context, request, prepared_messages)
         digests = b"".join(prepared.digest for prepared in prepared_messages)
         key = key_use(
             request.key,
@@ -354,6 +357,23 @@ def _counts_differ(old: Config, new: Config) -> bool:
     """Whether the same message costs something else under the two configurations."""
     old_rates, new_rates = (find_rates(each.tokenizer, each.model) for each in (old, new))
     return old.tokenizer != new.tokenizer or old_rates != new_rates
+
+
+def _check_replaced_files(
+    context: Context, request: Compact, replacement: Sequence[PreparedMessage]
+) -> None:
+    """A summary holds no files. Those of the messages that it covers last as long as it does."""
+    first, last = request.covers or (1, request.through_seq or context.meta.last_seq)
+    for file in (file for message in replacement for file in message.files):
+        held = context.files.get(file.digest)
+        seqs = held.seqs if held else ()
+        if not any(first <= seq <= last and seq in context.meta.branch for seq in seqs):
+            raise Unprocessable(
+                "A replacement can have a large file only if a message that it replaces has it;"
+                " append the file in a message.",
+                field="replacement",
+                sha256=file.digest.hex(),
+            )
 
 
 def _changes_nothing(context: Context, command: PutConfig, replica: Replica) -> bool:

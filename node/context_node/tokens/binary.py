@@ -8,6 +8,7 @@ its length. The arguments of a call stay text, because a model gets them as such
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
+from context_node.file_stubs import base64_chars
 from context_node.tokens.media import MEDIA_TYPES
 
 ENCRYPTED_CHARS_PER_TOKEN: Final = 5
@@ -79,7 +80,7 @@ class _Separation:
         if not isinstance(kind, str) or not isinstance(value, str):
             return False
         if kind in ("redacted_thinking", "reasoning.encrypted") and name == "data":
-            self.encrypted_chars += len(value)
+            self.encrypted_chars += base64_chars(value)
         elif _IMAGE_TYPES.get(kind) == name:
             self.media.append({"type": "image_url", "image_url": value})
         else:
@@ -90,9 +91,9 @@ class _Separation:
         """Add a member to `text`, unless it is binary."""
         if isinstance(value, str):
             if name in ENCRYPTED_FIELDS:
-                self.encrypted_chars += len(value)
+                self.encrypted_chars += base64_chars(value)
             elif name in SIGNATURE_FIELDS and not in_output:
-                self.signature_chars += len(value)
+                self.signature_chars += base64_chars(value)
             else:
                 text[name] = value
         elif not (in_output and self._is_media(value)):

@@ -18,13 +18,14 @@ from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
+from context_node.file_stubs import SIGN, base64_chars, find_stubs, with_notes
 from context_node.formats.outputs import DATA_FIELDS, may_hold_media
 from context_node.formats.pieces import CALL, RESULT, Piece, contents, to_pieces
 from context_node.formats.provider_summaries import summary_provider
 from context_node.tokens.binary import ENCRYPTED_CHARS_PER_TOKEN, may_have_binary, separate
 from context_node.tokens.encodings import short_counter, token_counter
 from context_node.tokens.estimates import ESTIMATES
-from context_node.tokens.media import MEDIA_TYPES, media_tokens
+from context_node.tokens.media import MEDIA_TOKENS_MAX, MEDIA_TYPES, media_tokens, stub_tokens
 from context_node.tokens.rates import Markup, Rates, find_rates
 
 SLICE_CHARS_MAX: Final = 8192
@@ -243,7 +244,7 @@ def _count_tool(tokenizer: str, part: Mapping[str, Any], pieces: list[Piece], ra
     results = [piece for piece in pieces if piece.kind == RESULT]
     tokens = sum(_count_output(tokenizer, result, rates) for result in results)
     if rates.signed_calls and pieces[0].signature:
-        tokens += len(pieces[0].signature.value) * 2 // 9  # billed: 4.7 characters a token
+        tokens += base64_chars(pieces[0].signature.value) * 2 // 9  # billed: 4.7 characters a token
     if rates.markup is None:
         around = {
             name: "" if results and name in _OUTPUT_FIELDS else value
@@ -295,11 +296,21 @@ def _count_object(tokenizer: str, part: Mapping[str, Any], rates: Rates) -> int:
     """The cost of a part that a model gets as JSON, or of a part with binary data."""
     json = _compact_json(part)
     if not may_have_binary(json):
-        return count_text(tokenizer, json)
+        return _count_with_stubs(tokenizer, json, rates)
     separated = separate(part)
     media = sum(_count_media(tokenizer, each, rates) for each in separated.media)
     hidden = _encrypted_tokens(separated.encrypted_chars, rates)
-    return count_json(tokenizer, separated.text) + hidden + media
+    return _count_with_stubs(tokenizer, _compact_json(separated.text), rates) + hidden + media
+
+
+def _count_with_stubs(tokenizer: str, json: str, rates: Rates) -> int:
+    """A file in an unknown member costs what its content is: media, or else encrypted data."""
+    if SIGN not in json:
+        return count_text(tokenizer, json)
+    tokens = count_text(tokenizer, with_notes(json, ""))
+    for _, stub in find_stubs(json.encode()):
+        tokens += stub_tokens(stub, rates) or _encrypted_tokens(stub.base64_chars, rates)
+    return min(tokens, MEDIA_TOKENS_MAX)
 
 
 def count_outputs(

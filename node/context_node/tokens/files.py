@@ -5,10 +5,14 @@ read within these limits has an unknown measure, which is not an error. No pixel
 decoded. The libraries are imported at their first use, because most nodes never need them.
 """
 
+import codecs
 import io
 import logging
 import time
 from typing import Final
+
+from context_node.file_stubs import Measures
+from context_node.tokens.encodings import token_counter
 
 READ_S: Final = 0.2
 READ_S_PER_MB: Final = 0.5
@@ -19,11 +23,46 @@ STREAM_RATIO_MAX: Final = 50
 """Limits of a decompressed stream in a PDF: in bytes, and as a multiple of the file's size. They
 also limit the work between two checks of the time."""
 
+SAMPLES, SAMPLE_BYTES = 16, 4096
+"""The tokens of a long file of text are estimated from these samples, in o200k_base."""
+
 Size = tuple[int, int]
 """Width and height in pixels."""
 
 # Its warnings about a damaged file quote the content.
 logging.getLogger("pypdf").setLevel(logging.CRITICAL)
+
+
+def measure_content(content: bytes) -> Measures:
+    """All that can be known of a file of any type."""
+    if b"%PDF" in content[:1024]:
+        pages = _limited(pdf_pages(content) or 0)
+        return Measures(pages=pages, streams=0 if pages else content.count(b"endstream"))
+    if size := image_size(content):
+        return Measures(*map(_limited, size))
+    if tokens := _text_tokens(content):
+        return Measures(text_tokens=tokens)
+    return Measures(duration_s=duration_s(content) or 0.0)
+
+
+def _limited(number: int) -> int:
+    return min(number, 2**32 - 1)
+
+
+def _text_tokens(content: bytes) -> int:
+    """An estimate on the safe side; 0 unless the content is UTF-8."""
+    decoder = codecs.getincrementaldecoder("utf-8")()
+    try:
+        for start in range(0, len(content), 1 << 16):  # In slices, which release the GIL.
+            decoder.decode(content[start : start + (1 << 16)])
+        decoder.decode(b"", final=True)
+    except UnicodeDecodeError:
+        return 0
+    starts = range(0, len(content), max(SAMPLE_BYTES, len(content) // SAMPLES))
+    samples = [content[start : start + SAMPLE_BYTES] for start in starts]
+    count = token_counter("o200k_base")
+    tokens = sum(count(sample.decode(errors="ignore")) for sample in samples)
+    return round(1.1 * tokens * len(content) / sum(map(len, samples)))
 
 
 def image_size(content: bytes) -> Size | None:

@@ -4,6 +4,7 @@ from base64 import b64decode
 from hashlib import blake2b
 from typing import Final
 
+from context_node.file_stubs import parse_stub
 from context_node.formats.media import Media
 from context_node.tokens.files import image_size, pdf_pages
 
@@ -21,6 +22,9 @@ def may_block(messages: bytes) -> bool:
 def measure(media: Media) -> int:
     """The longer side of an inline image in pixels, or the pages of an inline PDF; 0 if unknown.
     Call it in a worker thread: reading a file takes up to the time that `files` allows."""
+    if stub := parse_stub(media.data):
+        width, height, pages, *_ = stub.measures
+        return max(width, height) if media.kind == "image" else pages
     key = blake2b(media.data.encode(), digest_size=16, person=media.kind.encode()).digest()
     found = _measures.get(key)
     if found is None:

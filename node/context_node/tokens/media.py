@@ -11,7 +11,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 from urllib.parse import unquote
 
-from context_node.formats.media import Media, parse_media, text_in
+from context_node.file_stubs import Measures, Stub, parse_stub
+from context_node.formats.file_members import media_type
+from context_node.formats.media import PDF, Media, parse_media, text_in
 from context_node.tokens.files import Size, duration_s, image_size, pdf_pages
 from context_node.tokens.rates import NO_MODEL, Rates, find_rates
 
@@ -61,10 +63,20 @@ def media_tokens(part: Mapping[str, Any], rates: Rates) -> int | str:
         return transcript  # What a model said goes back as text.
     media = parse_media(_typed(part))
     if text := text_in(media) if media else _plain_text(part):
-        return text
+        stub = parse_stub(media.data) if media else None
+        return min(MEDIA_TOKENS_MAX, stub.measures.text_tokens) if stub else text
     if rates is NO_MODEL:
         rates = _named_rates(part)
     return min(MEDIA_TOKENS_MAX, _binary_tokens(part, media or _absent(part), rates))
+
+
+def stub_tokens(stub: Stub, rates: Rates) -> int | None:
+    """The cost of a file in a member that no format knows; None unless its content is media."""
+    mime = media_type(stub)
+    if not mime.startswith(("image/", "audio/", "video/", PDF)):
+        return None
+    cost = media_tokens({"type": "file", "mediaType": mime, "data": stub.text}, rates)
+    return cost if isinstance(cost, int) else None
 
 
 def _typed(part: Mapping[str, Any]) -> dict[str, Any]:
@@ -104,7 +116,7 @@ def _binary_tokens(part: Mapping[str, Any], media: Media, rates: Rates) -> int:
     # Some hosts read documents for every model.
     if rates.media is not None and media.kind not in (*rates.media, "file"):
         return NOTE_TOKENS
-    content = _decoded(media.data)
+    content = parse_stub(media.data) or _decoded(media.data)
     if media.kind == "image":
         details = (each for each in _members(part, "detail") if isinstance(each, str))
         return rates.image(_size(part, content) or rates.unknown_size, next(details, ""))
@@ -124,31 +136,36 @@ def _decoded(data: str) -> bytes:
         return b""
 
 
-def _size(part: Mapping[str, Any], content: bytes) -> Size | None:
+def _size(part: Mapping[str, Any], content: bytes | Stub) -> Size | None:
     width, height = _stated(part, "width"), _stated(part, "height")
     if width and height:
         return math.ceil(width), math.ceil(height)
+    if isinstance(content, Stub):
+        return content.measures[:2] if content.measures.width else None
     return image_size(content) if content else None
 
 
-def _pages(content: bytes) -> int:
-    pages = pdf_pages(content) if b"%PDF" in content[:1024] else None
-    if pages:
-        return pages
+def _pages(content: bytes | Stub) -> int:
+    if isinstance(content, Stub):
+        size, measures = content.size_bytes, content.measures
+    else:
+        pages = pdf_pages(content) if b"%PDF" in content[:1024] else None
+        size = len(content)
+        measures = Measures(pages=pages) if pages else Measures(streams=content.count(b"endstream"))
     # A page of text may be much smaller. But it has a stream, which no encryption hides.
-    guess = max(1 + len(content) // PAGE_BYTES, content.count(b"endstream"))
-    return min(GUESSED_PAGES_MAX, guess)
+    return measures.pages or min(GUESSED_PAGES_MAX, max(1 + size // PAGE_BYTES, measures.streams))
 
 
-def _seconds(media: Media, content: bytes) -> float:
+def _seconds(media: Media, content: bytes | Stub) -> float:
     if not content:
         return DEFAULT_S
+    size = content.size_bytes if isinstance(content, Stub) else len(content)
     if media.mime.lower().startswith(("audio/pcm", "audio/l16")):
-        return len(content) / PCM_BYTES_PER_S
-    seconds = duration_s(content)
+        return size / PCM_BYTES_PER_S
+    seconds = content.measures.duration_s if isinstance(content, Stub) else duration_s(content)
     if seconds and 0 < seconds <= MEASURE_MAX:
         return seconds
-    return len(content) / BYTES_PER_S[media.kind]
+    return size / BYTES_PER_S[media.kind]
 
 
 def _stated(part: Mapping[str, Any], *names: str) -> float | None:

@@ -101,7 +101,12 @@ async def compacting_node(
     await node.start()
     options = CompactorOptions(keys_dir, backoff_s=backoff_s)
     compactors = Compactors(
-        node.runs, node.service.compact, options, now_ms=now_ms, jitter=lambda: 0.5
+        node.runs,
+        node.service.compact,
+        node.service.with_files,
+        options,
+        now_ms=now_ms,
+        jitter=lambda: 0.5,
     )
     task = asyncio.create_task(compactors.run())
     try:

@@ -269,6 +269,7 @@ class ContextCalls:
         limit: int,
         format: str,
         all_branches: bool = False,
+        media: str = "inline",
     ) -> Steps[Page]:
         """A page of the history; by default the newest. A missing context has no messages."""
         cursors = {"before_seq": before_seq, "after_seq": after_seq}
@@ -276,7 +277,15 @@ class ContextCalls:
         branch = "all" if all_branches else None
         try:
             response = yield from self._send(
-                "GET", path, query={**cursors, "limit": limit, "branch": branch, "format": format}
+                "GET",
+                path,
+                query={
+                    **cursors,
+                    "limit": limit,
+                    "branch": branch,
+                    "format": format,
+                    "media": media,
+                },
             )
         except NotFound as error:
             if error.code != "context_not_found":

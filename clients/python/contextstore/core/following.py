@@ -29,6 +29,7 @@ class Follower:
         format: str,
         on_delta: Callable[[dict[str, Any]], object] | None = None,
         on_branch: Callable[[dict[str, Any]], object] | None = None,
+        media: str = "inline",
     ) -> None:
         """Begins behind the message with this seq; -1 is the newest one."""
         self.is_over = False
@@ -47,6 +48,7 @@ class Follower:
         self._on_branch = on_branch
         self._is_formatted = format != "parts"
         self._format = format
+        self._media = media
         self._lines = Lines()
 
     def request(self) -> Send:
@@ -54,7 +56,7 @@ class Follower:
         self.is_behind = False
         self._lines = Lines()
         self._node = self._exchange.nodes.current
-        query = f"cursor={self._last[0]}&format={quote(self._format)}"
+        query = f"cursor={self._last[0]}&format={quote(self._format)}&media={quote(self._media)}"
         url = f"{self._exchange.nodes.urls[self._node]}{self._path}/stream?{query}"
         headers = {**self._exchange.headers, "Accept": "text/event-stream"}
         return Send("GET", url, headers, None)
@@ -114,12 +116,15 @@ class Lines:
     """Parses server-sent events (https://html.spec.whatwg.org/multipage/server-sent-events.html)."""
 
     def __init__(self) -> None:
-        self._rest = b""
+        self._rest = bytearray()
         self._fields: dict[str, str] = {}
 
     def events(self, chunk: bytes) -> Iterator[tuple[str, str]]:
         """The name and data of each event that these bytes complete."""
-        *lines, self._rest = (self._rest + chunk).split(b"\n")
+        self._rest += chunk
+        if b"\n" not in chunk:  # A line with a file has thousands of chunks.
+            return
+        *lines, self._rest = self._rest.split(b"\n")
         for line in lines:
             name, _, value = line.rstrip(b"\r").decode().partition(":")
             if name:

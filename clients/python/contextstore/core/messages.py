@@ -5,12 +5,17 @@ The server reads the message formats. This module only opens the objects around 
 
 import dataclasses
 import json
+import re
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, Literal
 
 JsonObject = dict[str, Any]
+
+Media = Literal["inline", "reference"]
+
+_REFERENCE = re.compile(r"/v1/contexts/[^/]+/files/[0-9a-f]{64}")
 
 
 def extract_messages(given: Iterable[Any]) -> list[JsonObject]:
@@ -116,6 +121,8 @@ def _decoded(value: Any, name: str = "") -> Any:
     if isinstance(value, list):
         return [_decoded(each) for each in value]
     if name in ("bytes", "redactedContent") and isinstance(value, str):
+        if _REFERENCE.fullmatch(value):
+            return value
         with suppress(ValueError):
             return b64decode(value + "==", b"-_")
     return value

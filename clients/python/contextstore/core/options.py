@@ -150,3 +150,11 @@ def find_transport_error(http: object, kind: type) -> type[Exception]:
             return error
     given = f"{type(http).__module__}.{type(http).__name__}"
     raise TypeError(f"http must be an httpx.{name} or an httpx2.{name}, not {given}.")
+
+
+def timeout_for(timeout: Timeout, body: bytes | None) -> Timeout:
+    """The timeouts of a request: one more second for each MiB, as nodes store files slowly."""
+    if body is None or not (more_s := len(body) >> 20):
+        return timeout
+    connect_s, read_s, write_s, pool_s = timeout
+    return connect_s, read_s + more_s, write_s + more_s, pool_s

@@ -46,6 +46,8 @@ class NewMessage(msgspec.Struct, frozen=True, gc=False):
     seq: int | None = None
     parent: int | None = None
     """Both as a read has returned them, if the message is a copy; see `service.appends`."""
+    file_key: str = ""
+    """The key of the stubs in the message, if it has files; see `file_stubs`."""
 
 
 class Append(msgspec.Struct, frozen=True, gc=False):
@@ -104,6 +106,8 @@ class ReadWindow(msgspec.Struct, frozen=True, gc=False):
     """See `find_context`."""
     nearest: Literal["earlier", "later"] | None = None
     """On which side to take the nearest version if `at_version` is gone."""
+    has_references: bool = False
+    """Whether references stand in place of files."""
 
 
 class NewText(msgspec.Struct, frozen=True, gc=False):

@@ -150,6 +150,8 @@ class RenderedWindow(msgspec.Struct, frozen=True, array_like=True):
     """The JSON, not joined because it may be large. None if the caller has this ETag."""
     etag: str
     version: int
+    file_keys: frozenset[str] = frozenset()
+    """The keys of the stubs in `pieces`; see `file_stubs`."""
 
     @property
     def body(self) -> bytes | None:

@@ -18,6 +18,7 @@ from context_node.contexts.window.parts import (
     is_refused,
     mark_part,
 )
+from context_node.file_stubs import by_digests, key_member
 
 
 class PreparedMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -109,7 +110,7 @@ def prepare_message(
     if needs_digest:
         asked = b"%b%b|%d|%d%b" % (
             name,
-            said,
+            by_digests(said) if message.file_key else said,
             -1 if message.token_count is None else message.token_count,
             message.pinned,
             b"|open" if message.open else b"",
@@ -118,6 +119,8 @@ def prepare_message(
             # Not for others: apps send finished messages again, without the response around them.
             asked += message.usage.as_json()
         digest = blake2b(asked, digest_size=16).digest()
+    if message.file_key:
+        said += key_member(message.file_key)
     if message.window_version is not None:
         # Not part of the digest: a retry may have read the window again.
         said += b',"window_version":%d' % message.window_version

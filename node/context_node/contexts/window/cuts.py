@@ -25,6 +25,7 @@ from context_node.contexts.window.parts import (
     encode_json,
     part_kind,
 )
+from context_node.file_stubs import SIGN, with_notes
 
 WHOLE_TOKENS_MAX = 128
 """A part of at most this cost is never shortened: its marker would take much of the gain."""
@@ -40,6 +41,8 @@ NESTING_MAX = 12
 
 TOKENS_PER_CHAR_MAX = 4
 """A character has at most four bytes, and a token at least one."""
+
+_FILE_NOTE = "[... a file omitted ...]"
 
 _COSTLY_SEQ = 7_390_581_746
 """Stands for the seq while cuts are counted. No real one has more tokens."""
@@ -255,6 +258,8 @@ class _Cutter:
 
     def _cut_text(self, text: str, chars: int) -> str:
         half = chars // 2
+        if SIGN in text:
+            text = _without_other_files(text)
         images = _image_spans(text) if self.has_media else []
         head, tail = half, len(text) - half
         for start, end in images:
@@ -290,6 +295,16 @@ def _image_spans(text: str) -> list[tuple[int, int]]:
     if not any(start in text for start in _IMAGE_STARTS):
         return []
     return [match.span() for match in _IMAGE.finditer(text) if len(match[1]) % 4 == 0]
+
+
+def _without_other_files(text: str) -> str:
+    """A text without the stubs of files that are no images. After a cut, the writers might no
+    longer find them, and would send their contents as text."""
+    pieces, end = [], 0
+    for start, stop in _image_spans(text):
+        pieces += [with_notes(text[end:start], _FILE_NOTE), text[start:stop]]
+        end = stop
+    return "".join([*pieces, with_notes(text[end:], _FILE_NOTE)])
 
 
 def _is_media(value: Any) -> bool:

@@ -11,10 +11,13 @@ from context_node import formats
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.api.requests import TakeRanges
 from context_node.contexts.api.views import TakenRange
+from context_node.file_stubs import file_keys, inline_bytes
+from context_node.formats.file_members import for_clients
 from context_node.http import tenants
 from context_node.http.auth import require
 from context_node.http.environment import ENVIRONMENT, Environment
 from context_node.http.handlers.contexts import timestamp
+from context_node.http.handlers.media import inline_response
 from context_node.http.requests import (
     IDENTITY,
     read_query,
@@ -23,11 +26,13 @@ from context_node.http.responses import MethodNotAllowed, json_response
 from context_node.http.schema.compactions import CompactionsQuery
 from context_node.http.schema.formatted import check_format
 from context_node.security.key_format import Scope
+from context_node.service.inlining import RANGE_FILE_BYTES_MAX
 
 POLL_S = 0.1
 """Interval at which a waiting request checks that its client is still connected."""
 
 _encode = msgspec.json.Encoder().encode
+_bodies = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _decode = msgspec.json.Decoder().decode
 
 
@@ -49,8 +54,11 @@ async def take(request: web.Request) -> web.Response:
     operation = TakeRanges(query.limit, wait_s, query.policy, identity.prefix)
     taken = await _while_connected(request, environment.service.take_ranges(operation))
     environment.access.check_still_allowed(identity, Scope.READ)
-    body = await asyncio.to_thread(_encode_ranges, taken, query.format, query.model)
-    return json_response(200, body, (("Cache-Control", "no-store"),))
+    pieces, keys = await asyncio.to_thread(_encode_ranges, taken, query.format, query.model)
+    headers = (("Cache-Control", "no-store"),)
+    if keys:
+        return await inline_response(request, 200, pieces, keys, headers)
+    return json_response(200, b"".join([piece for _, piece in pieces]), headers)
 
 
 async def _check_policy(environment: Environment, name: str) -> None:
@@ -82,8 +90,19 @@ async def _while_connected(
         task.cancel()
 
 
-def _encode_ranges(taken: Sequence[TakenRange], format: str, model: str | None) -> bytes:
-    return _encode({"compactions": [_task(one, format, model) for one in taken]})
+def _encode_ranges(
+    taken: Sequence[TakenRange], format: str, model: str | None
+) -> tuple[list[tuple[str, bytes]], set[str]]:
+    """The response in pieces, each with the id of its context, and the keys of their stubs."""
+    pieces, all_keys = [("", b'{"compactions":[')], set()
+    for number, one in enumerate(taken):
+        keys = file_keys(map(bytes, _bodies(one.messages)))
+        task = _encode(_task(one, format, model))
+        is_large = inline_bytes(task, keys) > RANGE_FILE_BYTES_MAX
+        task = for_clients(task, keys, one.context_id if is_large else None)
+        pieces.append((one.context_id, b"," + task if number else task))
+        all_keys |= keys
+    return [*pieces, ("", b"]}")], all_keys
 
 
 def _task(taken: TakenRange, format: str, model: str | None) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import AsyncIterator, Sequence
+from contextlib import nullcontext
 from urllib.parse import unquote
 
 import msgspec
@@ -10,16 +11,19 @@ from aiohttp import web
 from context_node.admission.scheduler import in_slices, in_thread
 from context_node.contexts.api.errors import ApiError, InvalidRequest
 from context_node.contexts.api.requests import Append, NewMessage, ReadWindow
+from context_node.contexts.api.results import ErrorResult
 from context_node.contexts.api.views import Page
+from context_node.file_stubs import file_keys
 from context_node.http.auth import require
 from context_node.http.environment import ENVIRONMENT, Environment
-from context_node.http.handlers.new_messages import new_messages, read_message
-from context_node.http.handlers.window_bodies import window_response
+from context_node.http.handlers.media import exported, media_response, with_fitting_files
+from context_node.http.handlers.new_messages import new_messages
+from context_node.http.handlers.uploads import Upload, read_upload
+from context_node.http.handlers.window_bodies import window_response, window_with_files
 from context_node.http.limits import HttpLimits
 from context_node.http.requests import (
     IDENTITY,
     check_content_type,
-    read_body,
     read_context_id,
     read_idempotency_key,
     read_query,
@@ -28,7 +32,7 @@ from context_node.http.responses import encode_error, json_response
 from context_node.http.schema import json_body
 from context_node.http.schema.bodies import AppendBody, WindowBody
 from context_node.http.schema.fields import SEQ_MAX
-from context_node.http.schema.formatted import check_format, history_as, message_as, page_as
+from context_node.http.schema.formatted import check_format, message_as, page_as
 from context_node.http.schema.queries import (
     AppendQuery,
     ExportQuery,
@@ -41,6 +45,7 @@ from context_node.http.schema.queries import (
 from context_node.security.key_format import Scope
 
 logger = logging.getLogger("contextstore.http")
+_NO_UPLOAD = nullcontext()
 _APPEND = msgspec.json.Decoder(AppendBody)
 
 
@@ -53,9 +58,9 @@ async def append(request: web.Request) -> web.Response:
     if query.format is not None:
         check_format(query.format)
     check_content_type(request, ("application/json",))
-    data = await read_body(request, limits.batch_bytes_max)
-    body, is_repaired = json_body.decode_repaired(data, _APPEND, limits.json_depth_max)
-    messages = await _new_messages(body, query.format, len(data), limits)
+    upload = await read_upload(request, context_id)
+    body, is_repaired = json_body.decode_repaired(upload.json, _APPEND, limits.json_depth_max)
+    messages = await _new_messages(body, query.format, upload, limits)
     if body.window_version is not None:
         messages = [_with_window_version(message, body.window_version) for message in messages]
     if body.parent is not None and body.replaces is not None:
@@ -73,12 +78,13 @@ async def append(request: web.Request) -> web.Response:
         replaces=body.replaces,
     )
     service = environment.service
-    if body.window is None:
-        result = await service.append(context_id, operation)
-    else:
-        read = _window_read(request, body.window)
-        stepped = await service.step(context_id, operation, read, limits.request_timeout_s / 2)
-        result = stepped.appended
+    read = None if body.window is None else _window_read(request, body.window)
+    async with service.upload(context_id, upload.contents) if upload.contents else _NO_UPLOAD:
+        if read is None:
+            result = await service.append(context_id, operation)
+        else:
+            stepped = await service.step(context_id, operation, read, limits.request_timeout_s / 2)
+            result = stepped.appended
     text = b'{"seq":%d,"version":%d,"token_estimate":%d' % (
         result.last_seq,
         result.version,
@@ -97,10 +103,16 @@ async def append(request: web.Request) -> web.Response:
         text += b',"repaired":true'
     headers = (("X-Context-Leader", service.leader_name(context_id)),)
     if body.window is not None:
-        if stepped.window is not None:
-            pieces = [text, b',"window":', *(stepped.window.pieces or ()), b"}"]
-            return window_response(request, 201, pieces, headers)
-        if (error := stepped.error) is not None:
+        error: ApiError | ErrorResult | None = stepped.error
+        if (window := stepped.window) is not None:
+            pieces = [text, b',"window":', *(window.pieces or ()), b"}"]
+            if not window.file_keys:
+                return window_response(request, 201, pieces, headers)
+            try:
+                return await window_with_files(request, 201, pieces, window.file_keys, headers)
+            except ApiError as failure:
+                error = failure
+        if error is not None:
             text += b',"window_error":%b' % encode_error(error.code, error.message, error.details)
     return json_response(201, text + b"}", headers)
 
@@ -122,15 +134,18 @@ def _with_window_version(message: NewMessage, window_version: int) -> NewMessage
 
 
 async def _new_messages(
-    body: AppendBody, format: str | None, body_bytes: int, limits: HttpLimits
+    body: AppendBody, format: str | None, upload: Upload, limits: HttpLimits
 ) -> Sequence[NewMessage]:
+    body_bytes, read = len(upload.json), upload.read_message
     if body.message is not msgspec.UNSET and bytes(body.message) != b"null":
         if body.messages is not None:
             raise InvalidRequest("Give either message or messages, not both.", field="messages")
-        return (read_message(body.message, format, "message", body_bytes, limits),)
+        return (read(body.message, format, "message", body_bytes, limits),)
     if body.messages is None:
         raise InvalidRequest("message is required (or messages, for a batch).", field="message")
-    return await in_slices(new_messages(body.messages, format, "messages", body_bytes, limits))
+    return await in_slices(
+        new_messages(body.messages, format, "messages", body_bytes, limits, read)
+    )
 
 
 async def page(request: web.Request) -> web.Response:
@@ -158,7 +173,7 @@ async def page(request: web.Request) -> web.Response:
         query.branch == "all",
     )
     messages = result.messages if before is None else result.messages[::-1]
-    return await _page_response(environment, context_id, messages, result, query.format)
+    return await _page_response(request, context_id, messages, result, query, before is not None)
 
 
 async def by_id(request: web.Request) -> web.Response:
@@ -175,14 +190,11 @@ async def by_id(request: web.Request) -> web.Response:
         raise InvalidRequest("The message id in the path is not valid UTF-8.", field="id") from None
     seq = await environment.service.find_seq(context_id, message_id, local)
     result = await environment.service.page(context_id, seq, 1, False, local, True)
-    (message,) = result.messages
+    (message,), keys = result.messages, file_keys(result.messages)
     if query.format != "parts":
         message = await in_thread(message_as, message, query.format)
-    return json_response(
-        200,
-        message,
-        (("X-Context-Leader", environment.service.leader_name(context_id)),),
-    )
+    headers = (("X-Context-Leader", environment.service.leader_name(context_id)),)
+    return await media_response(request, context_id, message, keys, headers, query.media)
 
 
 async def tail(request: web.Request) -> web.Response:
@@ -198,7 +210,7 @@ async def tail(request: web.Request) -> web.Response:
         local_version(query),
         query.branch == "all",
     )
-    return await _page_response(environment, context_id, result.messages, result, query.format)
+    return await _page_response(request, context_id, result.messages, result, query, True)
 
 
 def _limit(limit: int, environment: Environment) -> int:
@@ -210,12 +222,18 @@ def _limit(limit: int, environment: Environment) -> int:
 
 
 async def _page_response(
-    environment: Environment,
+    request: web.Request,
     context_id: str,
     messages: Sequence[bytes],
     page: Page,
-    format: str,
+    query: PageQuery | TailQuery,
+    is_from_end: bool,
 ) -> web.Response:
+    """`is_from_end`: whether a page that is too large keeps its last messages."""
+    format, keys = query.format, file_keys(messages)
+    if keys and query.media == "inline":
+        page = with_fitting_files(page, messages, keys, is_from_end)
+        messages = page.messages
     if format == "parts":
         # Messages are stored as JSON, so a page only joins them.
         members = b'"messages":[%b]' % b",".join(messages)
@@ -229,9 +247,8 @@ async def _page_response(
         "siblings": page.siblings,
     }
     body = b"{%b,%b" % (members, msgspec.json.encode(facts)[1:])
-    return json_response(
-        200, body, (("X-Context-Leader", environment.service.leader_name(context_id)),)
-    )
+    headers = (("X-Context-Leader", request.app[ENVIRONMENT].service.leader_name(context_id)),)
+    return await media_response(request, context_id, body, keys, headers, query.media)
 
 
 async def pin(request: web.Request) -> web.Response:
@@ -266,9 +283,10 @@ async def export(request: web.Request) -> web.StreamResponse:
     query = read_query(request, ExportQuery)
     check_format(query.format)
     has_all = query.format == "parts" if query.branch is None else query.branch == "all"
-    chunks = environment.service.export(context_id, has_all)
-    if query.format != "parts":
-        chunks = _formatted(chunks, query.format)
+    service = environment.service
+    chunks = exported(
+        service, context_id, service.export(context_id, has_all), query.format, query.media
+    )
     # Read the first chunk before the response starts, so that an error can still set the status.
     first = await anext(chunks, None)
     response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson"})
@@ -293,13 +311,6 @@ async def export(request: web.Request) -> web.StreamResponse:
         if request.transport is not None:
             request.transport.abort()
     return response
-
-
-async def _formatted(chunks: AsyncIterator[bytes], format: str) -> AsyncIterator[bytes]:
-    """The lines of an export in another format. Each chunk has whole lines."""
-    async for chunk in chunks:
-        lines = await in_thread(history_as, chunk.splitlines(), format)
-        yield b"".join([line + b"\n" for line in lines])
 
 
 async def _write_all(

@@ -1,6 +1,6 @@
 """Reads the messages of a request. Those that reach the service respect every limit."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -16,6 +16,9 @@ from context_node.http.schema.usage import parse_usage
 ROLES = frozenset({"user", "assistant", "system", "developer", "tool"})
 ROLE_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz_")
 
+Reader = Callable[[msgspec.Raw, str | None, str, int, HttpLimits], NewMessage]
+"""`read_message`, or that of an upload."""
+
 
 def new_messages(
     bodies: Sequence[msgspec.Raw],
@@ -23,6 +26,7 @@ def new_messages(
     field: str,
     body_bytes: int,
     limits: HttpLimits,
+    read: Reader | None = None,
 ) -> Iterator[NewMessage]:
     """Read and validate the messages of one request, one by one. Raises `TooLarge`,
     `InvalidRequest`, or `Unprocessable` if two messages have the same id."""
@@ -34,7 +38,7 @@ def new_messages(
         )
     ids = []
     for index, body in enumerate(bodies):
-        message = read_message(body, format, f"{field}[{index}]", body_bytes, limits)
+        message = (read or read_message)(body, format, f"{field}[{index}]", body_bytes, limits)
         if message.id is not None:
             ids.append(message.id)
         yield message
@@ -81,7 +85,8 @@ def new_message(body: MessageBody, field: str, body_bytes: int, limits: HttpLimi
         size = len(msgspec.json.encode((parts, metadata, body.source)))
         if size > limits.message_bytes_max:
             raise TooLarge(
-                f"{field} has {size} bytes; a message may have at most {limits.message_bytes_max}.",
+                f"{field} has {size} bytes; a message may have at most {limits.message_bytes_max}"
+                " without its files.",
                 field=field,
             )
     if body.id is not None and len(body.id.encode()) > limits.id_bytes_max:

@@ -17,6 +17,7 @@ from context_node.contexts.api.views import NamedPolicyView
 from context_node.http import tenants
 from context_node.http.environment import ENVIRONMENT
 from context_node.http.handlers.contexts import check_ratios, policy_choice, timestamp
+from context_node.http.handlers.media import media_response, window_keys
 from context_node.http.handlers.new_messages import new_messages
 from context_node.http.handlers.preambles import instructions_json, shown, tools_json
 from context_node.http.requests import (
@@ -129,7 +130,8 @@ async def preview(request: web.Request) -> web.Response:
     result = PolicyPreviewResponse(
         preview.from_seq, preview.last_seq, _trial(preview.before), _trial(preview.after)
     )
-    return json_response(200, _ENCODE(result))
+    keys = window_keys(preview.before.window) | window_keys(preview.after.window)
+    return await media_response(request, body.context or "", _ENCODE(result), keys)
 
 
 def _read_name(request: web.Request) -> str:

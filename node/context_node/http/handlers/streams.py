@@ -16,6 +16,7 @@ from functools import partial
 import msgspec
 from aiohttp import WSMsgType, web
 
+from context_node.admission.scheduler import in_thread
 from context_node.contexts.api.errors import (
     ApiError,
     ContextNotFound,
@@ -24,8 +25,10 @@ from context_node.contexts.api.errors import (
     Unavailable,
 )
 from context_node.contexts.api.views import Frame
+from context_node.file_stubs import file_keys
 from context_node.http.auth import chosen_protocols
 from context_node.http.environment import ENVIRONMENT, Environment, Slot
+from context_node.http.handlers.media import with_media
 from context_node.http.requests import (
     IDENTITY,
     TICKET,
@@ -87,10 +90,8 @@ async def _stream(request: web.Request) -> web.StreamResponse:
         )
     with environment.streams.slot(request[IDENTITY], Scope.READ) as slot:
         source = _Source(environment, context_id, query.format, request.get(TICKET))
-        subscription: FrameSource = source
         await source.open(cursor)
-        if query.format != "parts":
-            subscription = _Formatted(subscription, query.format)
+        subscription = _Formatted(source, environment.service, context_id, query)
         try:
             if is_websocket:
                 return await _follow_by_websocket(request, context_id, slot, subscription)
@@ -166,18 +167,27 @@ async def _incarnation(service: Service, context_id: str) -> int:
 
 
 class _Formatted:
-    """A subscription whose messages are in the format of an SDK."""
+    """A subscription whose messages are in the format of the stream, with their files."""
 
-    def __init__(self, subscription: FrameSource, format: str) -> None:
+    def __init__(
+        self, subscription: FrameSource, service: Service, context_id: str, query: StreamQuery
+    ) -> None:
         self._subscription = subscription
-        self._format = format
+        self._service = service
+        self._context_id = context_id
+        self._format, self._media = query.format, query.media
 
     async def next(self, timeout_s: float) -> Frame | None:
         frame = await self._subscription.next(timeout_s)
         if frame is None or frame.event != "message":
             return frame
-        data = await asyncio.to_thread(message_as, frame.data, self._format)
-        return Frame(frame.event, frame.seq, data)
+        data, keys = frame.data, file_keys([frame.data])
+        if self._format != "parts":
+            data = await asyncio.to_thread(message_as, data, self._format)
+        if keys:
+            pieces = await with_media(self._service, self._context_id, data, keys, self._media)
+            data = await in_thread(b"".join, [piece async for piece in pieces])
+        return frame if data is frame.data else Frame(frame.event, frame.seq, data)
 
     def close(self) -> None:
         self._subscription.close()

@@ -10,12 +10,13 @@ from context_node.contexts.api.views import WindowChange
 from context_node.http.auth import require
 from context_node.http.environment import ENVIRONMENT
 from context_node.http.handlers.contexts import check_min_version
+from context_node.http.handlers.media import media_response, window_keys
 from context_node.http.handlers.new_messages import new_messages
-from context_node.http.handlers.window_bodies import window_response
+from context_node.http.handlers.uploads import read_upload
+from context_node.http.handlers.window_bodies import window_response, window_with_files
 from context_node.http.requests import (
     IDENTITY,
     check_content_type,
-    read_body,
     read_context_id,
     read_idempotency_key,
     read_query,
@@ -59,6 +60,7 @@ async def get(request: web.Request) -> web.Response:
         at_version=query.at_version,
         nearest=query.nearest,
         local=None if is_about_past else local_version(query),
+        has_references=query.media == "reference",
     )
     window = await service.window(context_id, read)
     if not is_about_past:
@@ -67,6 +69,8 @@ async def get(request: web.Request) -> web.Response:
     headers = ("ETag", window.etag), CACHE_CONTROL, ("X-Context-Leader", leader)
     if window.pieces is None:
         return web.Response(status=304, headers=headers)
+    if window.file_keys:
+        return await window_with_files(request, 200, window.pieces, window.file_keys, headers)
     return window_response(request, 200, window.pieces, headers)
 
 
@@ -77,9 +81,12 @@ async def compact(request: web.Request) -> web.Response:
     context_id = read_context_id(request)
     read_query(request, NoQuery)
     check_content_type(request, ("application/json",))
-    data = await read_body(request, limits.batch_bytes_max)
+    upload = await read_upload(request, context_id, is_replacement=True)
+    data = upload.json
     body, is_repaired = json_body.decode_repaired(data, _COMPACT, limits.json_depth_max)
-    replacement = new_messages(body.replacement or (), None, "replacement", len(data), limits)
+    replacement = new_messages(
+        body.replacement or (), None, "replacement", len(data), limits, upload.read_message
+    )
     operation = Compact(
         replacement=await in_slices(replacement),
         covers=_covers(body),
@@ -97,7 +104,8 @@ async def compact(request: web.Request) -> web.Response:
         change = await environment.service.preview_compact(
             context_id, operation, body.include_window is True
         )
-        return json_response(200, _ENCODE(_dry_run_response(change)))
+        json = _ENCODE(_dry_run_response(change))
+        return await media_response(request, context_id, json, window_keys(change.window))
     result = await environment.service.compact(context_id, operation)
     return json_response(
         200,

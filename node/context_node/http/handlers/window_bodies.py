@@ -11,13 +11,32 @@ from ipaddress import ip_address
 
 from aiohttp import web
 
+from context_node.file_stubs import inline_bytes
 from context_node.http.environment import ENVIRONMENT
+from context_node.http.handlers.media import inline_response
 from context_node.http.responses import json_response
 
 JOINED_BYTES_MAX = 64 * 1024
 """Pieces are joined up to this size: a copy costs less than another call of the kernel."""
 
 _PROXY_HEADERS = ("Forwarded", "X-Forwarded-For", "Via")
+
+
+async def window_with_files(
+    request: web.Request,
+    status: int,
+    pieces: Sequence[bytes],
+    keys: frozenset[str],
+    headers: Sequence[tuple[str, str]],
+) -> web.Response:
+    """As `window_response`, for a window that may have stubs with these keys. A patch often has
+    none. Raises as `inline_response`."""
+    if not any(inline_bytes(piece, keys) for piece in pieces):
+        return window_response(request, status, pieces, headers)
+    context_id = request.match_info["id"]
+    return await inline_response(
+        request, status, [(context_id, one) for one in pieces], keys, headers
+    )
 
 
 def window_response(

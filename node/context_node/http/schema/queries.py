@@ -70,6 +70,10 @@ StreamCursor = Annotated[
         ),
     ),
 ]
+Media = Annotated[
+    Literal["inline", "reference"],
+    Meta(description="Files as they were sent, or as their paths below `/files`."),
+]
 MinVersion = Annotated[
     int,
     Meta(
@@ -98,6 +102,7 @@ class ReadQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class MessageQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     format: Format = "parts"
+    media: Media = "inline"
     consistency: Consistency = "linearizable"
     min_version: MinVersion | None = None
 
@@ -160,6 +165,7 @@ class PageQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     direction: Literal["asc", "desc"] = "asc"
     branch: Branches = "active"
     format: Format = "parts"
+    media: Media = "inline"
     consistency: Consistency = "linearizable"
     min_version: MinVersion | None = None
 
@@ -171,6 +177,7 @@ class TailQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     limit: Limit = 100
     branch: Branches = "active"
     format: Format = "parts"
+    media: Media = "inline"
     consistency: Consistency = "linearizable"
     min_version: MinVersion | None = None
 
@@ -207,6 +214,7 @@ class WindowQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         bool, Meta(description="Add `explanation`: what became of each message, and why.")
     ] = False
     format: Format = "parts"
+    media: Media = "inline"
     model: (
         Annotated[
             str,
@@ -235,11 +243,13 @@ class ExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         | None
     ) = None
     format: Format = "parts"
+    media: Media = "inline"
 
 
 class StreamQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     cursor: StreamCursor = 0
     format: Format = "parts"
+    media: Media = "inline"
     ticket: (
         Annotated[str, Meta(max_length=512, description="A stream ticket instead of an API key.")]
         | None

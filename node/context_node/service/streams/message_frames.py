@@ -1,6 +1,7 @@
 """Makes the frames of one stream's messages: whole ones, and deltas of the message that it has.
 
 Invariant: a delta describes the data of the stream's last `message` frame, after the deltas since.
+It has no stub, because only whole messages get their files.
 """
 
 from typing import Any
@@ -10,6 +11,7 @@ import msgspec
 from context_node import formats
 from context_node.contexts.api.views import Frame
 from context_node.contexts.window.parts import encode_json
+from context_node.file_stubs import SIGN, may_have_files
 
 _decode = msgspec.json.Decoder().decode
 
@@ -37,7 +39,9 @@ class MessageFrames:
             self._last = new = shown(body, self._format)
             if old.keys() <= new.keys():
                 delta = {"seq": seq, "revision": new["revision"], "changes": _changes(old, new, ())}
-                return Frame("delta", seq, encode_json(delta))
+                data = encode_json(delta)
+                if not (may_have_files(body) and SIGN.encode() in data):
+                    return Frame("delta", seq, data)
         return Frame("message", seq, body)
 
 

@@ -64,12 +64,16 @@ class WindowCache:
         self._uses = 0
         self._random = Random(0)
 
-    def entry(self, shard: int, context_id: str, variant: Hashable) -> Entry:
-        """The entry for a read; an empty one if there is none. `account` must follow."""
+    def entry(
+        self, shard: int, context_id: str, variant: Hashable, references_to: str | None = None
+    ) -> Entry:
+        """The entry for a read; an empty one if there is none. `account` must follow.
+        `references_to` as in `WrittenWindow`; `variant` must differ with it."""
         variants = self._by_context.setdefault(context_id, {})
         entry = variants.get(variant)
         if entry is None:
-            entry = Entry(shard, context_id, variant, position=len(self._entries))
+            written = WrittenWindow(references_to)
+            entry = Entry(shard, context_id, variant, written, position=len(self._entries))
             variants[variant] = entry
             self._entries.append(entry)
         self._uses += 1

@@ -9,12 +9,15 @@ A step writes only the messages that are not settled. A write from nothing is th
 """
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
 
 from context_node import formats
 from context_node.admission.scheduler import in_thread, next_slice
+from context_node.file_stubs import file_keys, inline_bytes, may_have_files
+from context_node.formats.file_members import for_clients
 from context_node.service.models import about_model
 from context_node.service.windows.elements import Elements
 from context_node.service.windows.patches import Array, Document, Member, member
@@ -111,9 +114,13 @@ class _Encoded(NamedTuple):
 class WrittenWindow:
     """One caller at a time may write. If it is cancelled, the next one goes on where it stopped."""
 
-    def __init__(self) -> None:
+    def __init__(self, references_to: str | None = None) -> None:
+        """With the id of its context, the window has references in place of files."""
         self.document: Document | None = None
-        """The whole window after a successful `write`."""
+        """The whole window after a successful `write`. It has stubs, never contents."""
+        self.file_bytes = 0
+        """The size of the base64 that the stubs of the document stand for."""
+        self._references_to = references_to
         self._origin: object = None
         self._given_count = 0
         """The number of items that a writer has seen since the origin."""
@@ -127,6 +134,10 @@ class WrittenWindow:
         self._elements = Elements("messages")
         self._omitted = Elements("omitted")
         self._rest_bytes = 0
+        self.file_keys: frozenset[str] = frozenset()
+        """The keys of the stubs in the document."""
+        self._settled_keys: frozenset[str] = frozenset()
+        self._settled_file_bytes = 0
 
     @property
     def size_bytes(self) -> int:
@@ -164,6 +175,7 @@ class WrittenWindow:
         """Write the items from the position of `resume` on, and make the `document`. Only the
         window's first `sealed_count` items stay as they are. Returns False if earlier items are
         needed too."""
+        self.file_keys = self._settled_keys
         if facts.format == formats.PARTS:
             await self._write_parts(facts, bodies, sealed_count)
             return True
@@ -177,6 +189,8 @@ class WrittenWindow:
                 self._writer = facts.begin()
                 self._elements = Elements(self._writer.list_name)
             text = b"[%b]" % b",".join(bodies[start:end])
+            if may_have_files(text):
+                self.file_keys |= file_keys(bodies[start:end])
             arguments = self._writer, text, max(0, sealed_count - self._position)
             if len(text) > THREAD_ABOVE_BYTES or may_block(text):
                 written = await in_thread(_write, *arguments)
@@ -193,6 +207,7 @@ class WrittenWindow:
                 if end == len(bodies):
                     break
             await next_slice()
+        rest = self._for_clients(rest)
         omitted = [*rest.omitted, *map(_encode, facts.never_joined())]
         arrays = Array(self._elements, rest.elements), Array(self._omitted, omitted)
         self._finish(arrays, rest._replace(omitted=omitted), facts.encode(step))
@@ -208,12 +223,30 @@ class WrittenWindow:
             if start:
                 await next_slice()
             end = _slice_end(sealed, start, start)
+            self.file_keys |= file_keys(sealed[start:end])
             self._settle(_Encoded({}, sealed[start:end], ()), end - start)
             start = end
-        rest = _Encoded({}, bodies[len(sealed) :], ())
+        self.file_keys |= file_keys(bodies[len(sealed) :])
+        rest = self._for_clients(_Encoded({}, bodies[len(sealed) :], ()))
         self._finish([Array(self._elements, rest.elements)], rest, facts.encode())
 
+    def _for_clients(self, encoded: _Encoded) -> _Encoded:
+        if not self.file_keys:
+            return encoded
+        shown = partial(for_clients, keys=self.file_keys, references_to=self._references_to)
+        members = {name: member(name, shown(each.json)) for name, each in encoded.members.items()}
+        return _Encoded(members, [*map(shown, encoded.elements)], encoded.omitted)
+
+    def _file_bytes(self, encoded: _Encoded) -> int:
+        texts = [*encoded.elements, *(each.json for each in encoded.members.values())]
+        return sum([inline_bytes(text, self.file_keys) for text in texts])
+
     def _settle(self, settled: _Encoded, item_count: int) -> None:
+        if self.file_keys:
+            settled = self._for_clients(settled)
+            if size := self._file_bytes(settled):
+                self._settled_keys = self.file_keys
+                self._settled_file_bytes += size
         self._position += item_count
         self._members.update(settled.members)
         self._elements.extend(settled.elements)
@@ -226,7 +259,8 @@ class WrittenWindow:
             *rest.omitted,
             *(each.json for each in rest.members.values()),
         ]
-        self._rest_bytes = sum(map(len, texts)) + 100 * len(texts)
+        self._rest_bytes = sum(map(len, texts)) + 100 * (len(texts) + len(self.file_keys))
+        self.file_bytes = self._settled_file_bytes + self._file_bytes(rest) if self.file_keys else 0
         self.document = Document(arrays, {**self._members, **rest.members}, facts)
 
 

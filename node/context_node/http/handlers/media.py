@@ -1,0 +1,153 @@
+"""Sends messages that have files: with their contents (`media=inline`), or with references.
+
+Every response with stored messages passes through here, because stubs and their keys must not reach
+a client (`file_stubs`). `keys` are those of the stored messages that a JSON was made of.
+"""
+
+import logging
+from bisect import bisect_right
+from collections.abc import AsyncIterator, Collection, Iterable, Sequence
+from dataclasses import replace
+from itertools import accumulate
+
+import msgspec
+from aiohttp import web
+
+from context_node.admission.scheduler import in_thread
+from context_node.contexts.api.errors import ApiError
+from context_node.contexts.api.views import Page
+from context_node.file_stubs import file_keys, inline_bytes, may_have_files
+from context_node.formats.file_members import for_clients
+from context_node.http.environment import ENVIRONMENT
+from context_node.http.responses import json_response
+from context_node.http.schema.formatted import history_as
+from context_node.service.service import Service
+
+logger = logging.getLogger("contextstore.http")
+
+PAGE_FILE_BYTES_MAX = 64 << 20
+"""Size of inline base64 at which a page ends early. A page has at least one message."""
+
+THREAD_ABOVE_BYTES = 64 << 10
+
+Headers = Sequence[tuple[str, str]]
+
+
+class _Window(msgspec.Struct):
+    messages: list[msgspec.Raw]
+
+
+class _Numbered(msgspec.Struct):
+    seq: int
+
+
+_numbered = msgspec.json.Decoder(_Numbered).decode
+_window = msgspec.json.Decoder(_Window).decode
+
+
+def window_keys(window: bytes | None) -> set[str]:
+    """The keys of the messages of a window in the format `parts`."""
+    if window is None or not may_have_files(window):
+        return set()
+    return file_keys(map(bytes, _window(window).messages))
+
+
+def with_fitting_files(
+    page: Page, messages: Sequence[bytes], keys: Collection[str], is_from_end: bool
+) -> Page:
+    """The page with as many of the first or the last `messages` as `PAGE_FILE_BYTES_MAX` allows."""
+    ordered = messages[::-1] if is_from_end else messages
+    sizes = list(accumulate(inline_bytes(body, keys) for body in ordered))
+    count = max(1, bisect_right(sizes, PAGE_FILE_BYTES_MAX))
+    if count >= len(messages):
+        return replace(page, messages=messages)
+    seqs = [_numbered(body).seq for body in ordered]
+    last, kept = seqs[count - 1], set(seqs[:count])
+    return replace(
+        page,
+        messages=messages[-count:] if is_from_end else messages[:count],
+        previous=last if seqs[count] < last else page.previous,
+        next=last if seqs[count] > last else page.next,
+        siblings={seq: each for seq, each in page.siblings.items() if seq in kept},
+    )
+
+
+async def media_response(
+    request: web.Request,
+    context_id: str,
+    json: bytes,
+    keys: Collection[str],
+    headers: Headers = (),
+    media: str = "inline",
+) -> web.Response:
+    """A response with status 200 and this JSON."""
+    if keys:
+        json = await _for_clients(json, keys, context_id, media)
+        if inline_bytes(json, keys):
+            return await inline_response(request, 200, [(context_id, json)], keys, headers)
+    return json_response(200, json, headers)
+
+
+async def inline_response(
+    request: web.Request,
+    status: int,
+    pieces: Iterable[tuple[str, bytes]],
+    keys: Collection[str],
+    headers: Headers,
+) -> web.Response:
+    """A response with JSON that has stubs, but no keys. Raises as `Service.inline_files`."""
+    body = await request.app[ENVIRONMENT].service.inline_files(pieces, keys)
+    headers = [*headers, ("Content-Type", "application/json")]
+    return web.Response(status=status, body=_sent(request, body), headers=headers)
+
+
+async def with_media(
+    service: Service, context_id: str, json: bytes, keys: Collection[str], media: str
+) -> AsyncIterator[bytes]:
+    """One JSON value as a client gets it, in pieces. Raises as `Service.inline_files`."""
+    json = await _for_clients(json, keys, context_id, media)
+    return await service.inline_files([(context_id, json)], keys)
+
+
+async def exported(
+    service: Service, context_id: str, chunks: AsyncIterator[bytes], format: str, media: str
+) -> AsyncIterator[bytes]:
+    """The chunks of `Service.export` as a client gets them. A piece may end within a line."""
+    async for chunk in chunks:
+        if format == "parts" and not may_have_files(chunk):
+            yield chunk
+            continue
+        lines = chunk.splitlines()
+        keys = file_keys(lines)
+        if format != "parts":
+            lines = await in_thread(history_as, lines, format)
+        if keys and media == "reference":
+            lines = await in_thread(list, (for_clients(line, keys, context_id) for line in lines))
+        chunk = b"".join([line + b"\n" for line in lines])
+        async for piece in await with_media(service, context_id, chunk, keys, "inline"):
+            yield piece
+
+
+async def _for_clients(json: bytes, keys: Collection[str], context_id: str, media: str) -> bytes:
+    references_to = context_id if media == "reference" else None
+    if len(json) > THREAD_ABOVE_BYTES:
+        return await in_thread(for_clients, json, keys, references_to)
+    return for_clients(json, keys, references_to)
+
+
+async def _sent(request: web.Request, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    metrics = request.app[ENVIRONMENT].metrics
+    try:
+        async for piece in body:
+            metrics.bytes_out += len(piece)
+            if piece:
+                yield piece
+    except ApiError as error:
+        # The status is already sent. A truncated body is the only way to report the error.
+        logger.warning(
+            "a response ended early, because a file could not be read",
+            extra={"event": "file_read_failed", "reason": error.message},
+        )
+        if request.transport is not None:
+            request.transport.abort()
+        raise ConnectionResetError from None
