@@ -81,6 +81,7 @@ nav:
           - Requests: design/requests.md
           - Windows: design/windows.md
           - Formats: design/formats.md
+          - Feedback and cost: design/feedback.md
           - Tokens: design/tokens.md
           - Backups: design/backups.md
           - Archive: design/archive.md

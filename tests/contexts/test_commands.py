@@ -36,6 +36,7 @@ from context_node.contexts.shard.commands import (
     KeyUse,
     NewHead,
     NoteArchived,
+    PatchMessageMetadata,
     PatchMetadataCommand,
     PinMessage,
     PolicyRecord,
@@ -116,6 +117,10 @@ GOLDEN: list[tuple[Command, str]] = [
         ("96a770617463682f31a163019401020304c4027b7d92a16bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b"),
     ),
     (
+        PatchMessageMetadata("c", 1, RULES, 7, 2, b"{}", b'{"a":1}'),
+        "99af70617463682d6d6573736167652f31a1630194010203040702c4027b7dc4077b2261223a317dc0",
+    ),
+    (
         ReportUsage("c", 1, RULES, -2, KEY),
         "96a775736167652f31a163019401020304fe92a16bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b",
     ),
@@ -178,8 +183,8 @@ GOLDEN: list[tuple[Command, str]] = [
             (RestoredMessage(b"b", b"i", ("m", 3, 4, b"d"), True),),
             RestoreEnd(b"r", 2, 1, False),
         ),
-        "98a9726573746f72652f31a163019401020304a173029194c40162c4016994a16d0304c40164c395c401"
-        "720201c2c400",
+        "98a9726573746f72652f31a163019401020304a173029194c40162c4016994a16d0304c40164c396c401"
+        "720201c2c40090",
     ),
     (
         ForkContext(
@@ -245,8 +250,8 @@ GOLDEN: list[tuple[Command, str]] = [
                 )
             ],
         ),
-        "96ad6261636b75702d726f77732f3101a162020391960491c4016d9195c40169050607c401649195c401"
-        "6b0809c40164c40172919201c4017795a163c40172c40170910203",
+        "96ad6261636b75702d726f77732f3101a162020391970491c4016d9195c40169050607c401649195c401"
+        "6b0809c40164c40172919201c4017795a163c40172c4017091020390",
     ),
     (EndRestore(1, "b", 2, True), "95ac6261636b75702d656e642f3101a16202c3"),
     (RestorePolicies(1, "b", []), "94b16261636b75702d706f6c69636965732f3101a16290"),

@@ -57,6 +57,8 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
     "getMessageById": [(CHAT + "/messages/by-id/open", None)],
     "getTail": [(CHAT + "/tail", None)],
     "exportContext": [(CHAT + "/export", None)],
+    "patchMessageMetadata": [(CHAT + "/messages/1/metadata", {"metadata": {"rating": 1}})],
+    "patchMessageMetadataById": [(CHAT + "/messages/by-id/open/metadata", {"metadata": {"a": 1}})],
     "pinMessage": [(CHAT + "/messages/1/pin", None)],
     "unpinMessage": [(CHAT + "/messages/1/pin", None)],
     "getWindow": [

@@ -576,6 +576,7 @@ class AsyncContext:
         on_delta: Callable[[dict[str, Any]], object] | None = None,
         on_branch: Callable[[dict[str, Any]], object] | None = None,
         media: Media = "inline",
+        on_metadata: Callable[[dict[str, Any]], object] | None = None,
     ) -> AsyncGenerator[dict[str, Any], None]:
         """The messages after a seq, and then each new one (`GET /contexts/{id}/stream`).
 
@@ -593,6 +594,7 @@ class AsyncContext:
                 message comes. A message may also grow without one.
             on_branch: Gets `{"head_seq", "keep_seq", "version"}` when another branch is active.
                 Drop your messages after `keep_seq`; those of the new branch follow.
+            on_metadata: Gets `{"seq", "metadata"}` for each patch while the stream is connected.
         """
         follower = Follower(
             self._store._shared.exchange,
@@ -602,6 +604,7 @@ class AsyncContext:
             on_delta,
             on_branch,
             media,
+            on_metadata,
         )
         timeout = self._store._shared.stream_timeout
         while not follower.is_over:
@@ -751,6 +754,24 @@ class AsyncContext:
         """
         settings = build_settings(model, budget, trigger, policy)
         return await self._store._run(self._calls.preview_policy(settings))
+
+    async def patch_message_metadata(
+        self, message: int | str, patch: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        """Change the metadata of a message (`PATCH /contexts/{id}/messages/{seq}/metadata`), and
+        return all of it. The window stays as it is.
+
+            await chat.patch_message_metadata(2, {"rating": "down"})
+
+        Args:
+            message: Its seq, or its id.
+            patch: A JSON merge patch: objects are merged, and None removes a field.
+
+        Raises:
+            NotFound: There is no such context or message.
+            TooLarge: The metadata would exceed a limit of the server.
+        """
+        return await self._store._run(self._calls.patch_message_metadata(message, patch))
 
     async def pin(self, seq: int) -> int:
         """Keep the message `seq` in the window (`PUT /contexts/{id}/messages/{seq}/pin`). Returns

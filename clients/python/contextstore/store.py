@@ -573,6 +573,7 @@ class Context:
         on_delta: Callable[[dict[str, Any]], object] | None = None,
         on_branch: Callable[[dict[str, Any]], object] | None = None,
         media: Media = "inline",
+        on_metadata: Callable[[dict[str, Any]], object] | None = None,
     ) -> Generator[dict[str, Any], None, None]:
         """The messages after a seq, and then each new one (`GET /contexts/{id}/stream`).
 
@@ -590,6 +591,7 @@ class Context:
                 message comes. A message may also grow without one.
             on_branch: Gets `{"head_seq", "keep_seq", "version"}` when another branch is active.
                 Drop your messages after `keep_seq`; those of the new branch follow.
+            on_metadata: Gets `{"seq", "metadata"}` for each patch while the stream is connected.
         """
         follower = Follower(
             self._store._shared.exchange,
@@ -599,6 +601,7 @@ class Context:
             on_delta,
             on_branch,
             media,
+            on_metadata,
         )
         timeout = self._store._shared.stream_timeout
         while not follower.is_over:
@@ -747,6 +750,24 @@ class Context:
         """
         settings = build_settings(model, budget, trigger, policy)
         return self._store._run(self._calls.preview_policy(settings))
+
+    def patch_message_metadata(
+        self, message: int | str, patch: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        """Change the metadata of a message (`PATCH /contexts/{id}/messages/{seq}/metadata`), and
+        return all of it. The window stays as it is.
+
+            chat.patch_message_metadata(2, {"rating": "down"})
+
+        Args:
+            message: Its seq, or its id.
+            patch: A JSON merge patch: objects are merged, and None removes a field.
+
+        Raises:
+            NotFound: There is no such context or message.
+            TooLarge: The metadata would exceed a limit of the server.
+        """
+        return self._store._run(self._calls.patch_message_metadata(message, patch))
 
     def pin(self, seq: int) -> int:
         """Keep the message `seq` in the window (`PUT /contexts/{id}/messages/{seq}/pin`). Returns

@@ -13,6 +13,7 @@ const ROOTS = [
   "DryRunResponse",
   "FormattedWindow",
   "Message",
+  "MessageMetadataResponse",
   "MessagesResponse",
   "PolicyPreviewResponse",
   "Problem",

@@ -429,6 +429,15 @@ export interface components {
             usage?: components["schemas"]["MessageUsage"];
         };
         /**
+         * MessageMetadataResponse
+         * @description All metadata of a message. Without the scope `read` it is empty.
+         */
+        MessageMetadataResponse: {
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            seq: number;
+            metadata: Record<string, unknown>;
+        };
+        /**
          * MessagesResponse
          * @description A page of messages. `last_seq` is the newest seq of the context. `previous` is the
          *         `before_seq` of the page with older messages, `next` the `after_seq` of the page with newer
@@ -579,6 +588,7 @@ export type ForkedFrom = components['schemas']['ForkedFrom'];
 export type CompactionResponse = components['schemas']['CompactionResponse'];
 export type DryRunResponse = components['schemas']['DryRunResponse'];
 export type Message = components['schemas']['Message'];
+export type MessageMetadataResponse = components['schemas']['MessageMetadataResponse'];
 export type MessagesResponse = components['schemas']['MessagesResponse'];
 export type PolicyPreviewResponse = components['schemas']['PolicyPreviewResponse'];
 export type PolicyTrialResponse = components['schemas']['PolicyTrialResponse'];

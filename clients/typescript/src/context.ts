@@ -4,6 +4,7 @@ import type {
   AppendResponse,
   ContextResponse,
   DryRunResponse,
+  MessageMetadataResponse,
   MessagesResponse,
   PolicyPreviewResponse,
   TicketResponse,
@@ -510,6 +511,24 @@ export class Context {
   }
 
   /**
+   * Change the metadata of a message (`PATCH /contexts/{id}/messages/{seq}/metadata`), and return
+   * all of it. The window stays as it is.
+   *
+   *     await chat.patchMessageMetadata(message.id, { rating: "down" });
+   *
+   * @param message - Its seq, or its id.
+   * @param metadata - A JSON merge patch: objects are merged, and null removes a field.
+   * @throws `NotFound` if there is no such context or message.
+   * @throws `TooLarge` if the metadata would exceed a limit of the server.
+   */
+  async patchMessageMetadata(
+    message: number | string,
+    metadata: Record<string, unknown>,
+  ): Promise<MessageMetadataResponse> {
+    return read(await this.write("PATCH", `${messagePath(message)}/metadata`, { metadata }));
+  }
+
+  /**
    * Keep the message `seq` in the window (`PUT /contexts/{id}/messages/{seq}/pin`).
    *
    * @throws `NotFound` if there is no such context or message.
@@ -633,6 +652,12 @@ function buildRewrite(replacement: object, options: CompactOptions): object {
     if_version: ifVersion,
     replace_system: replaceSystem || undefined,
   };
+}
+
+/** The path of a message in its context, by seq or by id. */
+function messagePath(message: number | string): string {
+  const name = typeof message === "string" ? `by-id/${encodeURIComponent(message)}` : message;
+  return `/messages/${name}`;
 }
 
 function hasAny(settings: object): boolean {

@@ -1,5 +1,6 @@
 /** A live stream of messages over server-sent events, through any number of connections. */
 
+import type { MessageMetadataResponse } from "./api.js";
 import { changed, type Delta } from "./deltas.js";
 import { Unavailable } from "./errors.js";
 import { type Exchange, lost, RetryBudget, responseError, retryAfterMs } from "./exchange.js";
@@ -22,6 +23,8 @@ export interface FollowOptions<F extends Format = "parts"> {
   onDelta?: (delta: Delta) => void;
   /** Another branch is active: drop your messages after `keep_seq`. Those of that branch follow. */
   onBranch?: (event: { head_seq: number; keep_seq: number; version: number }) => void;
+  /** Gets all metadata of a message after each patch, while the stream is connected. */
+  onMetadata?: (patched: MessageMetadataResponse) => void;
 }
 
 /**
@@ -32,7 +35,7 @@ export async function* follow<F extends Format>(
   exchange: Exchange,
   path: string,
   ticket: (() => Promise<string>) | undefined,
-  { afterSeq: seq = 0, format, media, signal, onDelta, onBranch }: FollowOptions<F>,
+  { afterSeq: seq = 0, format, media, signal, onDelta, onBranch, onMetadata }: FollowOptions<F>,
 ): AsyncGenerator<Formatted<F>, void, undefined> {
   let revision = 0;
   let newest: any;
@@ -109,6 +112,12 @@ export async function* follow<F extends Format>(
             // A sealed message never grows again.
             ({ head_seq: seq, open_revision: revision } = JSON.parse(text));
             revision ??= Infinity;
+          } else if (event === "metadata") {
+            try {
+              onMetadata?.(JSON.parse(text));
+            } catch (error) {
+              throw new Fatal(error as Error);
+            }
           } else if (event === "gap") {
             break reading; // The server has skipped messages. A new connection brings them.
           } else if (event === "purged") {

@@ -69,3 +69,26 @@ test("the responses of providers keep their usage", async () => {
   const read = sums.map(([name, usage]) => [name, usage.input_tokens]);
   assert.deepEqual(Object.fromEntries(read), { a: 1, b: 2, c: 3, "nova-pro": 4 });
 });
+
+test("a patch reaches the UI message and a stream, but not the window", async () => {
+  const chat = newChat();
+  const parts = [{ type: "step-start" }, { type: "text", text: "On its way." }];
+  await chat.append([QUESTION, { id: "a/1", role: "assistant", parts, metadata: { at: 1 } }]);
+  const before = await chat.window("ai-sdk");
+  const stop = new AbortController();
+  /** @type {object[]} */
+  const seen = [];
+  const onMetadata = (/** @type {object} */ event) => (seen.push(event), stop.abort());
+  const patched = { seq: 2, metadata: { at: 1, rating: "up" } };
+
+  for await (const { seq } of chat.follow({ signal: stop.signal, onMetadata })) {
+    if (seq < 2) continue;
+    assert.deepEqual(await chat.patchMessageMetadata("a/1", { rating: "up" }), patched);
+  }
+
+  assert.deepEqual(seen, [patched]);
+  const page = await chat.page({ format: "ai-sdk" });
+  assert.deepEqual(page.messages[1].metadata, patched.metadata);
+  assert.deepEqual((await chat.page()).metadata, { 2: patched.metadata });
+  assert.deepEqual(await chat.window("ai-sdk"), before);
+});

@@ -24,8 +24,10 @@ from context_node.contexts.shard.context import (
     OpenMessage,
     archived_upto,
 )
+from context_node.contexts.shard.patched_metadata import row_bytes
 from context_node.replication.replica import Replica
 from context_node.service.history import hot_rows
+from context_node.service.patched_metadata import patched_rows
 
 TRIMMED_AT_ONCE = 2_000
 """Maximum number of messages that one batch trims. A lower `tail_keep` can affect millions, and
@@ -100,9 +102,12 @@ class Batch:
             limits.trim_to(meta, copied), meta.trimmed_seq + TRIMMED_AT_ONCE - self.trimmed
         )
         self.trimmed += trim_to - meta.trimmed_seq
-        row = context_row(context, copied, held, _open_message(replica, context), revision)
+        patched = []
+        if meta.patched_revision > revision:
+            patched = list(patched_rows(replica, context, after_revision=revision).values())
+        row = context_row(context, copied, held, _open_message(replica, context), revision, patched)
         self.contexts.append(row)
-        self.bytes += len(row.preamble or b"")
+        self.bytes += len(row.preamble or b"") + sum(row_bytes(one.members) for one in patched)
         self.marks.append(Archived(context.id, meta.incarnation, copied, meta.revision, trim_to))
 
     def _take(

@@ -25,6 +25,7 @@ from context_node.archive.rows import (
     listed_column,
     message_columns,
     message_data,
+    patched_columns,
     with_digest,
 )
 from context_node.archive.uris import uri_errors, usable
@@ -198,10 +199,11 @@ class Postgres:
     ) -> bool:
         """Write a batch of new rows in one statement.
 
-        Returns False, and writes nothing, if the batch is not in order, if rows exist after all, or
-        if another transaction has raised the fence.
+        Returns False, and writes nothing, if the batch is not in order or has patched metadata, if
+        rows exist after all, or if another transaction has raised the fence.
         """
-        if (joined := joined_columns(messages, contexts)) is None:
+        joined = joined_columns(messages, contexts)
+        if joined is None or any(one.patched for one in contexts):
             return False
         _, _, held, revisions = held_columns(contexts)
         columns = (*context_columns(contexts, shard), term, raised_by, held, *joined, revisions)
@@ -236,6 +238,8 @@ class Postgres:
                 raise MessagesMissing(dict(behind))
             for at in range(0, len(messages), ROWS_AT_ONCE):
                 has_met |= await self._put_messages(connection, messages[at : at + ROWS_AT_ONCE])
+            if patched := patched_columns(contexts):
+                await connection.execute(sql.PUT_PATCHED.format(schema=self._schema), *patched)
             await connection.execute(
                 sql.PUT_CONTEXTS.format(schema=self._schema),
                 *context_columns(contexts, shard),
@@ -275,7 +279,7 @@ class Postgres:
     async def erase(self, shard: int, term: int, contexts: Sequence[tuple[str, int]]) -> None:
         """Erase contexts, given as (id, incarnation). Raises `Fenced`, `ArchiveError`."""
         async with self._fenced(shard, term) as (connection, _):
-            for statement in (sql.ERASE_MESSAGES, sql.ERASE_CONTEXTS):
+            for statement in (sql.ERASE_MESSAGES, sql.ERASE_PATCHED, sql.ERASE_CONTEXTS):
                 await connection.execute(
                     statement.format(schema=self._schema),
                     [one[0] for one in contexts],

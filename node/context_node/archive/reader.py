@@ -20,6 +20,7 @@ from context_node.archive.rows import message_data, verified
 from context_node.archive.uris import uri_errors, usable
 from context_node.contexts.shard.commands import PolicyRecord
 from context_node.contexts.shard.context import IdRow
+from context_node.contexts.shard.patched_metadata import PatchedRow
 
 CONTEXTS_AT_ONCE: Final = 200
 PAGE_MESSAGES: Final = 1_000
@@ -163,6 +164,15 @@ class ArchiveReader:
         """The stored instructions and tools of a context; None if they are damaged or missing."""
         found = await self._value(sql.PREAMBLE, row.id, row.incarnation)
         return None if found is None else verified(found, row.id, row.incarnation)
+
+    async def patched(self, context_id: str, incarnation: int) -> list[PatchedRow] | None:
+        """The patched metadata of a context's messages; None if any is damaged."""
+        found = []
+        for seq, data in await self._rows(sql.PATCHED, context_id, incarnation):
+            if (members := verified(data, context_id, incarnation, seq)) is None:
+                return None
+            found.append(PatchedRow(seq, 1, members))
+        return found
 
     async def mark(self, context_id: str, incarnation: int) -> int | None:
         """The last archived seq of a context now; None if it is not there."""

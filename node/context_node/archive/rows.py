@@ -16,6 +16,7 @@ import msgspec
 
 from context_node.contexts.shard.context import Context, IdRow, OpenMessage
 from context_node.contexts.shard.lineage import Lineage
+from context_node.contexts.shard.patched_metadata import PatchedRow
 from context_node.contexts.window.preambles import encode_preamble
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -73,7 +74,9 @@ class ArchivedContext(msgspec.Struct, frozen=True, gc=False):
     preamble: bytes | None = None
     """Its own instructions and tools, if the archive lacks them."""
     held_revision: int = 0
-    """If not, the revision since which the archive should have them."""
+    """If not, the revision since which the archive should have them, and the patched metadata
+    that is not in `patched`."""
+    patched: Sequence[PatchedRow] = ()
     last_message_at_ms: int | None = None
     preview: str = ""
     lineage: Lineage | None = None
@@ -121,11 +124,16 @@ def verified(node_data: bytes, *columns: str | int | bytes) -> bytes | None:
 
 
 def context_row(
-    context: Context, seq: int, held: int, opened: OpenMessage | None = None, held_revision: int = 0
+    context: Context,
+    seq: int,
+    held: int,
+    opened: OpenMessage | None = None,
+    held_revision: int = 0,
+    patched: Sequence[PatchedRow] = (),
 ) -> ArchivedContext:
     """The row of a context as it is now, with its messages up to `seq`. The archive already has
     those up to `held`, and its record as of `held_revision`. The open message is part of the
-    record."""
+    record. `patched` has the rows that changed since."""
     meta = context.meta
     is_new = meta.preamble_revision > held_revision
     return ArchivedContext(
@@ -140,7 +148,8 @@ def context_row(
         meta.updated_at_ms,
         context.record(opened),
         encode_preamble(context.preamble) if is_new else None,
-        0 if is_new else meta.preamble_revision,
+        max(0 if is_new else meta.preamble_revision, min(held_revision, meta.patched_revision)),
+        patched=patched,
         last_message_at_ms=meta.last_message_at_ms if meta.last_seq else None,
         preview=meta.preview,
         lineage=meta.lineage,
@@ -256,6 +265,22 @@ def listed_column(contexts: Sequence[ArchivedContext]) -> list[str]:
         ).decode()
         for one in contexts
     ]
+
+
+def patched_columns(contexts: Sequence[ArchivedContext]) -> tuple[list[Any], ...]:
+    """The parameters of `schema.PUT_PATCHED`."""
+    rows = [
+        (
+            one.context_id,
+            one.incarnation,
+            seq,
+            members.decode() if fits_jsonb(members) else None,
+            with_digest(members, one.context_id, one.incarnation, seq),
+        )
+        for one in contexts
+        for seq, _, members in one.patched
+    ]
+    return tuple(map(list, zip(*rows, strict=True)))
 
 
 def fits_jsonb(raw: bytes) -> bool:

@@ -43,6 +43,21 @@ MIGRATIONS: Final = (
     );
     CREATE INDEX contexts_by_update ON {schema}.contexts (updated_at);
 
+    CREATE TABLE {schema}.patched_metadata (
+        context_id text NOT NULL,
+        incarnation bigint NOT NULL,
+        seq bigint NOT NULL,
+        metadata jsonb,
+        node_data bytea NOT NULL,
+        PRIMARY KEY (context_id, incarnation, seq)
+    );
+    ALTER TABLE {schema}.patched_metadata
+        ALTER metadata SET STATISTICS 0,
+        ALTER node_data SET STATISTICS 0;
+    COMMENT ON TABLE {schema}.patched_metadata IS
+        'The members of a message''s metadata that were patched after its append, with their'
+        ' present values. A removed member is null.';
+
     CREATE TABLE {schema}.policies (
         name text PRIMARY KEY,
         generation bigint NOT NULL,
@@ -247,6 +262,24 @@ that gives up does not know whether the server still runs the statement. It must
 before its next write: the statement then comes too late, even if that write erases its rows.
 """
 
+PUT_PATCHED: Final = """
+    INSERT INTO {schema}.patched_metadata
+    SELECT context_id, incarnation, seq, metadata::jsonb, node_data
+    FROM unnest($1::text[], $2::bigint[], $3::bigint[], $4::text[], $5::bytea[])
+        AS given(context_id, incarnation, seq, metadata, node_data)
+    ON CONFLICT (context_id, incarnation, seq) DO UPDATE SET
+        metadata = excluded.metadata,
+        node_data = excluded.node_data
+"""
+PATCHED: Final = """
+    SELECT seq, node_data FROM {schema}.patched_metadata
+    WHERE context_id = $1 AND incarnation = $2 ORDER BY seq
+"""
+
+ERASE_PATCHED: Final = """
+    DELETE FROM {schema}.patched_metadata
+    WHERE (context_id, incarnation) IN (SELECT * FROM unnest($1::text[], $2::bigint[]))
+"""
 ERASE_MESSAGES: Final = """
     DELETE FROM {schema}.messages
     WHERE (context_id, incarnation) IN (SELECT * FROM unnest($1::text[], $2::bigint[]))

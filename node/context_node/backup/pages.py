@@ -18,10 +18,11 @@ from context_node.backup.errors import BackupRefused
 from context_node.backup.parts import Header, Mark, Part
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.context import RESTORING, ContextMeta, read_meta
+from context_node.contexts.shard.patched_metadata import PatchedRow, row_bytes
 from context_node.storage.state.mapping import machine_record
 from context_node.storage.state.packing import CHECKSUM_BYTES
 from context_node.storage.state.rows import ContextRow, PolicyRow
-from context_node.storage.state.tables import CONTEXTS, read_applied
+from context_node.storage.state.tables import CONTEXTS, PATCHED, read_applied
 
 PAGE_BYTES: Final = 32 << 10
 """A page ends with the row that brings it to this size."""
@@ -225,6 +226,7 @@ class _Page:
             if known is not None and not self._continues(row, meta, known):
                 known = None
             part.mark, part.header = self._mark(row, meta), self._header(row, meta, known)
+            part.patched = self._patched(ordinal, meta, known)
             if known is None:
                 shared = meta.sources[-1].last_seq if meta.sources else 0
                 cursor = Cursor(part.mark, shared, -1, 0, 0)
@@ -259,6 +261,7 @@ class _Page:
             and meta.sealed_seq >= known.sealed_seq
             and meta.version >= known.version
             and meta.key_number >= known.key_number
+            and meta.patched_revision >= known.patched_revision
             and meta.preamble_revision >= known.preamble_revision
         )
 
@@ -282,6 +285,7 @@ class _Page:
             meta.key_number,
             meta.preamble_revision,
             meta.last_seq,
+            patched_revision=meta.patched_revision,
         )
 
     def _header(self, row: ContextRow, meta: ContextMeta, known: Mark | None) -> Header:
@@ -295,6 +299,15 @@ class _Page:
             header.open_id = self._execute(_IDS, (ordinal, b"", seq - 1, seq)).get
         self._room -= len(_encode(header))
         return header
+
+    def _patched(self, ordinal: int, meta: ContextMeta, known: Mark | None) -> list[PatchedRow]:
+        """All in the first page, because a later one would find them changed."""
+        after = 0 if known is None else known.patched_revision
+        if meta.patched_revision == after:
+            return []
+        rows = [PatchedRow(*row) for row in self._execute(PATCHED, (ordinal, 1, SEQ_MASK, after))]
+        self._room -= sum(row_bytes(row.members) for row in rows)
+        return rows
 
     def _fill(self, part: Part, cursor: Cursor, trimmed_seq: int | None) -> bool:
         """Add rows to the part, and advance the cursor. Returns whether it is at the end.

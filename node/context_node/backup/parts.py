@@ -1,7 +1,7 @@
 """The rows of a context in a backup: those of its state database, as they are packed there.
 
 A context is a sequence of parts. The first has its `Header`: all that can change. The other rows
-are only ever added, so a later backup has a new header and the rows behind the `Mark` of the
+are only added or replaced, so a later backup has a new header and the rows behind the `Mark` of the
 earlier one.
 """
 
@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from context_node.contexts.shard.patched_metadata import PatchedRow
 from context_node.contexts.window.ranges import Range
 from context_node.storage.state.rows import ContextRow, PolicyRow, RewriteRow
 
@@ -18,6 +19,7 @@ COPIED_COLUMNS: Final = {
     "message_ids": ("ordinal", "id", "seq", "version", "estimate", "digest"),
     "keys": ("ordinal", "key", "number", "at", "digest", "result"),
     "rewrites": ("ordinal", "version", "record"),
+    "patched_metadata": ("ordinal", *PatchedRow._fields),
     "preambles": ("ordinal", "record"),
     "policies": PolicyRow._fields,
 }
@@ -53,6 +55,7 @@ class Mark(msgspec.Struct, frozen=True, array_like=True, gc=False):
     preamble_revision: int
     messages: int | None
     """The length of its history; None for a purged context whose rows forks share."""
+    patched_revision: int = 0
 
 
 class Header(msgspec.Struct, array_like=True, gc=False):
@@ -83,6 +86,8 @@ class Part(msgspec.Struct, array_like=True, gc=False):
     """Seqs (inclusive) of messages that only the archive has. Empty in an online backup."""
     mark: Mark | None = None
     """Comes with `header`."""
+    patched: list[PatchedRow] = []
+    """All that changed since the mark before. A later row replaces an earlier one with its seq."""
 
 
 class Policies(NamedTuple):

@@ -238,7 +238,9 @@ class _Route:
 def _piece(part: Part) -> Piece:
     first_seq = part.messages[0][0] if part.messages else 0
     messages = [packed for _, packed in part.messages]
-    return Piece(first_seq, messages, part.message_ids, part.keys, [*part.rewrites])
+    return Piece(
+        first_seq, messages, part.message_ids, part.keys, [*part.rewrites], patched=part.patched
+    )
 
 
 def _shared_rows(part: Part, shared: _Shared) -> Part:

@@ -15,7 +15,7 @@ Everything here is a function of its arguments: no I/O, clock or randomness.
 from typing import Any
 
 from context_node.formats.dialects import langchain, openai
-from context_node.formats.history import trace_history, write_history
+from context_node.formats.history import trace_history, with_metadata, write_history
 from context_node.formats.messages import (
     NO_ID,
     FormatError,
@@ -55,6 +55,7 @@ __all__ = [
     "recognise",
     "sent_beside",
     "trace_history",
+    "with_metadata",
     "write_history",
     "write_window",
 ]

@@ -122,3 +122,25 @@ def _answered_call(message: dict[str, Any], format: str) -> str | None:
         return None
     pieces = to_pieces({"seq": None, "role": role, "parts": parts, "metadata": {}})
     return pieces[0].call_id if pieces and pieces[0].kind == RESULT else None
+
+
+def with_metadata(message: Message, metadata: dict[str, Any]) -> Message:
+    """A stored message with other metadata. In an SDK's format it has them only if it came with
+    metadata, or is a UI message: providers refuse the member."""
+    changed = {**message, "metadata": metadata}
+    if (source := message.get("source")) is not None:
+        changed["source"] = _with_member(source, metadata, source["format"] == "ai-sdk")
+    elif is_text(message) and not (message["metadata"] or message.get("id")):
+        changed["source"] = {"format": "openai"}  # It came as a role and a text.
+    return changed
+
+
+def _with_member(difference: dict[str, Any], metadata: Any, is_added: bool) -> dict[str, Any]:
+    """A source, or its part for LangChain's `data`, with this metadata in place of the old."""
+    members, inside = difference.get("members", {}), difference.get("inside", {})
+    if is_added or "metadata" in members:
+        return {**difference, "members": {**members, "metadata": metadata}}
+    if "data" in inside:
+        data = _with_member(inside["data"], metadata, False)
+        return {**difference, "inside": {**inside, "data": data}}
+    return difference

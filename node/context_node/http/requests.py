@@ -5,6 +5,7 @@ Invariant: a body is never read beyond its limit.
 
 import re
 from typing import TypeVar
+from urllib.parse import unquote
 
 import msgspec
 from aiohttp import HttpVersion11, StreamReader, web
@@ -18,6 +19,7 @@ from context_node.http.compression import REQUEST_CODINGS, decompress
 from context_node.http.environment import ENVIRONMENT
 from context_node.http.limits import HttpLimits
 from context_node.http.responses import ExpectationFailed, UnsupportedMediaType
+from context_node.http.schema.fields import SEQ_MAX
 from context_node.http.schema.queries import parse_query
 from context_node.http.tickets import Ticket
 from context_node.security.key_format import Identity
@@ -51,6 +53,23 @@ def read_actor(request: web.Request, cause: Cause = "request") -> Actor:
 def read_context_id(request: web.Request) -> str:
     """The context id in the path. Raises `InvalidRequest`."""
     return valid_id(request.match_info["id"], request.app[ENVIRONMENT].limits.id_bytes_max)
+
+
+def read_seq(request: web.Request) -> int:
+    """The seq in the path. Raises `InvalidRequest`."""
+    text = request.match_info["seq"]
+    if not (text.isascii() and text.isdigit() and len(text) <= 16 and 1 <= int(text) <= SEQ_MAX):
+        raise InvalidRequest("The seq in the path must be a positive integer.", field="seq")
+    return int(text)
+
+
+def read_message_id(request: web.Request, position: int = -1) -> str:
+    """The message id in the segment of the path at this position. Raises `InvalidRequest`."""
+    try:
+        # The router leaves invalid UTF-8 percent-encoded.
+        return unquote(request.rel_url.raw_parts[position], errors="strict")
+    except UnicodeError:
+        raise InvalidRequest("The message id in the path is not valid UTF-8.", field="id") from None
 
 
 def valid_id(given: str, bytes_max: int, what: str = "context id") -> str:

@@ -17,6 +17,7 @@ from context_node.http.handlers import (
     health,
     keys,
     messages,
+    patched_metadata,
     policies,
     restores,
     streams,
@@ -141,6 +142,13 @@ def context_routes() -> tuple[Route, ...]:
 
 def message_routes() -> tuple[Route, ...]:
     pins = CONTEXT + "/messages/{seq}/pin"
+    patch: dict[str, Any] = {
+        "tag": "Messages", "scope": Scope.WRITE, "confinement": PATH,
+        "is_write": True, "is_keyed": True,
+        "description": "The window stays as it is. The body is as for a context's metadata.",
+        "body": bodies.PatchBody, "request_content_types": contexts.PATCH_TYPES,
+        "responses": {200: responses.MessageMetadataResponse}, "errors": WRITE_ERRORS,
+    }  # fmt: skip
     return (
         Route(
             method="POST", path=CONTEXT + "/messages", name="appendMessages", tag="Messages",
@@ -193,6 +201,17 @@ def message_routes() -> tuple[Route, ...]:
             query=queries.ExportQuery,
             responses={200: None},
             content_types=("application/x-ndjson",), errors=READ_ERRORS,
+        ),
+        Route(
+            method="PATCH", path=CONTEXT + "/messages/{seq}/metadata", name="patchMessageMetadata",
+            summary="Change a message's metadata by a JSON merge patch (RFC 7396)",
+            handler=patched_metadata.by_seq, **patch,
+        ),
+        Route(
+            method="PATCH", path=CONTEXT + "/messages/by-id/{message_id}/metadata",
+            name="patchMessageMetadataById",
+            summary="Change the metadata of the message with this id",
+            handler=patched_metadata.by_id, **patch,
         ),
         Route(
             method="PUT", path=pins, name="pinMessage", tag="Messages", scope=Scope.WRITE,
@@ -254,7 +273,8 @@ def stream_routes() -> tuple[Route, ...]:
             scope=Scope.READ, is_stream=True, is_waiting=True, confinement=PATH,
             summary="Follow a context: replay from a cursor, then live",
             description="A WebSocket, or Server-Sent Events with `Accept: text/event-stream`. "
-            "Events: message, context, compaction, tombstoned, purged, gap, heartbeat, closing. "
+            "Events: message, metadata, context, compaction, tombstoned, purged, gap, heartbeat, "
+            "closing. "
             "With a `format`, the data of a message is `{seq, messages}`. "
             "Browsers authenticate with the subprotocols `contextstore.v1` and "
             "`contextstore.bearer.KEY`, or with a ticket.",

@@ -16,6 +16,7 @@ from context_node.contexts.shard.commands import (
     KeepMessages,
     KeyUse,
     NoteArchived,
+    PatchMessageMetadata,
     PinMessage,
     PolicyCommand,
     Purge,
@@ -92,8 +93,8 @@ def found_for(
         return NOTHING_FOUND
     elif not isinstance(command, WithoutKey):
         key = command.key
-        if isinstance(command, ForkContext):
-            context_of(command.source_id)
+        if isinstance(command, ForkContext | PatchMessageMetadata):
+            return _with_patched_rows(command, context_of, store)
     context = context_of(command.context_id)
     if context is None or (key is None and not ids):
         return NOTHING_FOUND
@@ -101,6 +102,22 @@ def found_for(
     if key is not None and key.key not in context.fresh_keys:
         known = key_row(store.key(context.ordinal, key.key))
     return Found(known, store.message_ids(context.ordinal, ids, context.meta.sources))
+
+
+def _with_patched_rows(
+    command: ForkContext | PatchMessageMetadata,
+    context_of: Callable[[str], Context | None],
+    store: StateStore,
+) -> Found:
+    context, known, patched = context_of(command.context_id), None, {}
+    if context is not None and command.key is not None:
+        known = key_row(store.key(context.ordinal, command.key.key))
+    first, owner = command.seq, context
+    if isinstance(command, ForkContext):
+        first, owner = 1, context_of(command.source_id)
+    if owner is not None and owner.meta.patched_revision:
+        patched = store.patched_rows(owner.ordinal, first, command.seq)
+    return Found(known, patched=patched)
 
 
 def added_bytes(

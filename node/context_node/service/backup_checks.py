@@ -16,6 +16,7 @@ from context_node.contexts.apply.restore_checks import (
     MALFORMED,
     NUMBER_MAX,
     TIME_MAX_MS,
+    check_patched,
     check_rewrite,
     checked_items,
     message_id,
@@ -125,6 +126,7 @@ class PartChecker:
             self._clock_ms = max(self._clock_ms, at_ms)
         for version, record in piece.rewrites:
             check_rewrite(version, record)
+        check_patched(piece.patched)
 
     def _ended(self, piece: Piece) -> Piece:
         """The piece as the shard stores it."""

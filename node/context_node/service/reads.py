@@ -15,6 +15,7 @@ from context_node.contexts.window.ranges import Range
 from context_node.replication.replica import Replica
 from context_node.service.contexts import describe_context, find_context
 from context_node.service.operations import Operations
+from context_node.service.patched_metadata import with_patches
 from context_node.service.routing import On, read
 
 PAGE_BYTES_MAX = 16 << 20
@@ -99,7 +100,7 @@ class Reads(Operations):
         older, newer = shown.before(oldest, 1), shown.after(newest, 1)
         following = older if descending else newer
         return Page(
-            [body for _, body in rows],
+            [body for _, body in with_patches(replica, context, rows)],
             last_seq,
             following[0][0] if following else None,
             head_seq,
@@ -152,7 +153,7 @@ class Reads(Operations):
             if replica.context(context_id) is context:
                 raise AssertionError(f"messages {first} to {last} are missing")
             raise not_found(context_id)  # it was purged during the read
-        return [body for _, body in rows], rows[-1][0]
+        return [body for _, body in with_patches(replica, context, rows)], rows[-1][0]
 
 
 def _shown(meta: ContextMeta, has_all: bool) -> Branch:

@@ -14,6 +14,7 @@ from context_node.contexts.api.results import RestoredUpTo
 from context_node.contexts.apply.restore_checks import (
     MALFORMED,
     check_messages,
+    check_patched,
     parse_preamble,
     parse_record,
 )
@@ -59,6 +60,7 @@ class Restores(Operations):
 async def _checked_config(end: RestoreEnd) -> Config:
     """The configuration of an archived context, if this version can follow it."""
     config = parse_record(end.record).meta.config
+    check_patched(end.patched)
     await check_countable(parse_preamble(end.preamble), config.tokenizer)
     return config
 

@@ -9,6 +9,7 @@ from context_node.service.forks import Forks
 from context_node.service.inlining import Inlining
 from context_node.service.lists import Lists
 from context_node.service.operations import ServiceParts
+from context_node.service.patched_metadata import MetadataPatches
 from context_node.service.policies import NamedPolicies
 from context_node.service.previews import Previews
 from context_node.service.reads import Reads
@@ -46,6 +47,7 @@ class Service(
     Previews,
     Forks,
     Inlining,
+    MetadataPatches,
     Restores,
     BackupRestores,
     Reads,

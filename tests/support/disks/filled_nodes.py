@@ -132,7 +132,7 @@ def fill(node: RunningNode, talks: int = 8) -> None:
         {"messages": [text("a \u0000 b", id="nul"), text("🙂 \ud7ff", metadata={"\u0000": 1})]},
     )
     for words in ("Par", "Paris", "Paris is"):
-        prepared = text(words, id="answer", open=True)
+        prepared = text(words, id="answer", open=True, usage={"output_tokens": len(words)})
         ask(node, "/contexts/open/messages?create=true", "POST", {"message": prepared})
     ask(node, "/contexts/sdk/messages?create=true", "POST", {"messages": SDK_MESSAGES})
     ask(node, "/contexts/deleted/messages?create=true", "POST", {"message": text("bye", id="bye")})
@@ -154,6 +154,13 @@ def fill(node: RunningNode, talks: int = 8) -> None:
         "POST",
         {"replacement": [{"role": "assistant", "content": "a summary"}], "covers": [1, 250]},
     )
+    for path, patch in (
+        ("long/messages/3", {"rating": "up"}),
+        ("long/messages/3", {"rating": "down"}),
+        ("open/messages/1", {"seen": True}),
+        ("odd/messages/1", {"\u0001": 2}),
+    ):
+        ask(node, f"/contexts/{path}/metadata", "PATCH", {"metadata": patch})
     ask(node, "/contexts/long/messages/17/pin", "PUT")
     ask(node, "/contexts/long/messages/290/pin", "PUT")
     ask(node, "/contexts/follower", "PUT", {"policy": {"ref": "gone"}})

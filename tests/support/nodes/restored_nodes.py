@@ -15,7 +15,8 @@ from context_node.backup.manifest import Manifest
 from context_node.backup.pages import Query
 from context_node.backup.resharding import PART_BYTES, plan_restore, restore_id
 from context_node.contexts.api.errors import ApiError
-from context_node.contexts.api.requests import Append, Fork, NewMessage, ReadWindow
+from context_node.contexts.api.requests import Append, Fork, NewMessage, PatchMetadata, ReadWindow
+from context_node.contexts.api.usage import TokenUsage
 from context_node.formats.registry import FORMATS
 from context_node.replication.shards import shard_for
 from context_node.service.service import Service
@@ -68,8 +69,8 @@ async def outcome(call: Awaitable[Any]) -> Any:
 
 
 async def random_step(service: Service, seed: int, shards: tuple[int, ...]) -> Any:
-    """Send a random write: one of `random_write`, a fork, a tool call or a message that grows. A
-    fork gets an id that is possible with each of these numbers of shards."""
+    """Send a random write: one of `random_write`, a fork, a patch, a tool call or a message that
+    grows. A fork gets an id that is possible with each of these numbers of shards."""
     rng = Random(seed)
     ids = sorted({*RANDOM_IDS, *await list_ids(service, status="any")})
     context_id, kind, number = rng.choice(ids), rng.random(), rng.randint(0, 5)
@@ -81,6 +82,9 @@ async def random_step(service: Service, seed: int, shards: tuple[int, ...]) -> A
         )
         fork = Fork(seq=rng.choice((None, None, number)))
         return await outcome(service.fork_context(context_id, fork, fork_id))
+    if kind > 0.9:
+        patch = PatchMetadata({rng.choice("ab"): rng.choice((None, seed, {str(number): seed}))})
+        return await outcome(service.patch_message_metadata(context_id, number, patch))
     if kind < 0.16:
         call = {"type": "tool_call", "tool_call_id": f"c{seed}", "name": "find", "input": {}}
         result = {"type": "tool_result", "tool_call_id": f"c{seed}", "output": "word " * 40}
@@ -88,6 +92,7 @@ async def random_step(service: Service, seed: int, shards: tuple[int, ...]) -> A
     elif kind < 0.3:
         text = "more " * rng.randint(1, 3)
         messages = [message(text, "assistant", id=f"m{number}", open=rng.random() < 0.7)]
+        messages = [replace(messages[0], usage=TokenUsage("m", number) if number else None)]
     else:
         return await random_write(service, rng, [context_id])
     return await outcome(service.append(context_id, Append(messages, batch=True, create=True)))

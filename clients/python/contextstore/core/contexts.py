@@ -367,6 +367,13 @@ class ContextCalls:
         request = Request("POST", "/v1/policies/preview", encode(body))
         return int((yield from self.exchange.send(request)).json()["after"]["used_tokens"])
 
+    def patch_message_metadata(
+        self, message: int | str, patch: Mapping[str, Any]
+    ) -> Steps[dict[str, Any]]:
+        path = f"{_message_path(message)}/metadata"
+        response = yield from self._send("PATCH", path, body={"metadata": patch}, key=new_key())
+        return dict(response.json()["metadata"])
+
     def pin(self, seq: int, is_pinned: bool) -> Steps[int]:
         method = "PUT" if is_pinned else "DELETE"
         response = yield from self._send(method, f"/messages/{seq}/pin")
@@ -462,6 +469,13 @@ class ContextCalls:
 @lru_cache(maxsize=100)
 def _warn_once(text: str) -> None:
     logger.warning("%s", text)
+
+
+def _message_path(message: int | str) -> str:
+    """The path of a message in its context, by seq or by id."""
+    if isinstance(message, str):
+        return "/messages/by-id/" + quote(message, safe="").replace(".", "%2E")
+    return f"/messages/{message}"
 
 
 def _is_free(request: Steps[Response]) -> Steps[bool]:

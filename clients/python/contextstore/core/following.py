@@ -30,6 +30,7 @@ class Follower:
         on_delta: Callable[[dict[str, Any]], object] | None = None,
         on_branch: Callable[[dict[str, Any]], object] | None = None,
         media: str = "inline",
+        on_metadata: Callable[[dict[str, Any]], object] | None = None,
     ) -> None:
         """Begins behind the message with this seq; -1 is the newest one."""
         self.is_over = False
@@ -46,6 +47,7 @@ class Follower:
         """The data of the last message, which the next delta changes."""
         self._on_delta = on_delta
         self._on_branch = on_branch
+        self._on_metadata = on_metadata
         self._is_formatted = format != "parts"
         self._format = format
         self._media = media
@@ -88,6 +90,8 @@ class Follower:
                 # A sealed message never grows again.
                 revision = state.get("open_revision")
                 self._last = (state["head_seq"], math.inf if revision is None else revision)
+            elif event == "metadata" and self._on_metadata is not None:
+                self._on_metadata(json.loads(text))
             elif event == "gap":
                 self.is_behind = True
                 return

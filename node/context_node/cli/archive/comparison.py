@@ -3,13 +3,16 @@
 Memory use is limited to a page of the archive and a chunk of the export.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import TypeVar
 
+import msgspec
+
 from context_node.archive.reader import ArchiveReader, MessageRow
 from context_node.cli.remote.client import Client, RetriesExhausted, context_path
+from context_node.service.patched_metadata import patched_body
 
 T = TypeVar("T")
 
@@ -56,6 +59,7 @@ async def digest_of_rows(
     """The digest of a history in the archive, up to `last_seq` or the first missing message. The
     last one may be `opened`, which has no row. Raises `ArchiveError`."""
     digest, count, size = blake2b(digest_size=32), 0, 0
+    patched = await _patched(archive, context_id, incarnation)
     while count < last_seq:
         page = (
             [opened]
@@ -69,11 +73,27 @@ async def digest_of_rows(
         for message in page:
             if message.seq != count + 1:
                 return HistoryDigest(count, size, digest.digest())
-            digest.update(message.raw)
+            body = _as_read(message.seq, message.raw, patched)
+            digest.update(body)
             digest.update(b"\n")
             count += 1
-            size += len(message.raw)
+            size += len(body)
     return HistoryDigest(count, size, digest.digest())
+
+
+async def _patched(archive: ArchiveReader, context_id: str, incarnation: int) -> dict[int, bytes]:
+    rows = await archive.patched(context_id, incarnation)
+    return {row.seq: row.members for row in rows or ()}
+
+
+def _as_read(seq: int, raw: bytes, patched: Mapping[int, bytes]) -> bytes:
+    """An archived message as the cluster returns it."""
+    return patched_body(raw, patched[seq]) if raw and seq in patched else raw
+
+
+def _differs_in_metadata_only(body: bytes, line: bytes) -> bool:
+    rest = {"metadata": None, "source": None}
+    return bool(body) and msgspec.json.decode(body) | rest == msgspec.json.decode(line) | rest
 
 
 async def retried(client: Client, work: Callable[[], Awaitable[T]]) -> T:
@@ -122,6 +142,8 @@ class Comparison:
     """Messages that the archive does not have."""
     differing: Ranges = field(default_factory=Ranges)
     """Messages with different bytes."""
+    patched: Ranges = field(default_factory=Ranges)
+    """Messages that differ only in their metadata, as they do until a patch is archived."""
 
 
 async def compare_messages(
@@ -134,6 +156,7 @@ async def compare_messages(
         result = Comparison()
         if not upto:
             return result
+        patched = await _patched(archive, context_id, incarnation)
         async with client.stream(context_path(context_id) + "/export") as content:
             rows = archived_bodies(archive, context_id, incarnation, upto)
             async for line in lines(content.iter_any()):
@@ -144,8 +167,11 @@ async def compare_messages(
                 body = await anext(rows, None)
                 if body is None:
                     result.missing.add(result.messages, result.messages)
-                elif body != line:
-                    result.differing.add(result.messages, result.messages)
+                elif _as_read(result.messages, body, patched) != line:
+                    is_patched = _differs_in_metadata_only(body, line)
+                    (result.patched if is_patched else result.differing).add(
+                        result.messages, result.messages
+                    )
         if result.messages == upto:
             return result
         raise RetriesExhausted(f"the cluster returned only {result.messages} of {upto} messages")

@@ -317,8 +317,21 @@ class Restorer:
                 "Its record in the archive cannot be read; it may be of a newer version."
             ) from error
         is_current = ref is None or self._generations[ref] == meta.policy_generation
+        patched = (
+            await self._archive.patched(row.id, row.incarnation) if meta.patched_revision else []
+        )
+        if patched is None:
+            raise ContextFailed(
+                "The patched metadata of a message is damaged in the archive. Restore its row from"
+                " a backup, or delete the row."
+            )
         return held, RestoreEnd(
-            context.record, last_seq, rebuild_from, is_current, context.preamble
+            context.record,
+            last_seq,
+            rebuild_from,
+            is_current,
+            context.preamble,
+            patched=tuple(patched),
         )
 
     async def _begin(self, context: Restorable) -> tuple[int, bool]:

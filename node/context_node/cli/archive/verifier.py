@@ -175,10 +175,21 @@ class Verifier:
             self._found(
                 "missing", context_id, f"{result.missing.count:,} messages: {result.missing}"
             )
+        if result.patched.count:
+            what = f"the metadata of {result.patched.count:,} messages: {result.patched}"
+            self._found("differs" if await self._is_current(row) else LATE, context_id, what)
         if result.differing.count:
             self._found(
                 "differs", context_id, f"{result.differing.count:,} messages: {result.differing}"
             )
+
+    async def _is_current(self, row: ArchivedContextRow | None) -> bool:
+        """Whether the context has not changed since its row was listed."""
+        record = row and row.node_data and await self._archive.record(row)
+        if row is None or not record:
+            return False
+        found = await self._client.call("GET", context_path(row.id), missing_ok=True)
+        return found.body is not None and found.body["revision"] == read_meta(record).revision
 
     async def _has_open_message(self, row: ArchivedContextRow, seq: int) -> bool:
         """Whether the archive has message `seq` as an open one."""

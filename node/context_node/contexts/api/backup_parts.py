@@ -6,6 +6,8 @@ the other, in the form in which a state database stores them.
 
 import msgspec
 
+from context_node.contexts.shard.patched_metadata import PatchedRow, row_bytes
+
 ROW_BYTES = 50
 """The usual size of the row of an id or a key."""
 
@@ -39,11 +41,14 @@ class Piece(msgspec.Struct, frozen=True, gc=False, array_like=True):
     rewrites: list[tuple[int, bytes]] = []
     """(version, record)."""
     end: PieceEnd | None = None
+    patched: list[PatchedRow] = []
+    """A later row replaces an earlier one with the same seq."""
 
     def size_bytes(self) -> int:
         """About the size of its encoding."""
         size = ROW_BYTES * (1 + len(self.ids) + len(self.keys)) + sum(map(len, self.messages))
         size += sum([len(record) for _, record in self.rewrites])
+        size += sum([row_bytes(row.members) for row in self.patched])
         return size if self.end is None else size + len(self.end.record) + len(self.end.preamble)
 
 

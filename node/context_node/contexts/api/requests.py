@@ -10,6 +10,7 @@ from typing import Any, Literal
 import msgspec
 
 from context_node.contexts.api.usage import TokenUsage
+from context_node.contexts.shard.patched_metadata import PatchedRow
 
 Part = Mapping[str, Any]
 """A JSON object with a string `type`, kept exactly as received."""
@@ -301,6 +302,8 @@ class RestoreEnd(msgspec.Struct, frozen=True, array_like=True):
     """Whether the newest generation of its named policy compacted the window."""
     preamble: bytes = b""
     """The context's own instructions and tools as the other cluster stored them, if it had any."""
+    patched: tuple[PatchedRow, ...] = ()
+    """The patched metadata of its messages."""
 
 
 class Restore(msgspec.Struct, frozen=True, array_like=True):

@@ -12,6 +12,7 @@ from context_node.contexts.api.errors import (
 from context_node.contexts.api.results import CommandResult, Done, Put
 from context_node.contexts.apply.checks import check_seq, check_whole
 from context_node.contexts.apply.files import share_files
+from context_node.contexts.apply.patched_metadata import copy_to_fork
 from context_node.contexts.apply.switches import pinned_seqs
 from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.changes import rowid
@@ -88,6 +89,7 @@ def fork(
     context.window.extents = None
     state.note_rewrite(context, outcome, "fork", command.base_version)
     state.touch(context)
+    copy_to_fork(state, source, context, found)
     result = Put(True, meta.version, meta.revision)
     state.remember(context, command.key, command.rules, result)
     return result, Event("configured", context.id)

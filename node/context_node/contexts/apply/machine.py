@@ -35,6 +35,7 @@ from context_node.contexts.apply.compaction import (
 from context_node.contexts.apply.deltas import count_cuts, grow
 from context_node.contexts.apply.files import apply_file_command
 from context_node.contexts.apply.forks import fork, keep
+from context_node.contexts.apply.patched_metadata import patch_message
 from context_node.contexts.apply.restores import restore
 from context_node.contexts.apply.switches import switch_branch
 from context_node.contexts.compaction.plan import compact
@@ -61,6 +62,7 @@ from context_node.contexts.shard.commands import (
     GrowMessage,
     KeepMessages,
     NoteArchived,
+    PatchMessageMetadata,
     PatchMetadataCommand,
     PinMessage,
     Purge,
@@ -144,6 +146,8 @@ class Machine(ShardState):
                 return self._put(index, command, found)
             case PatchMetadataCommand():
                 return self._patch(command, found)
+            case PatchMessageMetadata():
+                return patch_message(self, command, found)
             case ReportUsage():
                 return self._report_usage(command, found)
             case Tombstone():

@@ -27,6 +27,7 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.shard.idempotency import is_id_digest
 from context_node.contexts.shard.past_windows import read_rewrite
+from context_node.contexts.shard.patched_metadata import PatchedRow
 from context_node.contexts.window.extents import (
     BodyWithInfo,
     Edited,
@@ -162,6 +163,18 @@ def check_rewrite(version: int, record: bytes) -> None:
         raise ValueError(f"the window at version {version} is invalid")
 
 
+def check_patched(rows: Sequence[PatchedRow]) -> None:
+    """Raises `Unprocessable` for patched metadata that no node can have stored."""
+    try:
+        for row in rows:
+            _check_object(row.members)
+        if all(0 < row.seq < SEQ_MASK and 0 < row.revision <= NUMBER_MAX for row in rows):
+            return
+    except MALFORMED:
+        pass
+    raise Unprocessable("The patched metadata of a message is damaged or from another version.")
+
+
 def check_policy(record: PolicyRecord) -> None:
     """Raises `Unprocessable` for a policy that no node can have stored."""
     try:
@@ -231,6 +244,7 @@ def _meta_problem(meta: ContextMeta) -> str:
         *(meta.version, meta.revision - 1, meta.policy_generation, meta.used_tokens),
         *(meta.key_number, meta.keys_from, meta.keys_since_ms, meta.config.opening_tokens),
         *(meta.open_revision or 0, meta.grown_seq, run.number, run.count, run.failures),
+        *(meta.patched_bytes, meta.patched_revision, meta.revision - meta.patched_revision),
         *(meta.history_bytes, meta.newest_bytes, meta.history_bytes - meta.newest_bytes),
         *(abs(meta.history_tokens), meta.preview_seq, meta.lineage.seq if meta.lineage else 0),
     ):

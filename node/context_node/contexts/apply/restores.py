@@ -17,6 +17,7 @@ from context_node.contexts.api.errors import Unavailable, Unprocessable, Version
 from context_node.contexts.api.requests import RestoredMessage, RestoreEnd
 from context_node.contexts.api.results import CommandResult, RestoredUpTo
 from context_node.contexts.apply import rewrites
+from context_node.contexts.apply.patched_metadata import put_rows
 from context_node.contexts.apply.restore_checks import (
     MALFORMED,
     checked_items,
@@ -282,6 +283,7 @@ def _finish(
         state.changes.rewrites.append((context.ordinal, version, record))
     if end.rebuild_from:
         _rebuild(state, context, command, fresh)
+    put_rows(state, context, end.patched)
     state.changes.touch(context)
 
 

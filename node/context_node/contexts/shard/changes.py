@@ -13,6 +13,7 @@ from context_node.contexts.api.backup_parts import Piece
 from context_node.contexts.shard.audit import AuditEvent
 from context_node.contexts.shard.context import Context, ContextMeta, IdRow, MessageRow
 from context_node.contexts.shard.file_state import FileChanges
+from context_node.contexts.shard.patched_metadata import PatchedRow
 
 Row = TypeVar("Row")
 
@@ -60,6 +61,8 @@ class Changes:
     policies: set[str] = field(default_factory=set)
     preambles: set[int] = field(default_factory=set)
     """Ordinals of those `contexts` whose own preamble has changed."""
+    patched: dict[int, dict[int, PatchedRow]] = field(default_factory=dict)
+    """By ordinal and seq, the patched metadata of messages."""
     restored: list[RestoredPiece] = field(default_factory=list)
     audit: list[tuple[AuditEvent, str]] = field(default_factory=list)
     """Events, each with the id of its context, which is not stored. A call has none."""
@@ -118,6 +121,7 @@ class Changes:
         self.contexts.pop(context.id, None)
         self.keys_below.pop(context.ordinal, None)
         self.trimmed.pop(context.ordinal, None)
+        self.patched.pop(context.ordinal, None)
         ordinal = context.ordinal
         # Forks that are stored already need stored rows only.
         forks = [row for row in self.shares if row[0] == ordinal]

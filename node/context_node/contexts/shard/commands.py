@@ -212,6 +212,20 @@ class PatchMetadataCommand(msgspec.Struct, frozen=True, array_like=True, tag="pa
     key: KeyUse | None = None
 
 
+class PatchMessageMetadata(msgspec.Struct, frozen=True, array_like=True, tag="patch-message/1"):
+    """RFC 7396 merge patch (JSON bytes) of the metadata of message `seq`."""
+
+    context_id: str
+    at_ms: int
+    rules: Rules
+    incarnation: int
+    seq: int
+    appended: bytes
+    """The metadata in the stored message, which may be only in the archive."""
+    patch: bytes
+    key: KeyUse | None = None
+
+
 class ReportUsage(msgspec.Struct, frozen=True, array_like=True, tag="usage/1"):
     """Note what a provider counted for a window: `extra_tokens` more than the window's own counts,
     or fewer if negative."""
@@ -461,6 +475,7 @@ ContextCommand = (
     | CountCuts
     | PutConfig
     | PatchMetadataCommand
+    | PatchMessageMetadata
     | ReportUsage
     | Tombstone
     | Purge

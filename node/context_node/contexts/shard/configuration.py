@@ -12,6 +12,7 @@ from context_node.contexts.api.errors import PolicyDeleted, PolicyNotFound, TooL
 from context_node.contexts.compaction.plan import derived_trigger
 from context_node.contexts.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
 from context_node.contexts.shard.context import Config
+from context_node.contexts.shard.patched_metadata import merged
 from context_node.contexts.shard.policies import Policy, default_policy, strategy_for
 from context_node.contexts.window.parts import encode_json
 
@@ -157,16 +158,4 @@ def checked_metadata(metadata: bytes, rules: Rules) -> bytes:
 
 def merge_patch(target: bytes, patch: bytes) -> bytes:
     """RFC 7396 merge of two JSON objects, as compact JSON."""
-    return encode_json(_merge(msgspec.json.decode(target), msgspec.json.decode(patch)))
-
-
-def _merge(target: Any, patch: Any) -> Any:
-    if not isinstance(patch, dict):
-        return patch
-    result = dict(target) if isinstance(target, dict) else {}
-    for name, value in patch.items():
-        if value is None:
-            result.pop(name, None)
-        else:
-            result[name] = _merge(result.get(name), value)
-    return result
+    return encode_json(merged(msgspec.json.decode(target), msgspec.json.decode(patch)))

@@ -150,6 +150,10 @@ class ContextMeta(msgspec.Struct, array_like=True):
         """The active branch."""
         return self.tree.branch(self.head_seq)
 
+    patched_revision: int = 0
+    """The revision that last patched the metadata of a message; 0 if none did."""
+    patched_bytes: int = 0
+    """Size of the rows with that metadata."""
     usage: Sums = ()
     """Of its own messages on all branches. A fork begins without any."""
     newest_usage: TokenUsage | None = None
@@ -482,7 +486,13 @@ def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:
     """The size of a context with its `own` preamble, for storage limits and metrics. It is that of
     one uncompressed copy, so all replicas agree on it, and a restore keeps it."""
     settings = meta.metadata, meta.config.policy.config, own.instructions, own.tools
-    return CONTEXT_BYTES + meta.history_bytes + meta.file_bytes + sum(map(len, settings))
+    return (
+        CONTEXT_BYTES
+        + meta.patched_bytes
+        + meta.history_bytes
+        + meta.file_bytes
+        + sum(map(len, settings))
+    )
 
 
 def archived_upto(meta: ContextMeta, archive_epoch: int) -> int:

@@ -14,6 +14,7 @@ from context_node.contexts.api.results import Appended, CommandResult
 from context_node.contexts.shard.branches import Tree
 from context_node.contexts.shard.commands import KeyUse, Rules, StoredMessage
 from context_node.contexts.shard.context import Context, IdRow, KeyRow
+from context_node.contexts.shard.patched_metadata import PatchedRow
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 
 KEYS_PER_SWEEP = 32
@@ -31,6 +32,8 @@ class Found:
     ids: Mapping[str, IdRow] = field(default_factory=dict)
     opened: StoredMessage | None = None
     """The open message, for commands that build on it."""
+    patched: Mapping[int, PatchedRow] = field(default_factory=dict)
+    """By seq, the rows that a patch changes or a fork copies."""
 
 
 NOTHING_FOUND = Found()

@@ -58,6 +58,8 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     """Whether the first of `bodies` replaces the message with its seq."""
     is_delta: bool = False
     """Whether a delta has replaced it."""
+    metadata: bytes = b""
+    """Of the kind `metadata`: all that message `first_seq` has after a patch, as JSON."""
 
 
 class ShardState:

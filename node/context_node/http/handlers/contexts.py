@@ -189,6 +189,17 @@ async def patch_metadata(request: web.Request) -> web.Response:
     """PATCH /v1/contexts/{id}/metadata"""
     environment = request.app[ENVIRONMENT]
     context_id = read_context_id(request)
+    view = await environment.service.patch_metadata(context_id, await read_patch(request))
+    return json_response(
+        200,
+        context_json(view, request[IDENTITY].scopes),
+        (("X-Context-Leader", environment.service.leader_name(context_id)),),
+    )
+
+
+async def read_patch(request: web.Request) -> PatchMetadata:
+    """The merge patch in a request. Raises `InvalidRequest` and `TooLarge`."""
+    environment = request.app[ENVIRONMENT]
     read_query(request, NoQuery)
     content_type = check_content_type(request, PATCH_TYPES)
     data = await read_body(request, environment.limits.batch_bytes_max)
@@ -198,14 +209,7 @@ async def patch_metadata(request: web.Request) -> web.Response:
         patch = json_body.decode(data, _PATCH, environment.limits.json_depth_max).metadata
     # The state machine checks the size of the result. No useful patch exceeds twice the limit.
     check_metadata(patch, "metadata", 2 * environment.limits.metadata_bytes_max)
-    view = await environment.service.patch_metadata(
-        context_id, PatchMetadata(patch, read_idempotency_key(request))
-    )
-    return json_response(
-        200,
-        context_json(view, request[IDENTITY].scopes),
-        (("X-Context-Leader", environment.service.leader_name(context_id)),),
-    )
+    return PatchMetadata(patch, read_idempotency_key(request))
 
 
 async def report_usage(request: web.Request) -> web.Response:

@@ -3,7 +3,6 @@
 import logging
 from collections.abc import AsyncIterator, Sequence
 from contextlib import nullcontext
-from urllib.parse import unquote
 
 import msgspec
 from aiohttp import web
@@ -26,12 +25,13 @@ from context_node.http.requests import (
     check_content_type,
     read_context_id,
     read_idempotency_key,
+    read_message_id,
     read_query,
+    read_seq,
 )
 from context_node.http.responses import encode_error, json_response
 from context_node.http.schema import json_body
 from context_node.http.schema.bodies import AppendBody, WindowBody
-from context_node.http.schema.fields import SEQ_MAX
 from context_node.http.schema.formatted import check_format, message_as, page_as
 from context_node.http.schema.queries import (
     AppendQuery,
@@ -183,11 +183,7 @@ async def by_id(request: web.Request) -> web.Response:
     query = read_query(request, MessageQuery)
     check_format(query.format)
     local = local_version(query)
-    try:
-        # The router leaves invalid UTF-8 percent-encoded.
-        message_id = unquote(request.rel_url.raw_name, errors="strict")
-    except UnicodeError:
-        raise InvalidRequest("The message id in the path is not valid UTF-8.", field="id") from None
+    message_id = read_message_id(request)
     seq = await environment.service.find_seq(context_id, message_id, local)
     result = await environment.service.page(context_id, seq, 1, False, local, True)
     (message,), keys = result.messages, file_keys(result.messages)
@@ -265,10 +261,7 @@ async def _set_pin(request: web.Request, pinned: bool) -> web.Response:
     environment = request.app[ENVIRONMENT]
     context_id = read_context_id(request)
     read_query(request, NoQuery)
-    text = request.match_info["seq"]
-    if not (text.isascii() and text.isdigit() and len(text) <= 16 and 1 <= int(text) <= SEQ_MAX):
-        raise InvalidRequest("The seq in the path must be a positive integer.", field="seq")
-    result = await environment.service.pin(context_id, int(text), pinned)
+    result = await environment.service.pin(context_id, read_seq(request), pinned)
     return json_response(
         200,
         b'{"version":%d}' % result.version,

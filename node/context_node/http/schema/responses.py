@@ -233,6 +233,13 @@ class MessagesResponse(msgspec.Struct, frozen=True):
     siblings: Siblings
 
 
+class MessageMetadataResponse(msgspec.Struct, frozen=True):
+    """All metadata of a message. Without the scope `read` it is empty."""
+
+    seq: Seq
+    metadata: JsonObject
+
+
 class FormattedMessage(msgspec.Struct, frozen=True):
     """A stored message as the SDK of `format` has it. A message from another SDK may become
     several."""

@@ -11,6 +11,7 @@ from context_node.contexts.shard.context import BodyRow, Context
 from context_node.replication.replica import Replica
 from context_node.service.contexts import find_context
 from context_node.service.history import has_grown, hot_history
+from context_node.service.patched_metadata import with_patches
 from context_node.service.routing import On, read
 from context_node.service.streams.remote_subscriptions import (
     Fetched,
@@ -98,15 +99,18 @@ class StreamReads(WindowReads):
             present = replica.context(context_id)
             if present is None or present.ordinal != ordinal:
                 return ()
-            return hot_history(replica, present, first, last) if first > present.cold_seq else None
+            if first <= present.cold_seq:
+                return None
+            return with_patches(replica, present, hot_history(replica, present, first, last))
 
         async def read_cold(first: int, last: int) -> Iterable[BodyRow]:
             present = replica.context(context_id)
             if present is None or present.ordinal != ordinal:
                 return ()
-            return await self._histories.read(
+            rows = await self._histories.read(
                 replica, present, first, last, bytes_max=BYTES_PER_PULL
             )
+            return with_patches(replica, present, rows)
 
         def state() -> bytes:
             present = replica.context(context_id)

@@ -32,6 +32,9 @@ BYTES_PER_PULL = 1 << 20
 NOTICES_MAX = 64
 """Maximum number of waiting frames about the window or the end of the context."""
 
+PATCHED_MAX = 256
+"""Maximum number of messages whose `metadata` frames wait. The oldest frame is dropped."""
+
 
 class Subscription:
     """One subscription to one context. Single consumer: call `next` repeatedly, and `close` at the
@@ -73,6 +76,8 @@ class Subscription:
         self._is_live = False
         self._ready: deque[Frame] = deque()
         self._notices: deque[tuple[int, Frame]] = deque()
+        self._patched: dict[int, bytes] = {}
+        """By seq, the newest metadata that the consumer may lack."""
         self._wake = asyncio.Event()
         self._tree, self._head = meta.tree, meta.head_seq
         self._is_switched = cursor > 0 and cursor not in meta.branch
@@ -98,6 +103,10 @@ class Subscription:
             # The consumer has an earlier form, or one is being read.
             self._go_back_before(event.first_seq)
             self._grown_seq = event.first_seq
+        if event.kind == "metadata":
+            self._patched[event.first_seq] = event.metadata
+            if len(self._patched) > PATCHED_MAX:
+                del self._patched[next(iter(self._patched))]
         if event.kind in ("tombstoned", "purged"):
             self._is_purged = event.kind == "purged"
             self._notices.append(
@@ -179,6 +188,12 @@ class Subscription:
                 self._skip(unsent[0][0])
                 return True
             return self._pull(*unsent[0])
+        if self._patched:
+            seq = next(iter(self._patched))
+            data = b'{"seq":%d,"metadata":%b}' % (seq, self._patched.pop(seq))
+            self._ready.append(Frame("metadata", None, data))
+            self._frames.forget()  # The next delta would change the metadata a second time.
+            return True
         if not self._is_live:
             self._is_live = True
             self._ready.append(Frame("context", None, self._state()))

@@ -101,6 +101,7 @@ def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) ->
         ],
         rewrites=[*changes.rewrites],
         shares=[*changes.shares],
+        patched=[(at, *row) for at, rows in changes.patched.items() for row in rows.values()],
         audit=[event for event, _ in changes.audit],
         keys_below=[(ordinal, number, at) for ordinal, (number, at) in changes.keys_below.items()],
     )
@@ -155,6 +156,7 @@ def _add_restored(rows: StateChanges, restored: RestoredPiece) -> None:
     rows.restored.message_ids += [(ordinal, *row) for row in piece.ids]
     rows.restored.keys += [(ordinal, *row) for row in piece.keys]
     rows.rewrites += [(ordinal, *row) for row in piece.rewrites]
+    rows.patched += [(ordinal, *row) for row in piece.patched]
     if (end := piece.end) is None:
         return
     if meta is None:

@@ -141,6 +141,8 @@ class StateChanges:
     preambles: list[tuple[int, bytes]] = field(default_factory=list)
     """(ordinal, record)."""
     audit: list[AuditEvent] = field(default_factory=list)
+    patched: list[tuple[int, int, int, bytes]] = field(default_factory=list)
+    """(ordinal, and a `PatchedRow`)."""
     restored: RestoredRows = field(default_factory=RestoredRows)
     files: FileChanges = field(default_factory=FileChanges)
 

@@ -33,6 +33,7 @@ import zstandard
 
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.context import BodyInfoRow, BodyRow, IdRow
+from context_node.contexts.shard.patched_metadata import PatchedRow
 from context_node.contexts.shard.sources import (
     Source,
     message_ranges,
@@ -236,6 +237,13 @@ class StateStore:
                     found[message_id] = IdRow(*row)
                     break
         return found
+
+    def patched_rows(
+        self, ordinal: int, first: int, last: int, after_revision: int = 0
+    ) -> dict[int, PatchedRow]:
+        """By seq, the patched metadata of the messages [first, last], if it is newer."""
+        rows = self._all(sql.PATCHED, (ordinal, first, last, after_revision))
+        return {row[0]: PatchedRow(*row) for row in rows}
 
     def key(self, ordinal: int, key: str) -> IdempotencyRow | None:
         """The stored idempotency key; None if it is unknown."""
@@ -521,6 +529,7 @@ class StateStore:
             (sql.PUT_KEY, _with_name_hashes(changes.keys)),
             (sql.DELETE_KEYS_BELOW, changes.keys_below),
             (sql.PUT_REWRITE, changes.rewrites),
+            (sql.PUT_PATCHED, changes.patched),
             (sql.PUT_SHARE, changes.shares),
             (sql.PUT_POLICY, changes.policies),
             (sql.PUT_PREAMBLE, changes.preambles),

@@ -75,6 +75,9 @@ CREATE TABLE preambles(ordinal INTEGER PRIMARY KEY, record BLOB NOT NULL);
 CREATE TABLE audit(
     number INTEGER PRIMARY KEY, at INTEGER NOT NULL, action TEXT NOT NULL, key_name TEXT NOT NULL,
     request_id TEXT NOT NULL, subject TEXT NOT NULL, prefix TEXT NOT NULL, event BLOB NOT NULL);
+CREATE TABLE patched_metadata(
+    ordinal INTEGER NOT NULL, seq INTEGER NOT NULL, revision INTEGER NOT NULL,
+    members BLOB NOT NULL, PRIMARY KEY(ordinal, seq)) WITHOUT ROWID;
 CREATE TABLE graves(ordinal INTEGER PRIMARY KEY, waits INTEGER NOT NULL DEFAULT 0);
 CREATE TABLE shares(
     source INTEGER NOT NULL, fork INTEGER NOT NULL, seq INTEGER NOT NULL, version INTEGER NOT NULL,
@@ -124,6 +127,11 @@ PUT_KEY: Final = "INSERT OR REPLACE INTO keys VALUES(?,?,?,?,?,?)"
 DELETE_KEYS_BELOW: Final = "DELETE FROM keys WHERE ordinal=? AND (number<? OR at<?)"
 PUT_REWRITE: Final = "INSERT OR REPLACE INTO rewrites VALUES(?,?,?)"
 PUT_PREAMBLE: Final = "INSERT OR REPLACE INTO preambles VALUES(?,?)"
+PATCHED: Final = (
+    "SELECT seq, revision, members FROM patched_metadata WHERE ordinal=? AND seq BETWEEN ? AND ?"
+    " AND revision>?"
+)
+PUT_PATCHED: Final = "INSERT OR REPLACE INTO patched_metadata VALUES(?,?,?,?)"
 PUT_POLICY: Final = "INSERT OR REPLACE INTO policies VALUES(?,?,?,?)"
 
 FIRST_GRAVE: Final = "SELECT ordinal FROM graves WHERE NOT waits ORDER BY ordinal LIMIT 1"
@@ -146,6 +154,10 @@ SWEEPS: Final = (
         " ordinal=:ordinal LIMIT :limit)"
     ),
     (
+        "DELETE FROM patched_metadata WHERE ordinal=:ordinal AND seq IN (SELECT seq FROM"
+        " patched_metadata WHERE ordinal=:ordinal LIMIT :limit)"
+    ),
+    (
         "DELETE FROM rewrites WHERE ordinal=:ordinal AND version IN (SELECT version FROM rewrites"
         " WHERE ordinal=:ordinal AND version>:version LIMIT :limit)"
     ),
@@ -164,6 +176,7 @@ DIGESTED: Final = (
     f"SELECT * FROM message_ids WHERE ordinal NOT IN {_GONE} ORDER BY ordinal, id",
     f"SELECT * FROM keys WHERE ordinal NOT IN {_GONE} ORDER BY ordinal, key",
     f"SELECT * FROM rewrites WHERE ordinal NOT IN {_GONE} ORDER BY ordinal, version",
+    f"SELECT * FROM patched_metadata WHERE ordinal NOT IN {_GONE} ORDER BY ordinal, seq",
     "SELECT * FROM policies ORDER BY name",
     "SELECT number, event FROM audit ORDER BY number",
     "SELECT * FROM preambles ORDER BY ordinal",

@@ -1,0 +1,112 @@
+"""Patches the metadata of messages.
+
+Invariant: of the context's record only the revision and the marks of its rows change. So the
+window, its version and the context's times stay as they are.
+"""
+
+from collections.abc import Iterable
+
+import msgspec
+
+from context_node.contexts.api.errors import MessageNotFound, TooLarge
+from context_node.contexts.api.results import CommandResult, Done
+from context_node.contexts.apply.checks import check_active
+from context_node.contexts.shard.commands import PatchMessageMetadata
+from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.idempotency import Found
+from context_node.contexts.shard.patched_metadata import (
+    NO_MEMBERS,
+    PATCHED_BYTES_MAX,
+    PatchedRow,
+    overlaid,
+    row_bytes,
+    with_patch,
+)
+from context_node.contexts.shard.shard_state import Event, ShardState, not_found
+from context_node.contexts.window.parts import encode_json
+
+
+def patch_message(
+    state: ShardState, command: PatchMessageMetadata, found: Found
+) -> tuple[CommandResult, Event | None]:
+    """Apply a patch. Raises an `ApiError`; the state is then unchanged."""
+    context = state.existing(command)
+    meta, seq = context.meta, command.seq
+    if meta.incarnation != command.incarnation:
+        raise not_found(context.id)
+    if (known := state.known_key(context, command.key, command.rules, found)) is not None:
+        return known, None
+    check_active(context)
+    check_has_message(context, seq)
+    row = _rows(state, context, found).get(seq)
+    old, appended = (
+        NO_MEMBERS if row is None else row.members,
+        msgspec.json.decode(command.appended),
+    )
+    members = with_patch(appended, old, msgspec.json.decode(command.patch))
+    metadata = encode_json(overlaid(appended, members))
+    growth = row_bytes(members) - (0 if row is None else row_bytes(old))
+    event = None
+    if members != old:
+        _check_sizes(len(metadata), command.rules.metadata_bytes_max, meta.patched_bytes + growth)
+        meta.revision += 1
+        meta.patched_bytes += growth
+        _store(state, context, seq, members)
+        event = Event("metadata", context.id, seq, metadata=metadata)
+    if command.key is not None:
+        state.remember(context, command.key, command.rules, Done())
+        state.changes.touch(context)
+    return Done(), event
+
+
+def check_has_message(context: Context, seq: int) -> None:
+    """Raises `MessageNotFound` unless the history has a message that can be patched."""
+    last_seq = context.meta.last_seq
+    if not 1 <= seq <= last_seq:
+        raise MessageNotFound(
+            f"There is no message {seq}; the newest is {last_seq}.", seq=seq, last_seq=last_seq
+        )
+
+
+def copy_to_fork(state: ShardState, source: Context, fork: Context, found: Found) -> None:
+    """Give a new fork its own copy of the source's rows."""
+    put_rows(state, fork, _rows(state, source, found).values())
+
+
+def put_rows(state: ShardState, context: Context, rows: Iterable[PatchedRow]) -> None:
+    """Give a new context those of the rows whose messages it has, as of its present revision."""
+    meta = context.meta
+    meta.patched_bytes = meta.patched_revision = 0
+    for seq, _, members in rows:
+        if seq <= meta.last_seq and members != NO_MEMBERS:
+            meta.patched_bytes += row_bytes(members)
+            _store(state, context, seq, members)
+
+
+def _rows(state: ShardState, context: Context, found: Found) -> dict[int, PatchedRow]:
+    return {**found.patched, **state.changes.patched.get(context.ordinal, {})}
+
+
+def _store(state: ShardState, context: Context, seq: int, members: bytes) -> None:
+    changes, meta = state.changes, context.meta
+    meta.patched_revision = meta.revision
+    changes.patched.setdefault(context.ordinal, {})[seq] = PatchedRow(seq, meta.revision, members)
+    changes.pending_bytes += len(members)
+    changes.touch(context)
+
+
+def _check_sizes(metadata_bytes: int, metadata_bytes_max: int, patched_bytes: int) -> None:
+    if metadata_bytes > metadata_bytes_max:
+        raise TooLarge(
+            f"metadata would be {metadata_bytes} bytes; at most {metadata_bytes_max} are allowed.",
+            field="metadata",
+            bytes=metadata_bytes,
+        )
+    if patched_bytes > PATCHED_BYTES_MAX:
+        raise TooLarge(
+            f"The patched metadata of all messages of this context would be {patched_bytes} bytes;"
+            f" at most {PATCHED_BYTES_MAX} are allowed. Remove some, or append large values with"
+            " their messages.",
+            field="metadata",
+            bytes=patched_bytes,
+        )

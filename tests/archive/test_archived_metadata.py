@@ -1,0 +1,50 @@
+"""Patched metadata reaches the archive, also that of trimmed messages, and goes with a purge."""
+
+import re
+from pathlib import Path
+
+from context_node.contexts.api.requests import Append, PatchMetadata
+from support.archive.archive_rows import query
+from support.nodes.archived_nodes import archived_node
+from support.nodes.running_nodes import history, message, run
+
+PAGE = Path(__file__).parents[2] / "docs/operating/archive.md"
+ROWS = "SELECT seq, metadata->>'rating' FROM contextstore.patched_metadata ORDER BY seq"
+
+
+def test_sql_finds_the_answers_with_a_thumb_down(dsn: str, tmp_path: Path) -> None:
+    statements = re.findall(r"```sql\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
+    (documented,) = [each for each in statements if "patched_metadata" in each]
+
+    async def check() -> None:
+        async with archived_node(tmp_path, dsn, tail_keep=2) as node:
+
+            async def rate(seq: int, rating: str) -> None:
+                patch = PatchMetadata({"rating": rating})
+                await node.service.patch_message_metadata("talk", seq, patch)
+                await node.archived()
+
+            for number in range(1, 31):
+                one = message(f"Answer {number} " * 300, "assistant")
+                await node.service.append("talk", Append([one], create=True))
+            await node.archived()
+            assert node.trimmed_seq("talk") > 3
+            for seq, rating in ((2, "down"), (3, "down"), (2, "up")):
+                await rate(seq, rating)
+
+            assert (await history(node.service, "talk"))[2]["metadata"] == {"rating": "down"}
+            ((context_id, seq, text),) = await query(dsn, documented)
+            assert (context_id, seq, text[:8]) == ("talk", 3, "Answer 3")
+
+            # As after the restore of an older backup of Postgres.
+            await query(dsn, "DELETE FROM contextstore.patched_metadata")
+            await query(dsn, "UPDATE contextstore.contexts SET revision = 30")
+            await rate(4, "up")
+            ratings = dict(await query(dsn, ROWS))
+            assert ratings == {2: "up", 3: "down", 4: "up"}
+
+            await node.service.purge_context("talk")
+            await node.archived()
+            assert await query(dsn, ROWS) == []
+
+    run(check())
