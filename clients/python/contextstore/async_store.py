@@ -35,6 +35,7 @@ from contextstore.core.responses import (
     Appended,
     ContextInfo,
     ContextList,
+    File,
     KeyInfo,
     Page,
     PolicyPreview,
@@ -772,6 +773,17 @@ class AsyncContext:
             TooLarge: The metadata would exceed a limit of the server.
         """
         return await self._store._run(self._calls.patch_message_metadata(message, patch))
+
+    async def file(self, reference: str) -> File:
+        """Download a file of a message (`GET /contexts/{id}/files/{sha256}`).
+
+        Args:
+            reference: Its SHA-256 in hex, or the path in a page with `media="reference"`.
+
+        Raises:
+            NotFound: No message of this context has the file.
+        """
+        return await self._store._run(self._calls.file(reference))
 
     async def pin(self, seq: int) -> int:
         """Keep the message `seq` in the window (`PUT /contexts/{id}/messages/{seq}/pin`). Returns

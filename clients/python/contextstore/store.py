@@ -34,6 +34,7 @@ from contextstore.core.responses import (
     Appended,
     ContextInfo,
     ContextList,
+    File,
     KeyInfo,
     Page,
     PolicyPreview,
@@ -768,6 +769,17 @@ class Context:
             TooLarge: The metadata would exceed a limit of the server.
         """
         return self._store._run(self._calls.patch_message_metadata(message, patch))
+
+    def file(self, reference: str) -> File:
+        """Download a file of a message (`GET /contexts/{id}/files/{sha256}`).
+
+        Args:
+            reference: Its SHA-256 in hex, or the path in a page with `media="reference"`.
+
+        Raises:
+            NotFound: No message of this context has the file.
+        """
+        return self._store._run(self._calls.file(reference))
 
     def pin(self, seq: int) -> int:
         """Keep the message `seq` in the window (`PUT /contexts/{id}/messages/{seq}/pin`). Returns

@@ -537,6 +537,27 @@ export class Context {
     return read(await this.send("PUT", `/messages/${seq}/pin`));
   }
 
+  /**
+   * A file of a message (`GET /contexts/{id}/files/{sha256}`), as a response that a route can
+   * return to a browser. Its headers keep the browser from running it. Throws `NotFound` if no
+   * message of this context has the file.
+   *
+   * @param reference - Its SHA-256 in hex, or the path in a page with `media: "reference"`.
+   * @param options - `range` is a `Range` header, such as `bytes=0-1023`.
+   */
+  async file(reference: string, { range }: { range?: string | null } = {}): Promise<Response> {
+    const sha256 = encodeURIComponent(reference.split("/").pop()!);
+    const { bytes, headers } = await this.shared.exchange.send({
+      ...this.request("GET", `/files/${sha256}`, {}),
+      headers: range ? { Range: range } : {},
+      isBinary: true,
+    });
+    const kept = /^(x-)?content-(?!encoding)|^(etag|cache-control|accept-ranges)$/;
+    const safe = new Headers();
+    headers.forEach((value, name) => kept.test(name) && safe.set(name, value));
+    return new Response(bytes, { status: safe.has("content-range") ? 206 : 200, headers: safe });
+  }
+
   /** Undo `pin` for the message `seq`. */
   async unpin(seq: number): Promise<VersionResponse> {
     return read(await this.send("DELETE", `/messages/${seq}/pin`));

@@ -23,6 +23,10 @@ export interface Request {
   path: string;
   body?: string;
   key?: string;
+  /** Further headers. */
+  headers?: Record<string, string>;
+  /** Whether a successful response has `bytes` in place of `text`. */
+  isBinary?: boolean;
 }
 
 /** The parts of a request before they are encoded. */
@@ -36,6 +40,7 @@ export interface RequestOptions {
 export interface Received {
   text: string;
   headers: Headers;
+  bytes?: ArrayBuffer;
 }
 
 interface Fetched extends Received {
@@ -111,8 +116,9 @@ export class Exchange {
   }
 
   /** The response to a request. Throws a `ContextStoreError`. */
-  async send({ method, path, body, key }: Request): Promise<Received> {
-    const headers = { ...this.headers };
+  async send(request: Request): Promise<Received> {
+    const { method, path, body, key, isBinary } = request;
+    const headers = { ...this.headers, ...request.headers };
     if (body !== undefined) headers["Content-Type"] = "application/json";
     if (key !== undefined) headers["Idempotency-Key"] = key;
     const timeoutMs = this.timeoutMs + 1000 * ((body?.length ?? 0) >> 20); // Files take longer.
@@ -127,7 +133,7 @@ export class Exchange {
       let received: Fetched | undefined;
       let error: ContextStoreError | undefined;
       try {
-        received = await this.fetch(url + path, { method, headers, body }, timeoutMs);
+        received = await this.fetch(url + path, { method, headers, body }, timeoutMs, isBinary);
         if (!received.response.ok) error = responseError(received.response, received.text);
       } catch (reason) {
         error = lost(url, reason);
@@ -149,7 +155,7 @@ export class Exchange {
     }
   }
 
-  private async fetch(url: string, init: RequestInit, timeoutMs: number): Promise<Fetched> {
+  private async fetch(url: string, init: RequestInit, timeoutMs: number, isBinary = false): Promise<Fetched> {
     const stop = new AbortController();
     const start = () => setTimeout(() => stop.abort(new Error("timeout")), timeoutMs);
     let timer = start();
@@ -161,7 +167,8 @@ export class Exchange {
         redirect: "manual", // `fetch` would follow with a GET, and so lose a write
       });
       const { headers, body } = response;
-      if (!body || !headers.has("Transfer-Encoding")) {
+      const isFile = isBinary && response.ok;
+      if (!body || !(isFile || headers.has("Transfer-Encoding"))) {
         return { response, text: await response.text(), headers };
       }
       // A response with files may take any time while its bytes keep coming.
@@ -170,8 +177,9 @@ export class Exchange {
         timer = start();
         next.enqueue(chunk);
       };
-      const text = await new Response(body.pipeThrough(new TransformStream({ transform }))).text();
-      return { response, text, headers };
+      const piped = new Response(body.pipeThrough(new TransformStream({ transform })));
+      if (isFile) return { response, text: "", headers, bytes: await piped.arrayBuffer() };
+      return { response, text: await piped.text(), headers };
     } finally {
       clearTimeout(timer);
     }

@@ -271,7 +271,10 @@ class FairQueue:
         """A flow may hold as much as stays free, so others always find room (Choudhury and Hahne:
         Dynamic Queue Length Thresholds, 1998). Any body fits into an empty node."""
         bytes_max = self._limits.in_flight_bytes_max
-        size = min(REQUEST_BYTES + ticket.body_bytes, bytes_max // 4)
+        whole, eighth = REQUEST_BYTES + ticket.body_bytes, bytes_max // 8
+        size = min(whole, bytes_max // 4)
+        if whole > size and self.held_bytes > max(eighth, bytes_max - eighth - whole):
+            return False  # A large file would leave no room for small requests.
         return ticket.flow.held_bytes + size <= bytes_max - self.held_bytes - size
 
     def _may_continue(self, flow: Flow) -> bool:

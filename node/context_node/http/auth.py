@@ -172,7 +172,8 @@ def cors_headers(origin: str, allowed: frozenset[str]) -> Mapping[str, str]:
         "Access-Control-Allow-Origin": "*" if "*" in allowed else origin,
         "Vary": "Origin",
         "Access-Control-Expose-Headers": (
-            "ETag, Location, Retry-After, X-Context-Leader, X-Context-Node, X-Request-Id"
+            "Content-Range, ETag, Location, Retry-After, X-Context-Leader, X-Context-Node,"
+            " X-Request-Id"
         ),
     }
 
@@ -180,7 +181,7 @@ def cors_headers(origin: str, allowed: frozenset[str]) -> Mapping[str, str]:
 PREFLIGHT_HEADERS = {
     "Access-Control-Allow-Headers": (
         "Authorization, Content-Type, Idempotency-Key, If-None-Match, Last-Event-ID, X-Request-Id,"
-        " traceparent, tracestate"
+        " Range, traceparent, tracestate"
     ),
     "Access-Control-Max-Age": "600",
 }

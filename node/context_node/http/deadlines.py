@@ -27,6 +27,11 @@ class Deadlines:
         if self._timer is None:
             self._timer = loop.call_at(end, self._expire, loop)
 
+    def renew(self, task: Task) -> None:
+        """Start the timeout again, if the task has one that has not expired."""
+        if self._ends.pop(task, None) is not None:
+            self.begin(task)
+
     def has_expired(self, task: Task) -> bool:
         """Between `begin` and `end`: whether the timeout cancelled the task."""
         return task not in self._ends

@@ -23,14 +23,16 @@ STATUS_TEXT = {
     200: "Success",
     201: "Created",
     204: "Success; no body",
+    206: "The requested range",
     304: "Not modified",
     400: "A field or parameter is invalid; `details.field` names it",
     401: "The API key is missing or unknown",
     403: "The API key lacks the scope, or the id lacks its prefix",
-    404: "The context, message, policy or route does not exist",
+    404: "The context, message, file, policy or route does not exist",
     409: "Conflict with the current state; `details` describes it",
     413: "The request exceeds a limit",
     415: "The content type is not supported",
+    416: "The range is outside the file",
     422: "The request is well-formed but impossible",
     429: "The API key has reached its rate limit (see `Retry-After`) or its storage limit",
     503: "The node is busy or stopping, or did not finish in time; see `Retry-After`",
@@ -50,6 +52,7 @@ PARAMETER_TEXT = {
     "shard": "Number of a shard; 65535 is the system group.",
     "id": "Id of the context.",
     "name": "Name of the policy.",
+    "sha256": "SHA-256 of the content, in hex.",
     "seq": "Seq of the message.",
     "message_id": "Id that the client gave the message.",
 }
@@ -83,6 +86,7 @@ HEADERS = {
         {"type": "string", "pattern": "^[!-~]{1,256}$"},
     ),
     "If-None-Match": ("The `ETag` of the last response.", {"type": "string"}),
+    "Range": ("One range of bytes, such as `bytes=0-1023`.", {"type": "string"}),
     "Last-Event-ID": (
         "The id of the last event, to resume a stream. Browsers send it.",
         {"type": "string"},
@@ -90,6 +94,7 @@ HEADERS = {
 }
 PARAMETER_SCHEMA = {
     "seq": {"type": "integer", "minimum": 1, "maximum": fields.SEQ_MAX},
+    "sha256": {"type": "string", "pattern": "^[0-9a-f]{64}$"},
     "shard": {"type": "integer", "minimum": 0, "maximum": 65_535},
     "message_id": {"type": "string", "minLength": 1, "maxLength": 256},
 }
@@ -208,6 +213,7 @@ def _header_parameters(route: Route) -> list[dict[str, Any]]:
     names = {
         "Idempotency-Key": route.is_keyed,
         "If-None-Match": 304 in route.responses,
+        "Range": route.has_ranges,
         "Last-Event-ID": route.query is queries.StreamQuery,
     }
     return [
@@ -248,7 +254,7 @@ def _responses(route: Route, shown: list[Example]) -> dict[str, Any]:
             ]
             schema = options[0] if len(options) == 1 else {"anyOf": options}
             response["content"] = {"application/json": {"schema": schema}}
-        elif status == 200:
+        elif status in (200, 206):
             response["content"] = {
                 media: {"schema": {"type": "string"}} for media in route.content_types
             }

@@ -3,12 +3,13 @@
 Invariant: a body is never read beyond its limit.
 """
 
+import asyncio
 import re
 from typing import TypeVar
 from urllib.parse import unquote
 
 import msgspec
-from aiohttp import HttpVersion11, StreamReader, web
+from aiohttp import HttpVersion11, web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from context_node.admission.scheduler import hold_body, in_thread, take_turn
@@ -17,7 +18,7 @@ from context_node.contexts.api.errors import InvalidRequest, TooLarge
 from context_node.contexts.shard.audit import Actor, Cause
 from context_node.http.compression import REQUEST_CODINGS, decompress
 from context_node.http.environment import ENVIRONMENT
-from context_node.http.limits import HttpLimits
+from context_node.http.limits import MIB, HttpLimits
 from context_node.http.responses import ExpectationFailed, UnsupportedMediaType
 from context_node.http.schema.fields import SEQ_MAX
 from context_node.http.schema.queries import parse_query
@@ -146,7 +147,7 @@ async def read_body(request: web.Request, bytes_max: int) -> bytes:
     content = request.content
     has_arrived = content.is_eof()
     try:
-        data = content.read_nowait() if has_arrived else await _read_chunks(content, bytes_max)
+        data = content.read_nowait() if has_arrived else await _read_chunks(request, bytes_max)
     except (HttpProcessingError, web.RequestPayloadError, ConnectionError) as error:
         why = type(error).__name__
         raise InvalidRequest("The body is incomplete; retry.", field="body", why=why) from None
@@ -180,11 +181,14 @@ async def read_append_body(request: web.Request, limits: HttpLimits) -> bytes:
         ) from None
 
 
-async def _read_chunks(content: StreamReader, bytes_max: int) -> bytes:
-    """A body that is still arriving, up to the first chunk that exceeds `bytes_max`."""
-    chunks, size = [], 0
-    while size <= bytes_max and (chunk := await content.readany()):
+async def _read_chunks(request: web.Request, bytes_max: int) -> bytes:
+    """A body that is still arriving, up to the first chunk that exceeds `bytes_max`. Each
+    MiB renews the timeout of the request, so that a large file may come over a slow network."""
+    chunks, size, task = [], 0, asyncio.current_task()
+    while size <= bytes_max and (chunk := await request.content.readany()):
         chunks.append(chunk)
+        if task is not None and (size + len(chunk)) // MIB > size // MIB:
+            request.app[ENVIRONMENT].deadlines.renew(task)
         size += len(chunk)
     # A thread copies a large body without the interpreter's lock.
     return await in_thread(b"".join, chunks) if size > 1 << 20 else b"".join(chunks)

@@ -47,6 +47,10 @@ class UnsupportedMediaType(ApiError):
     code = "unsupported_media_type"
 
 
+class RangeNotSatisfiable(ApiError):
+    code = "range_not_satisfiable"
+
+
 class ExpectationFailed(ApiError):
     code = "expectation_failed"
 
@@ -76,6 +80,7 @@ ERROR_STATUS: Mapping[str, int] = {
     errors.CursorAhead.code: 409,
     errors.TooLarge.code: 413,
     UnsupportedMediaType.code: 415,
+    RangeNotSatisfiable.code: 416,
     ExpectationFailed.code: 417,
     errors.Unprocessable.code: 422,
     errors.InvalidPolicy.code: 422,

@@ -14,6 +14,7 @@ from context_node.http.handlers import (
     compactions,
     contexts,
     deltas,
+    files,
     health,
     keys,
     messages,
@@ -212,6 +213,15 @@ def message_routes() -> tuple[Route, ...]:
             name="patchMessageMetadataById",
             summary="Change the metadata of the message with this id",
             handler=patched_metadata.by_id, **patch,
+        ),
+        Route(
+            method="GET", path=CONTEXT + "/files/{sha256}", name="getFile", tag="Messages",
+            scope=Scope.READ, is_stream=True, has_ranges=True, confinement=PATH,
+            summary="Download a file that a message of the context has", handler=files.get,
+            description="Images, audio, video and plain text have their media type. Other files "
+            "are downloads, so that a browser never runs them.",
+            responses={200: None, 206: None, 304: None},
+            content_types=("*/*",), errors=(*READ_ERRORS, 416),
         ),
         Route(
             method="PUT", path=pins, name="pinMessage", tag="Messages", scope=Scope.WRITE,

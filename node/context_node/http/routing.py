@@ -55,6 +55,8 @@ class Route:
     """Whether the route accepts an `Idempotency-Key`."""
     is_stream: bool = False
     """Whether the request timeout does not apply."""
+    has_ranges: bool = False
+    """Whether it accepts `Range`, and HEAD although it is a stream."""
     is_exempt: bool = False
     """Whether it bypasses admission control. Probes and administration must work under load."""
     is_waiting: bool = False
@@ -79,7 +81,7 @@ def add_routes(
     by_path: dict[str, dict[str, Route]] = {}
     for route in sorted(routes, key=lambda route: not route.is_frequent):
         by_path.setdefault(route.path, {})[route.method] = route
-        if route.method == "GET" and not route.is_stream:
+        if route.method == "GET" and (route.has_ranges or not route.is_stream):
             by_path[route.path]["HEAD"] = route
     rows: dict[web.AbstractRoute, Route] = {}
     for path, methods in by_path.items():

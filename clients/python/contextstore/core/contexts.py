@@ -22,6 +22,7 @@ from contextstore.core.messages import JsonObject, encode, extract_messages, wit
 from contextstore.core.responses import (
     Appended,
     ContextInfo,
+    File,
     KeyInfo,
     Page,
     PolicyPreview,
@@ -373,6 +374,11 @@ class ContextCalls:
         path = f"{_message_path(message)}/metadata"
         response = yield from self._send("PATCH", path, body={"metadata": patch}, key=new_key())
         return dict(response.json()["metadata"])
+
+    def file(self, reference: str) -> Steps[File]:
+        sha256 = reference.rpartition("/")[2]
+        response = yield from self._send("GET", f"/files/{quote(sha256, safe='')}")
+        return File(response.body, response.headers["Content-Type"], sha256)
 
     def pin(self, seq: int, is_pinned: bool) -> Steps[int]:
         method = "PUT" if is_pinned else "DELETE"

@@ -37,6 +37,16 @@ class ForkedFrom:
 
 
 @dataclass(frozen=True)
+class File:
+    """A file of a message."""
+
+    content: bytes = dataclasses.field(repr=False)
+    media_type: str
+    """Safe to serve: `application/octet-stream` for anything that a browser could run."""
+    sha256: str
+
+
+@dataclass(frozen=True)
 class ContextInfo:
     """The configuration and state of a context. Times are RFC 3339 in UTC."""
 
