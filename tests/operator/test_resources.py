@@ -234,6 +234,27 @@ def test_another_secret_of_the_archive_reaches_the_pods_by_a_restart() -> None:
     assert statefulset.restart_hash(one, "i") != statefulset.restart_hash(other, "i")
 
 
+def test_the_nodes_get_the_bucket_of_files_and_its_credentials() -> None:
+    bucket = {
+        "url": "s3://files/chat",
+        "endpoint": "https://minio:9000",
+        "credentialsSecretRef": {"name": "minio"},
+        "caSecretRef": {"name": "minio-ca"},
+    }
+    one = cluster({"files": {"objectStorage": bucket}})
+    other = cluster({"files": {"objectStorage": bucket | {"region": "eu-west-1"}}})
+    pod = statefulset.pod_template(one, "i")["spec"]
+    container = pod["containers"][0]
+    values = {variable["name"]: variable.get("value") for variable in container["env"]}
+
+    assert values["CONTEXTSTORE_FILES_URL"] == bucket["url"]
+    assert values["AWS_ENDPOINT_URL"] == bucket["endpoint"]
+    assert container["envFrom"] == [{"secretRef": {"name": "minio"}}]
+    assert values["AWS_CA_BUNDLE"] == container["volumeMounts"][-1]["mountPath"] + "/ca.crt"
+    assert pod["volumes"][-1]["secret"]["secretName"] == "minio-ca"
+    assert statefulset.restart_hash(one, "i") != statefulset.restart_hash(other, "i")
+
+
 def test_tls_switches_all_probes_and_monitors_to_https() -> None:
     plain, secure = cluster(), cluster({"tls": {"mode": "SelfSigned"}})
     assert {name for name in settings.settings(secure) if name not in settings.settings(plain)} == {

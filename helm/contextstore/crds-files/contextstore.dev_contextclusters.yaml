@@ -211,7 +211,7 @@ spec:
                         - rule: "!has(self.endpoint) || (has(self.url) && !self.url.startsWith('gs:'))"
                           message: destination.endpoint needs a url with s3:// or az://
                       properties:
-                        url:
+                        url: &bucket
                           description: "`s3://BUCKET/PATH`, `gs://BUCKET/PATH` or `az://CONTAINER/PATH`. The bucket must exist."
                           type: string
                           maxLength: 512
@@ -223,9 +223,9 @@ spec:
                           properties:
                             claimName: {type: string, minLength: 1, maxLength: 253, description: Name of the claim.}
                             path: {type: string, maxLength: 253, pattern: '^[A-Za-z0-9_-][A-Za-z0-9._-]*(/[A-Za-z0-9_-][A-Za-z0-9._-]*)*$', description: Folder on the volume; by default its root.}
-                        endpoint: {type: string, maxLength: 512, pattern: '^https?://\S+$', description: "URL of a server other than the cloud's own, such as MinIO."}
-                        region: {type: string, minLength: 1, maxLength: 64, description: Region of an S3 bucket.}
-                        credentialsSecretRef:
+                        endpoint: &endpoint {type: string, maxLength: 512, pattern: '^https?://\S+$', description: "URL of a server other than the cloud's own, such as MinIO."}
+                        region: &region {type: string, minLength: 1, maxLength: 64, description: Region of an S3 bucket.}
+                        credentialsSecretRef: &credentials
                           description: >-
                             Secret whose entries become environment variables: `AWS_ACCESS_KEY_ID` and
                             `AWS_SECRET_ACCESS_KEY`; `GOOGLE_SERVICE_ACCOUNT_KEY`; or
@@ -234,7 +234,7 @@ spec:
                           required: [name]
                           properties:
                             name: {type: string, minLength: 1, maxLength: 253}
-                        caSecretRef:
+                        caSecretRef: &authority
                           description: Secret with the private authority of `endpoint`.
                           type: object
                           required: [name]
@@ -292,6 +292,26 @@ spec:
                         destination: *destination
                         name: {type: string, maxLength: 256, pattern: '^[A-Za-z0-9][A-Za-z0-9._-]*$', description: Name of a backup in `destination`; by default the newest.}
                         resources: *job_resources
+                files:
+                  description: Where the files of messages are; by default on the nodes' volumes. A change restarts the nodes one by one.
+                  type: object
+                  properties:
+                    objectStorage:
+                      description: >-
+                        A bucket to which files move. Once it has files, it must stay; to change
+                        `url`, copy them first. For workload identity, set
+                        `podTemplate.serviceAccountName`.
+                      type: object
+                      required: [url]
+                      x-kubernetes-validations:
+                        - rule: "!has(self.endpoint) || !self.url.startsWith('gs:')"
+                          message: files.objectStorage.endpoint needs a url with s3:// or az://
+                      properties:
+                        url: *bucket
+                        endpoint: *endpoint
+                        region: *region
+                        credentialsSecretRef: *credentials
+                        caSecretRef: *authority
                 auth:
                   description: API keys. Those of all fields and of ContextKeys add up.
                   type: object
@@ -401,6 +421,7 @@ spec:
                       message: limits.batchBytesMax (8 MiB by default) must be at least limits.messageBytesMax
                   properties:
                     messageBytesMax: {type: integer, format: int64, minimum: 1024, maximum: 16777216, description: Maximum size of a message in bytes (1 MiB).}
+                    fileBytesMax: {type: integer, format: int64, minimum: 1024, maximum: 134217728, description: Maximum size of a file in a message in bytes (32 MiB).}
                     batchMessagesMax: {type: integer, format: int32, minimum: 1, maximum: 10000, description: Maximum number of messages in an append (1000).}
                     batchBytesMax: {type: integer, format: int64, minimum: 1024, maximum: 67108864, description: Maximum size of a request body in bytes (8 MiB).}
                     metadataBytesMax: {type: integer, format: int64, minimum: 0, maximum: 1048576, description: Maximum size of metadata in bytes (16 KiB).}

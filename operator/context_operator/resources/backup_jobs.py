@@ -4,7 +4,7 @@ A command's result goes to the termination message of its container, so the oper
 to logs. `planning/job_state.py` reads it.
 """
 
-from context_operator.resources import identity, names
+from context_operator.resources import buckets, identity, names
 from context_operator.resources.spec import (
     BackupSpec,
     Cluster,
@@ -18,7 +18,6 @@ from context_operator.resources.statefulset import GROUP_ID
 CONTAINER = "backup"
 FOLDER = "/backups"
 """Where a volume claim is mounted as the destination."""
-TRUST_DIR = "/etc/contextstore/trust"
 
 RETRIES_MAX = 6
 """Kubernetes pauses for 10 s before the first retry and doubles that: ten minutes in all."""
@@ -141,13 +140,13 @@ def _container(
     is_tls: bool,
 ) -> Object:
     """`words`: the script and its arguments."""
-    claim, secret = destination.persistent_volume_claim, destination.credentials_secret_ref
+    claim = destination.persistent_volume_claim
     scheme = "https" if is_tls else "http"
     values = {
         "DESTINATION": destination.url if claim is None else f"{FOLDER}/{claim.path}",
         "NAME": name,
         "CONTEXTSTORE_URL": f"{scheme}://{host}:{names.CLIENT_PORT}",
-        **_cloud_settings(destination),
+        **buckets.environment(destination),
     }
     key = {"name": names.backup_key(cluster.metadata.name), "key": identity.API_KEY_ENTRY}
     sources = {"CONTEXTSTORE_API_KEY": {"secretKeyRef": key}}
@@ -162,20 +161,10 @@ def _container(
             *({"name": variable, "value": value} for variable, value in values.items()),
             *({"name": variable, "valueFrom": source} for variable, source in sources.items()),
         ],
-        "envFrom": [] if secret is None else [{"secretRef": {"name": secret.name}}],
+        "envFrom": buckets.credentials(destination),
         "resources": {"requests": {"cpu": "100m", "memory": "256Mi"}},
         "terminationMessagePolicy": "FallbackToLogsOnError",
     }
-
-
-def _cloud_settings(destination: Destination) -> dict[str, str]:
-    settings = {} if destination.region is None else {"AWS_REGION": destination.region}
-    if (endpoint := destination.endpoint) is not None:
-        is_azure = (destination.url or "").startswith("az:")
-        settings["AZURE_STORAGE_ENDPOINT" if is_azure else "AWS_ENDPOINT_URL"] = endpoint
-    if destination.ca_secret_ref is not None:
-        settings["AWS_CA_BUNDLE"] = f"{TRUST_DIR}/ca.crt"  # the commands use it for all clouds
-    return settings
 
 
 def _job_spec(
@@ -188,10 +177,8 @@ def _job_spec(
 ) -> Object:
     volumes: list[Object] = [{"name": "tmp", "emptyDir": {}}]
     mounts: list[Object] = [{"name": "tmp", "mountPath": "/tmp"}]
-    if (ref := destination.ca_secret_ref) is not None:
-        items = [{"key": ref.key, "path": "ca.crt"}]
-        volumes.append({"name": "trust", "secret": {"secretName": ref.name, "items": items}})
-        mounts.append({"name": "trust", "mountPath": TRUST_DIR, "readOnly": True})
+    volumes += buckets.volumes(destination)
+    mounts += buckets.mounts(destination)
     if (claim := destination.persistent_volume_claim) is not None:
         source = {"claimName": claim.claim_name}
         volumes.append({"name": "backups", "persistentVolumeClaim": source})

@@ -89,6 +89,7 @@ def settings(cluster: Cluster) -> dict[str, str]:
         "api_keys_file": f"{names.KEYS_DIR}/{names.KEYS_FILE}",
         **tls_files(cluster),
         **archive(cluster),
+        **({} if (bucket := spec.files.object_storage) is None else {"files_url": bucket.url}),
         "log_format": "json",
         "drain_s": "5",
     }

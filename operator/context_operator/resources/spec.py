@@ -65,6 +65,20 @@ class Destination(_SpecPart, frozen=True, rename="camel", kw_only=True, omit_def
     pod_labels: dict[str, str] = {}
 
 
+class ObjectStorage(_SpecPart, frozen=True, rename="camel", kw_only=True, omit_defaults=True):
+    """A bucket, and how a pod gets access to it."""
+
+    url: str
+    endpoint: str | None = None
+    region: str | None = None
+    credentials_secret_ref: NameRef | None = None
+    ca_secret_ref: CaRef | None = None
+
+
+class FilesSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
+    object_storage: ObjectStorage | None = None
+
+
 class Retention(_SpecPart, frozen=True, rename="camel", kw_only=True):
     keep_last: int | None = None
     keep_for: str | None = None
@@ -137,6 +151,7 @@ class DefaultsSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
 
 class Limits(_SpecPart, frozen=True, rename="camel", kw_only=True):
     message_bytes_max: int | None = None
+    file_bytes_max: int | None = None
     batch_messages_max: int | None = None
     batch_bytes_max: int | None = None
     metadata_bytes_max: int | None = None
@@ -215,6 +230,7 @@ class ClusterSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     image_pull_secrets: list[Object] = []
     storage: Storage = Storage()
     archive: ArchiveSpec = ArchiveSpec()
+    files: FilesSpec = FilesSpec()
     backup: BackupSpec | None = None
     bootstrap: Bootstrap = Bootstrap()
     auth: Auth = Auth()

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from context_operator.resources import names
+from context_operator.resources import buckets, names
 from context_operator.resources.settings import environment as settings_environment
 from context_operator.resources.settings import settings
 from context_operator.resources.spec import Cluster, Object, PodTemplate
@@ -118,6 +118,8 @@ def restart_hash(cluster: Cluster, image: str) -> str:
     }
     if postgres is not None:
         additions["archive"] = [postgres.secret_ref.name, postgres.secret_ref.key]
+    if spec.files.object_storage is not None:
+        additions["files"] = msgspec.to_builtins(spec.files.object_storage)
     chosen = {
         "image": image,
         "settings": {
@@ -191,6 +193,7 @@ def pod_template(cluster: Cluster, image: str, *, assigns_user: bool = False) ->
                 else []
             ),
             *archive_volume(cluster),
+            *buckets.volumes(spec.files.object_storage),
             *template.volumes,
         ],
         **placement(cluster, {"matchLabels": names.selector(meta.name)}),
@@ -282,6 +285,10 @@ def container(cluster: Cluster, image: str) -> Object:
     # kubelet connects by address and checks no certificate.
     scheme = {"scheme": "HTTPS"} if spec.is_tls else {}
     environment += settings_environment(cluster)
+    if (bucket := spec.files.object_storage) is not None:
+        environment += [
+            {"name": name, "value": value} for name, value in buckets.environment(bucket).items()
+        ]
     ready = {"httpGet": {"path": "/health/ready", "port": "http", **scheme}}
     live = {"httpGet": {"path": "/health/live", "port": "http", **scheme}}
     return {
@@ -290,6 +297,7 @@ def container(cluster: Cluster, image: str) -> Object:
         **({"imagePullPolicy": spec.image_pull_policy} if spec.image_pull_policy else {}),
         "args": ["serve"],
         "env": [*environment, *spec.pod_template.env],
+        **({"envFrom": found} if bucket and (found := buckets.credentials(bucket)) else {}),
         "ports": [
             {"name": "http", "containerPort": names.CLIENT_PORT, "protocol": "TCP"},
             {"name": "peers", "containerPort": names.PEER_PORT, "protocol": "TCP"},
@@ -326,6 +334,7 @@ def container(cluster: Cluster, image: str) -> Object:
                 if spec.archive.postgres is not None
                 else []
             ),
+            *buckets.mounts(bucket),
             *spec.pod_template.volume_mounts,
         ],
         "terminationMessagePolicy": "FallbackToLogsOnError",
