@@ -6,7 +6,7 @@ import pytest
 
 from context_node.backup import pages
 from context_node.service import backups
-from support.machine import coroutines
+from support.nodes.node_tests import call_with_node
 from support.nodes.running_nodes import NodeLife, life
 
 
@@ -30,15 +30,4 @@ def node(tmp_path: Path) -> NodeLife:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
-    test, node = pyfuncitem.obj, pyfuncitem.funcargs.get("node")
-
-    async def with_node(**arguments: object) -> None:
-        await node.start()
-        try:
-            await test(**arguments)
-        finally:
-            await node.stop()
-
-    if isinstance(node, NodeLife):
-        pyfuncitem.obj = with_node
-    return coroutines.pytest_pyfunc_call(pyfuncitem)
+    return call_with_node(pyfuncitem)

@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from random import Random
+from typing import Any, NoReturn
 
 import msgspec
 
@@ -240,6 +241,11 @@ class SimulatedArchive:
     ) -> None:
         async with self._transaction(shard, term):
             self._server.policies.update({name: data for name, _, data in policies})
+
+    async def add_files(self, *_: Any, **__: Any) -> NoReturn:
+        raise AssertionError("simulated messages have no files")
+
+    put_chunks = keep_files = add_files
 
     async def erase(self, shard: int, term: int, contexts: list[Key]) -> None:
         async with self._transaction(shard, term):

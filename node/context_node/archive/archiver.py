@@ -17,6 +17,7 @@ from context_node.archive.batches import BatchLimits
 from context_node.archive.copier import ArchiveCounters, ArchiveWriter, Copier, LedShard, TurnResult
 from context_node.archive.errors import ArchiveError
 from context_node.backoff import Backoff
+from context_node.backup.destination import Destination
 from context_node.contexts.shard.shard_state import Event
 from context_node.health.cluster_view import ArchiveView
 from context_node.replication.replica import Replica
@@ -97,6 +98,7 @@ class Archiver:
         cluster_id: Callable[[], str],
         now_ms: Callable[[], int],
         jitter: Callable[[], float],
+        bucket: Destination | None = None,
     ) -> None:
         self.counters = ArchiveCounters()
         self._shards, self._archive, self._options = shards, archive, options
@@ -108,7 +110,7 @@ class Archiver:
         self._retries: dict[int, _Retry] = {}
         self._free = asyncio.Semaphore(options.shards_at_once)
         self._loop = asyncio.get_running_loop()
-        self._copier = Copier(archive, self.counters, options.limits, now_ms)
+        self._copier = Copier(archive, self.counters, options.limits, now_ms, bucket)
         self._is_open = False
         self._has_more = False
         self._logged: set[str] = set()

@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
+from context_node.archive.files import ContextFiles, context_files
 from context_node.archive.rows import (
     ArchivedContext,
     ArchivedMessage,
@@ -72,6 +73,8 @@ class Batch:
 
     messages: list[ArchivedMessage] = field(default_factory=list)
     contexts: list[ArchivedContext] = field(default_factory=list)
+    files: list[ContextFiles] = field(default_factory=list)
+    """Of those contexts that have ever had one."""
     marks: list[Archived] = field(default_factory=list)
     sizes: dict[str, int] = field(default_factory=dict)
     """Bytes of messages, by context."""
@@ -108,6 +111,8 @@ class Batch:
         row = context_row(context, copied, held, _open_message(replica, context), revision, patched)
         self.contexts.append(row)
         self.bytes += len(row.preamble or b"") + sum(row_bytes(one.members) for one in patched)
+        if meta.file_changes:
+            self.files.append(context_files(context))
         self.marks.append(Archived(context.id, meta.incarnation, copied, meta.revision, trim_to))
 
     def _take(

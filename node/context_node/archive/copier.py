@@ -14,7 +14,9 @@ import msgspec
 from context_node.archive.backlog import Backlog
 from context_node.archive.batches import BatchLimits, next_batch
 from context_node.archive.errors import ArchiveError, Fenced, MessagesMissing
+from context_node.archive.files import FileCopier, FileWriter
 from context_node.archive.rows import ArchivedContext, ArchivedMessage
+from context_node.backup.destination import Destination
 from context_node.contexts.api.errors import ApiError, Unprocessable, accepted
 from context_node.contexts.shard.commands import Archived, NoteArchived, UseArchive
 from context_node.contexts.shard.context import Context, archived_upto
@@ -35,7 +37,7 @@ would have learned of its successor by then."""
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class ArchiveWriter(Protocol):
+class ArchiveWriter(FileWriter, Protocol):
     """The operations of `postgres.Postgres` that the archiver uses."""
 
     async def open(self, cluster_id: str) -> str: ...
@@ -100,6 +102,8 @@ class LedShard:
     with the last seq that it has."""
     lost: dict[str, None] = field(default_factory=dict)
     """Contexts of which the archive lost trimmed messages, in the order of the next checks."""
+    files: dict[tuple[str, int], int] = field(default_factory=dict)
+    """See `FileCopier`."""
     missed_ms: int = 0
     """Time of the last check that found such messages missing (Unix milliseconds)."""
 
@@ -133,9 +137,11 @@ class Copier:
         counters: ArchiveCounters,
         limits: BatchLimits,
         now_ms: Callable[[], int],
+        bucket: Destination | None = None,
     ) -> None:
         self.archive_id = ""
         self.counters = counters
+        self._bucket = bucket
         self._archive, self._limits, self._now_ms = archive, limits, now_ms
         self._policies: tuple[int, str, list[tuple[str, int, bytes]]] = (0, "", [])
         """The policies copied last: term, archive and rows."""
@@ -149,6 +155,7 @@ class Copier:
             if replica.machine.archive_id != self.archive_id:
                 await self._use_archive(replica)
                 # The backlog was counted for another archive.
+                led.files.clear()
                 led.is_outdated = True
                 return TurnResult(has_more=True)
             if replica.shard == SYSTEM_SHARD:
@@ -205,11 +212,15 @@ class Copier:
         batch = await next_batch(replica, waiting, self._limits, led.again, led.forget)
         if not batch.marks:
             return TurnResult()
+        files = FileCopier(self._archive, self._bucket, replica, led.term, batch.files, led.files)
+        if not await files.add():
+            return TurnResult(has_written=True, has_more=True)
         try:
             await self._archive.write(replica.shard, led.term, batch.messages, batch.contexts)
         except MessagesMissing as error:
             self._note_missing(replica, led, error, batch.contexts)
             return TurnResult(has_written=True, has_more=True)
+        await files.finish()
         # Only after the commit, because messages that are recorded as archived can be trimmed (H6).
         accepted(await replica.propose(NoteArchived(self._now_ms(), tuple(batch.marks))))
         self.counters.batches += 1
@@ -242,6 +253,7 @@ class Copier:
         self.counters.failures[error.cause] = self.counters.failures.get(error.cause, 0) + 1
         if not error.held.keys() <= led.lost.keys():
             logger.error("%s", error, extra={"event": "archive_messages_missing"})
+        led.files.clear()  # The archive may have lost files too.
         incarnations = {one.context_id: one.incarnation for one in contexts}
         for context_id, held in error.held.items():
             led.again.pop(context_id, None)

@@ -6,7 +6,7 @@ nothing. Existing rows are left unchanged. A schema of a newer version is not to
 
 import asyncio
 import uuid
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
@@ -285,6 +285,45 @@ class Postgres:
                     [one[0] for one in contexts],
                     [one[1] for one in contexts],
                 )
+            await self._drop_files(connection, shard, contexts, [])
+
+    async def add_files(
+        self, shard: int, term: int, context: tuple[str, int], sizes: Mapping[bytes, int]
+    ) -> list[bytes]:
+        """Note that a context, given as (id, incarnation), has these files, by digest. Returns the
+        digests whose chunks must follow. Raises `Fenced`, `ArchiveError`."""
+        async with self._fenced(shard, term) as (connection, _):
+            statement = sql.ADD_FILES.format(schema=self._schema)
+            rows = await connection.fetch(statement, *context, [*sizes], [*sizes.values()], shard)
+        return [digest for (digest,) in rows]
+
+    async def put_chunks(
+        self, shard: int, term: int, chunks: Sequence[tuple[bytes, int, bytes]]
+    ) -> None:
+        """Write (digest, number, data) of added files. Raises `Fenced`, `ArchiveError`."""
+        async with self._fenced(shard, term) as (connection, _):
+            rows = [(shard, *chunk) for chunk in chunks]
+            await connection.executemany(sql.PUT_CHUNK.format(schema=self._schema), rows)
+
+    async def keep_files(
+        self, shard: int, term: int, context: tuple[str, int], digests: Sequence[bytes]
+    ) -> None:
+        """Erase all other files of a context. Raises `Fenced`, `ArchiveError`."""
+        async with self._fenced(shard, term) as (connection, _):
+            await self._drop_files(connection, shard, [context], digests)
+
+    async def _drop_files(
+        self,
+        connection: Any,
+        shard: int,
+        contexts: Sequence[tuple[str, int]],
+        kept: Sequence[bytes],
+    ) -> None:
+        names, incarnations = [one[0] for one in contexts], [one[1] for one in contexts]
+        statement = sql.DROP_FILES.format(schema=self._schema)
+        if rows := await connection.fetch(statement, names, incarnations, kept):
+            digests = [digest for (digest,) in rows]
+            await connection.execute(sql.DROP_CHUNKS.format(schema=self._schema), shard, digests)
 
     async def read(
         self,

@@ -7,6 +7,7 @@ the bytes of their ids.
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
 import asyncpg  # type: ignore[import-untyped]
@@ -173,6 +174,12 @@ class ArchiveReader:
                 return None
             found.append(PatchedRow(seq, 1, members))
         return found
+
+    async def file(self, context_id: str, incarnation: int, digest: bytes) -> bytes | None:
+        """The content of a file of a context; None if it is missing or damaged."""
+        rows = await self._rows(sql.FILE_CHUNKS, context_id, incarnation, digest)
+        content = b"".join([data for (data,) in rows])
+        return content if sha256(content).digest() == digest else None
 
     async def mark(self, context_id: str, incarnation: int) -> int | None:
         """The last archived seq of a context now; None if it is not there."""

@@ -57,6 +57,24 @@ MIGRATIONS: Final = (
     COMMENT ON TABLE {schema}.patched_metadata IS
         'The members of a message''s metadata that were patched after its append, with their'
         ' present values. A removed member is null.';
+    CREATE TABLE {schema}.files (
+        context_id text NOT NULL,
+        incarnation bigint NOT NULL,
+        sha256 bytea NOT NULL,
+        shard integer NOT NULL,
+        size_bytes bigint NOT NULL,
+        PRIMARY KEY (context_id, incarnation, sha256)
+    );
+    CREATE INDEX files_by_content ON {schema}.files (shard, sha256);
+
+    CREATE TABLE {schema}.file_chunks (
+        shard integer NOT NULL,
+        sha256 bytea NOT NULL,
+        number integer NOT NULL,
+        data bytea NOT NULL,
+        PRIMARY KEY (shard, sha256, number)
+    );
+    ALTER TABLE {schema}.file_chunks ALTER data SET STORAGE EXTERNAL, ALTER data SET STATISTICS 0;
 
     CREATE TABLE {schema}.policies (
         name text PRIMARY KEY,
@@ -287,6 +305,42 @@ ERASE_MESSAGES: Final = """
 ERASE_CONTEXTS: Final = """
     DELETE FROM {schema}.contexts
     WHERE (context_id, incarnation) IN (SELECT * FROM unnest($1::text[], $2::bigint[]))
+"""
+
+ADD_FILES: Final = """
+    WITH given AS (
+        SELECT * FROM unnest($3::bytea[], $4::bigint[]) AS given(sha256, size_bytes)
+    ),
+    added AS (
+        INSERT INTO {schema}.files SELECT $1::text, $2::bigint, sha256, $5::integer, size_bytes
+        FROM given ON CONFLICT DO NOTHING
+    )
+    SELECT sha256 FROM given WHERE size_bytes <> (
+        SELECT coalesce(sum(octet_length(data)), 0) FROM {schema}.file_chunks
+        WHERE shard = $5::integer AND sha256 = given.sha256
+    )
+"""
+"""Adds files to a context. Returns those whose content is not complete."""
+
+PUT_CHUNK: Final = """
+    INSERT INTO {schema}.file_chunks VALUES ($1, $2, $3, $4)
+    ON CONFLICT (shard, sha256, number) DO UPDATE SET data = excluded.data
+"""
+DROP_FILES: Final = """
+    DELETE FROM {schema}.files
+    WHERE (context_id, incarnation) IN (SELECT * FROM unnest($1::text[], $2::bigint[]))
+        AND sha256 <> ALL($3::bytea[])
+    RETURNING sha256
+"""
+DROP_CHUNKS: Final = """
+    DELETE FROM {schema}.file_chunks AS chunk WHERE shard = $1 AND sha256 = ANY($2::bytea[])
+    AND NOT EXISTS (SELECT FROM {schema}.files WHERE shard = $1 AND sha256 = chunk.sha256)
+"""
+"""A content belongs to one shard, so the shard's fence orders this and `ADD_FILES`."""
+
+FILE_CHUNKS: Final = """
+    SELECT data FROM {schema}.files JOIN {schema}.file_chunks USING (shard, sha256)
+    WHERE context_id = $1 AND incarnation = $2 AND sha256 = $3 ORDER BY number
 """
 
 PUT_POLICY: Final = """

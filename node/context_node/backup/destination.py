@@ -75,11 +75,11 @@ class Destination:
             # A multipart upload that is killed would leave parts which no listing shows.
             await self._store.put_async(path, data, use_multipart=False)
 
-    async def get(self, path: str, bytes_max: int | None = None) -> bytes | None:
-        """The content of a file, or its first `bytes_max` bytes; None if there is none."""
+    async def get(self, path: str, stop: int | None = None, start: int = 0) -> bytes | None:
+        """The content of a file, or its bytes [start, stop); None if there is none."""
         with self._errors(f"read {path} from"), suppress(FileNotFoundError):
-            if bytes_max is not None:
-                return bytes(await self._store.get_range_async(path, start=0, end=bytes_max))
+            if stop is not None:
+                return bytes(await self._store.get_range_async(path, start=start, end=stop))
             return bytes(await (await self._store.get_async(path)).bytes_async())
         return None
 

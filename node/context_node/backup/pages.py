@@ -18,7 +18,9 @@ from context_node.backup.errors import BackupRefused
 from context_node.backup.parts import Header, Mark, Part
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.context import RESTORING, ContextMeta, read_meta
+from context_node.contexts.shard.file_state import CHUNK_BYTES
 from context_node.contexts.shard.patched_metadata import PatchedRow, row_bytes
+from context_node.storage.state.files import HELD, decode_held
 from context_node.storage.state.mapping import machine_record
 from context_node.storage.state.packing import CHECKSUM_BYTES
 from context_node.storage.state.rows import ContextRow, PolicyRow
@@ -26,6 +28,8 @@ from context_node.storage.state.tables import CONTEXTS, PATCHED, read_applied
 
 PAGE_BYTES: Final = 32 << 10
 """A page ends with the row that brings it to this size."""
+
+FILE_PAGE_BYTES: Final = 2 * CHUNK_BYTES
 
 WANTS_MAX: Final = 256
 """Maximum number of contexts in a page of rows."""
@@ -88,7 +92,16 @@ class ArchivedQuery(msgspec.Struct, frozen=True, tag="archived"):
     last: Number
 
 
-Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery
+class FileQuery(msgspec.Struct, frozen=True, tag="file"):
+    """Asks for the bytes [start, start + `FILE_PAGE_BYTES`) of a file of a context, or fewer at its
+    end. None if the context no longer has the file. `read_page` does not respond to this."""
+
+    ordinal: Number
+    digest: bytes
+    start: Number
+
+
+Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery | FileQuery
 
 PageRequest = tuple[Number, Query, Annotated[int, msgspec.Meta(ge=0)] | None]
 """The arguments of `Source.ask`, as a node receives them."""
@@ -132,6 +145,8 @@ def read_page(connection: apsw.Connection, query: Query) -> bytes:
                 result = _Page(connection).read(query.wants)
             case ArchivedQuery():
                 result = []
+            case FileQuery():
+                result = None
         index = read_applied(connection).index
     return encode_response(index, result)
 
@@ -297,6 +312,9 @@ class _Page:
             key = rowid(ordinal, seq)
             header.open_message = self._execute(_MESSAGES, (key - 1, key)).get
             header.open_id = self._execute(_IDS, (ordinal, b"", seq - 1, seq)).get
+        if meta.file_bytes:
+            held: list[Any] = self._execute(HELD, (ordinal,)).fetchall()
+            header.files = [(digest, decode_held(record)) for digest, record in held]
         self._room -= len(_encode(header))
         return header
 

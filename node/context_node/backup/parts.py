@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from context_node.contexts.shard.file_state import HeldFile
 from context_node.contexts.shard.patched_metadata import PatchedRow
 from context_node.contexts.window.ranges import Range
 from context_node.storage.state.rows import ContextRow, PolicyRow, RewriteRow
@@ -22,10 +23,20 @@ COPIED_COLUMNS: Final = {
     "patched_metadata": ("ordinal", *PatchedRow._fields),
     "preambles": ("ordinal", "record"),
     "policies": PolicyRow._fields,
+    "file_holders": ("ordinal", "digest", "record"),
+    "file_chunks": ("digest", "number", "data"),
 }
 """What a backup has of a state database, by table. A test compares this with the schema."""
 
-DERIVED_TABLES: Final = ("meta", "graves", "shares", "totals", "listings")
+DERIVED_TABLES: Final = (
+    "meta",
+    "graves",
+    "shares",
+    "totals",
+    "listings",
+    "file_objects",
+    "file_graves",
+)
 """These belong to the cluster, or follow from the contexts: `shares` from the `sources` of
 forks."""
 
@@ -67,6 +78,8 @@ class Header(msgspec.Struct, array_like=True, gc=False):
     """The record in `preambles`; None if there is none, or if an older header has it."""
     open_message: PackedMessage | None = None
     open_id: PackedId | None = None
+    files: list[tuple[bytes, HeldFile]] = []
+    """All its files, with their digests."""
 
 
 class Part(msgspec.Struct, array_like=True, gc=False):
@@ -88,6 +101,9 @@ class Part(msgspec.Struct, array_like=True, gc=False):
     """Comes with `header`."""
     patched: list[PatchedRow] = []
     """All that changed since the mark before. A later row replaces an earlier one with its seq."""
+    chunks: list[tuple[bytes, int, bytes]] = []
+    """(digest, number, data) of its files, those of one file in order. Each context has its own
+    copy, so that its removal from a backup concerns no other."""
 
 
 class Policies(NamedTuple):

@@ -54,9 +54,12 @@ async def merged_parts(destination: Destination, layers: Sequence[Layer]) -> Asy
         for older in reversed(firsts):
             if header is not None and header.preamble is None and older.header is not None:
                 header.preamble = older.header.preamble
+        # An older layer may have the file of an open message too, or one that it has lost since.
+        due = dict.fromkeys((digest for digest, _ in header.files), 0) if header else {}
         for cursor, first in leading:
             while (part := cursor.item) is not None and part.ordinal == first.ordinal:
                 part.header, part.mark, header, mark = header, mark, None, None
+                part.chunks = [chunk for chunk in part.chunks if _is_due(chunk, due)]
                 yield part
                 await cursor.advance()
 
@@ -68,6 +71,15 @@ async def merged_marks(destination: Destination, layers: Sequence[Layer]) -> Asy
         yield leading[-1][1]
         for cursor, _ in leading:
             await cursor.advance()
+
+
+def _is_due(chunk: tuple[bytes, int, bytes], due: dict[bytes, int]) -> bool:
+    """Whether it is the next chunk of a file. If so, `due` gets the number after it."""
+    digest, number, _ = chunk
+    if due.get(digest) != number:
+        return False
+    due[digest] += 1
+    return True
 
 
 def _take_open_message(ordinal: int, header: Header) -> Part | None:

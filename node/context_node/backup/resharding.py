@@ -230,7 +230,14 @@ class _Route:
         forks = self._forks.get(self._own, _Shared(0, 0, 0))
         sources = read_meta(row.record).sources
         positions = tuple(self._sources[one.ordinal][self._own].position for one in sources)
-        end = PieceEnd(row.id, row.record, self._header.preamble or b"", positions, forks.last)
+        end = PieceEnd(
+            row.id,
+            row.record,
+            self._header.preamble or b"",
+            positions,
+            forks.last,
+            self._header.files,
+        )
         forks.position = outboxes[self._own].end(end)
         yield self._own
 
@@ -239,7 +246,13 @@ def _piece(part: Part) -> Piece:
     first_seq = part.messages[0][0] if part.messages else 0
     messages = [packed for _, packed in part.messages]
     return Piece(
-        first_seq, messages, part.message_ids, part.keys, [*part.rewrites], patched=part.patched
+        first_seq,
+        messages,
+        part.message_ids,
+        part.keys,
+        [*part.rewrites],
+        patched=part.patched,
+        chunks=part.chunks,
     )
 
 

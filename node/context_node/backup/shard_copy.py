@@ -2,16 +2,18 @@
 
 from collections import deque
 from collections.abc import AsyncIterator
+from hashlib import sha256
 from typing import Final
 
 from context_node.backup.errors import BackupFailed
 from context_node.backup.layers import with_few_layers, without_contexts
 from context_node.backup.manifest import ShardBackup
 from context_node.backup.objects import LayerWriter, Uploads
-from context_node.backup.pages import WANTS_MAX, Listing, RowsResponse, Want
+from context_node.backup.pages import FILE_PAGE_BYTES, WANTS_MAX, Listing, RowsResponse, Want
 from context_node.backup.parts import Mark, Part
 from context_node.backup.reader import merged_marks
 from context_node.backup.sources import ShardReader
+from context_node.contexts.shard.file_state import HeldFile, split_chunks
 from context_node.storage.state.rows import PolicyRow
 
 RESTARTS_MAX: Final = 10
@@ -117,23 +119,43 @@ class ShardCopy:
                 self._gone.append(ordinal)
                 self._replaced += [] if mark is None else [ordinal]
                 known = None
-            if mark is None or await self._write(response):
+            if mark is None or await self._write(response, known):
                 return mark
             self._restarts += 1
             await self._discard(ordinal)
             (response,) = await self._reader.rows([Want(ordinal)])
-        raise BackupFailed("The forks of a purged context keep changing; try again.")
+        raise BackupFailed("A context keeps losing forks or files; try again.")
 
-    async def _write(self, response: RowsResponse) -> bool:
-        """Write this part and the following ones. Returns False if their rows are gone."""
+    async def _write(self, response: RowsResponse, known: Mark | None) -> bool:
+        """Write this part, the following ones, and the files that came after `known`. Returns
+        False if their rows are gone."""
+        header = None if response.part is None else response.part.header
+        after = 0 if known is None else known.sealed_seq
+        files = [one for one in (header.files if header else ()) if one[1].seqs[0] > after]
         while (part := response.part) is not None:
             if part.missing and not await self._add_archived(part):
                 return False
-            await self._writer.add(part, is_last=response.cursor is None)
+            await self._writer.add(part, is_last=response.cursor is None and not files)
             if response.cursor is None:
-                return True
+                return await self._add_files(part.ordinal, files)
             (response,) = await self._reader.rows([Want(part.ordinal, cursor=response.cursor)])
         return False
+
+    async def _add_files(self, ordinal: int, files: list[tuple[bytes, HeldFile]]) -> bool:
+        """Write the contents of files. Returns False if the context has lost one."""
+        for digest, file in files:
+            hashed = sha256()
+            for start in range(0, file.size_bytes, FILE_PAGE_BYTES):
+                data = await self._reader.file(ordinal, digest, start)
+                if data is None:
+                    return False
+                hashed.update(data)
+                is_end = start + FILE_PAGE_BYTES >= file.size_bytes
+                if is_end and hashed.digest() != digest:
+                    raise BackupFailed(f"The file {digest.hex()} does not match its hash.")
+                part = Part(ordinal, chunks=split_chunks(digest, start, data))
+                await self._writer.add(part, is_last=is_end and digest == files[-1][0])
+        return True
 
     async def _add_archived(self, part: Part) -> bool:
         """Write the messages of a part, with those from the archive in between. Its other rows

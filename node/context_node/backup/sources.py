@@ -7,6 +7,7 @@ import msgspec
 from context_node.backup.manifest import Versions
 from context_node.backup.pages import (
     ArchivedQuery,
+    FileQuery,
     Listing,
     ListQuery,
     Query,
@@ -41,6 +42,7 @@ _STATE: Final = msgspec.msgpack.Decoder(tuple[int, ShardState])
 _LISTING: Final = msgspec.msgpack.Decoder(tuple[int, Listing])
 _ROWS: Final = msgspec.msgpack.Decoder(tuple[int, list[RowsResponse]])
 _ARCHIVED: Final = msgspec.msgpack.Decoder(tuple[int, list[PackedMessage] | None])
+_FILE: Final = msgspec.msgpack.Decoder(tuple[int, bytes | None])
 
 
 class ShardReader:
@@ -69,6 +71,10 @@ class ShardReader:
         found: list[PackedMessage] | None = await self._ask(
             ArchivedQuery(ordinal, first, last), _ARCHIVED
         )
+        return found
+
+    async def file(self, ordinal: int, digest: bytes, start: int) -> bytes | None:
+        found: bytes | None = await self._ask(FileQuery(ordinal, digest, start), _FILE)
         return found
 
     async def _ask(self, query: Query, decoder: "msgspec.msgpack.Decoder[tuple[int, Any]]") -> Any:

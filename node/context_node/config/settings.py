@@ -385,6 +385,12 @@ class Settings:
         8 * MIB, group=STORAGE, unit="bytes", low=MIB, high=GIB,
         reason="maximum amount of data whose checksums a scrub checks in a second",
     )
+    files_url: str | None = setting(
+        None, group=STORAGE, advanced=False, low=1, high=2048, pattern=r"(s3|gs|az|file)://.+",
+        reason="object storage for the files of messages: `s3://BUCKET/PREFIX`, `gs://…`, "
+        "`az://…`, or `file:///FOLDER` that all nodes share. Credentials come from the "
+        "environment, as for backups. If not set, files stay on the nodes' disks",
+    )
 
     compactor_keys_dir: Path | None = setting(
         None, group=COMPACTION, advanced=False,

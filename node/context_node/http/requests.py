@@ -191,7 +191,7 @@ async def _read_chunks(request: web.Request, bytes_max: int) -> bytes:
             request.app[ENVIRONMENT].deadlines.renew(task)
         size += len(chunk)
     # A thread copies a large body without the interpreter's lock.
-    return await in_thread(b"".join, chunks) if size > 1 << 20 else b"".join(chunks)
+    return await in_thread(b"".join, chunks) if size > MIB else b"".join(chunks)
 
 
 def _coding(given: str) -> str:

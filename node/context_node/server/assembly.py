@@ -73,6 +73,7 @@ def build_archiver(
         cluster_id=lambda: node.store.cluster_id,
         now_ms=now_ms,
         jitter=random.random,
+        bucket=node.options.bucket,
     )
     cold = ColdReads(
         Postgres(lambda: for_reading(postgres())),

@@ -81,6 +81,9 @@ class Node(NodeParts):
         )
         self.tasks.spawn(self.scrub.run(), "scrub")
         self.tasks.spawn(self.runs.due.run(), "due compactions")
+        self.tasks.spawn(self.idle_uploads.run(), "idle uploads")
+        if self.file_mover is not None:
+            self.tasks.spawn(self.file_mover.run(), "file mover")
         if self.cluster is None:
             await self._policies.reconcile()
         else:

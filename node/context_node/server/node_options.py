@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 
 from context_node.admission.fair_queue import AdmissionLimits
+from context_node.backup.destination import Destination
 from context_node.cluster.options import ClusterOptions
 from context_node.contexts.shard.commands import NEWEST, Defaults, Rules
 from context_node.replication.maintenance.loop import MaintenanceLimits
@@ -51,5 +52,7 @@ class NodeOptions:
     Only tests set an older one."""
     switch_interval_s: float | None = None
     """The interpreter's thread switch interval (`sys.setswitchinterval`); None: its default."""
+    bucket: Destination | None = None
+    """The object storage of files; None keeps them on the nodes."""
     has_archive: bool = False
     """Whether a purge must erase the context in the archive too."""

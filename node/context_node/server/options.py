@@ -3,6 +3,7 @@
 Every setting that a running node uses is read here, so this file shows what a setting changes.
 """
 
+import os
 import resource
 from collections.abc import Callable
 from dataclasses import replace
@@ -17,6 +18,8 @@ from context_node.archive import uris
 from context_node.archive.archiver import ArchiverOptions
 from context_node.archive.batches import BatchLimits
 from context_node.archive.postgres import PostgresOptions
+from context_node.backup.destination import Destination, open_destination
+from context_node.backup.errors import BackupError
 from context_node.cluster.members import address
 from context_node.cluster.options import ClusterOptions
 from context_node.config.settings import Settings
@@ -124,6 +127,16 @@ def credentials(
         raise CannotStart(f"{error}.") from error
 
 
+def file_bucket(settings: Settings) -> Destination | None:
+    """The object storage of files, if there is one. Raises CannotStart for an invalid URL."""
+    if settings.files_url is None:
+        return None
+    try:
+        return open_destination(settings.files_url, os.environ)
+    except BackupError as error:
+        raise CannotStart(f"files_url: {error}") from error
+
+
 def cache_sizes(settings: Settings) -> CacheShares:
     """The maximum size of each cache."""
     return cache_shares(settings.memory_limit or memory_limit())
@@ -137,6 +150,7 @@ def node_options(
     """The options of the node. Raises CannotStart as `cluster_options` does."""
     caches = cache_sizes(settings)
     return NodeOptions(
+        bucket=file_bucket(settings),
         has_archive=settings.has_archive,
         cluster=cluster_options(settings, secrets, peer_tls),
         version=__version__,

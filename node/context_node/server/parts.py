@@ -25,6 +25,7 @@ from context_node.server.health import HealthWatch
 from context_node.server.node_options import NodeOptions
 from context_node.server.recovery import Recovery
 from context_node.server.tasks import Tasks
+from context_node.service.file_upkeep import FileMover, IdleUploads
 from context_node.service.history import Cold, HistoryReader
 from context_node.service.open_forms import OpenForms
 from context_node.service.operations import ServiceParts
@@ -89,6 +90,12 @@ class NodeParts:
             members, connections = self.cluster.members, self.cluster.connections
             share_rates(self.admission.rates, members, connections, self.admission.clock)
         self.service = self._make_service()
+        self.idle_uploads = IdleUploads(self.shards, now_ms)
+        self.file_mover = None
+        if options.bucket is not None:
+            self.file_mover = FileMover(
+                self.shards, options.bucket, lambda: self.store.cluster_id, now_ms, random_bytes
+            )
         self._recovery = Recovery(self.store, self.cluster, self.health, options, now_ms)
 
     def _make_store(self) -> ReplicaStore:
@@ -188,6 +195,7 @@ class NodeParts:
             defaults=options.defaults,
             stream_lag_max=options.stream_lag_max,
             has_archive=options.has_archive,
+            bucket=options.bucket,
             worker=self._maintenance_worker,
             cluster_id=lambda: self.store.cluster_id,
             now_ms=self._now_ms,

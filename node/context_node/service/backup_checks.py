@@ -4,6 +4,7 @@ A backup is a set of files that people can change, so its rows are not trusted (
 passes has all its messages, and every replica can load it.
 """
 
+from hashlib import sha256
 from typing import NamedTuple
 
 import zstandard
@@ -32,6 +33,7 @@ from context_node.contexts.shard.context import (
     encode_record,
     read_meta,
 )
+from context_node.contexts.shard.file_state import CHUNK_BYTES, chunk_count
 from context_node.contexts.shard.idempotency import is_id_digest
 from context_node.contexts.shard.sources import Source, message_ranges
 from context_node.contexts.window.extents import BodyWithInfo, Edited, Unchanged
@@ -78,6 +80,7 @@ class PartChecker:
         self._kept: dict[int, int] = {}
         """By ordinal: up to where its messages never change or leave."""
         self._ids: set[str] = set()
+        self._chunks: dict[tuple[bytes, int], bytes] = {}
         self._clock_ms = 0
         self._configs: set[Config] = set()
         self._preambles: set[tuple[Preamble, str]] = set()
@@ -92,6 +95,7 @@ class PartChecker:
                 for start in range(0, len(piece.messages), STEP_MESSAGES):
                     _check_messages(piece, start)
                     await next_slice()
+                await self._check_files(piece)
                 checked.append(self._ended(piece))
             except (*MALFORMED, zstandard.ZstdError, Unprocessable) as error:
                 name = next((one.end.id for one in pieces[len(checked) :] if one.end), "")
@@ -128,6 +132,25 @@ class PartChecker:
             check_rewrite(version, record)
         check_patched(piece.patched)
 
+    async def _check_files(self, piece: Piece) -> None:
+        """Check the contents as the shard will have them: of two equal chunks the first stays."""
+        for digest, number, data in piece.chunks:
+            is_valid = len(digest) == 32 and 0 <= number < SEQ_MASK and 0 < len(data) <= CHUNK_BYTES
+            _require(is_valid, "a chunk of a file is invalid")
+            self._chunks.setdefault((digest, number), data)
+        for digest, file in () if piece.end is None else piece.end.files:
+            _require(bool(piece.end and piece.end.id and file.seqs), "a file has no message")
+            hashed = sha256()
+            for number in range(chunk_count(file.size_bytes)):
+                data = self._store.files.chunk(digest, number) or self._chunks.get(
+                    (digest, number), b""
+                )
+                size = min(CHUNK_BYTES, file.size_bytes - number * CHUNK_BYTES)
+                _require(len(data) == size, "a file is incomplete")
+                hashed.update(data)
+                await next_slice()
+            _require(file.size_bytes > 0 and hashed.digest() == digest, "a file is damaged")
+
     def _ended(self, piece: Piece) -> Piece:
         """The piece as the shard stores it."""
         end = piece.end
@@ -135,7 +158,9 @@ class PartChecker:
             return piece
         self._kept[self._ordinal] = SEQ_MASK
         if end.id:
-            piece = replace(piece, end=PieceEnd(end.id, self._record(end), end.preamble))
+            piece = replace(
+                piece, end=PieceEnd(end.id, self._record(end), end.preamble, files=end.files)
+            )
         self._ordinal += 1
         self._spans[self._ordinal] = None
         return piece
@@ -150,6 +175,7 @@ class PartChecker:
             Source(self._progress.first_ordinal + position, one.last_seq, one.last_version)
             for position, one in zip(end.sources, meta.sources, strict=True)
         )
+        meta.file_bytes = sum(file.size_bytes for file in dict(end.files).values())
         self._check_history(meta)
         self._check_window(meta, window)
         if preamble := parse_preamble(end.preamble):

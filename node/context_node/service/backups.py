@@ -16,6 +16,7 @@ from context_node.contexts.api.errors import Unavailable, Unprocessable, accepte
 from context_node.contexts.shard.cluster_state import BackupRecord, NoteBackup
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
+from context_node.service.file_contents import read_content
 from context_node.service.history import ROWS_PER_READ
 from context_node.service.operations import Operations, ServiceParts
 from context_node.service.routing import On, read, write
@@ -59,6 +60,8 @@ class Backups(Operations):
         replica.machine.check_serves()
         if isinstance(query, pages.ArchivedQuery):
             return await self._archived(replica, query)
+        if isinstance(query, pages.FileQuery):
+            return await self._file(replica, query)
         try:
             job = partial(pages.read_page, query=query)
             return await self._paced(replica, partial(replica.store.read, job))
@@ -89,6 +92,21 @@ class Backups(Operations):
             replica, lambda: [(one.seq, pack(one.body, one.info)) for one in found]
         )
         return pages.encode_response(replica.stored_index, packed)
+
+    async def _file(self, replica: Replica, query: pages.FileQuery) -> bytes:
+        row = replica.store.context_by_ordinal(query.ordinal)
+        context = None if row is None else replica.context(row.id)
+        if context is None or context.ordinal != query.ordinal or query.digest not in context.files:
+            await replica.stored()  # The next page must know that the file is gone.
+            return pages.encode_response(replica.stored_index, None)
+        stop = min(query.start + pages.FILE_PAGE_BYTES, context.files[query.digest].size_bytes)
+        data = await read_content(replica, self._parts.bucket, query.digest, query.start, stop)
+        if data is None:
+            text = f"The content of the file {query.digest.hex()} of {context.id} is missing."
+            raise Unavailable(text, retry_after_s=1)
+        return await self._paced(
+            replica, partial(pages.encode_response, replica.stored_index, data)
+        )
 
     async def _paced(self, replica: Replica, job: Callable[[], Result]) -> Result:
         loop = asyncio.get_running_loop()

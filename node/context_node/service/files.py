@@ -66,7 +66,7 @@ class Files(Operations):
         name = self._parts.random_bytes(12)
         try:
             for digest in new:
-                await self.send_content(context_id, name, digest, contents[digest])
+                await self._send_content(context_id, name, digest, contents[digest])
             yield
         except asyncio.CancelledError:
             name = b""  # There is no time for more. The leader ends an idle upload by itself.
@@ -128,7 +128,7 @@ class Files(Operations):
                 raise Unavailable("The content of the file is missing; retry.", retry_after_s=1)
         raise file_not_found(digest)
 
-    async def send_content(
+    async def _send_content(
         self, context_id: str, upload: bytes, digest: bytes, content: bytes
     ) -> None:
         """Add a content to an upload, one chunk after the other."""
@@ -155,11 +155,14 @@ class Files(Operations):
         at_s = max(now_s, self._next_chunk_at_s)
         self._next_chunk_at_s = at_s + len(data) / UPLOAD_BYTES_PER_S
         await asyncio.sleep(at_s - now_s)
-        replica = self._shards.replica_for(context_id)
+        command = StoreChunk(self._now_ms(), upload, context_id, digest, size, number, data)
+        await self._propose_chunk(command)
+
+    async def _propose_chunk(self, command: StoreChunk) -> None:
+        replica = self._shards.replica_for(command.context_id)
         replica.machine.check_serves()
         if replica.machine.changes.pending_bytes > UNSTORED_BYTES_MAX:
             await replica.stored()
-        command = StoreChunk(self._now_ms(), upload, context_id, digest, size, number, data)
         accepted(await replica.propose(command))
 
     @write(On.SHARD_LEADER)

@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from context_node.backup.destination import Destination
 from context_node.compactors.leases import Leases
 from context_node.contexts.shard.commands import Defaults, Rules
 from context_node.replication.shard_directory import ShardDirectory
-from context_node.service.file_contents import Bucket
 from context_node.service.history import HistoryReader
 from context_node.service.open_forms import OpenForms
 from context_node.service.preparation import MessagePreparer
@@ -37,7 +37,7 @@ class ServiceParts:
     cluster_id: Callable[[], str]
     now_ms: Callable[[], int]
     random_bytes: Callable[[int], bytes]
-    bucket: Bucket | None = None
+    bucket: Destination | None = None
     """The object storage of files, if there is one."""
 
 

@@ -21,13 +21,14 @@ from context_node.contexts.apply.restore_checks import (
 from context_node.contexts.apply.restores import check_goes_on, is_restored
 from context_node.contexts.shard.commands import RestoreContext
 from context_node.contexts.shard.context import Config
+from context_node.contexts.shard.file_state import CHUNK_BYTES, StoreChunk
 from context_node.contexts.window.preambles import Preamble
-from context_node.service.operations import Operations
+from context_node.service.files import Files
 from context_node.service.preambles import count_policy, count_preamble
 from context_node.service.routing import On, write
 
 
-class Restores(Operations):
+class Restores(Files):
     """The restore operation."""
 
     @write(On.SHARD_LEADER)
@@ -35,6 +36,16 @@ class Restores(Operations):
         """Append archived messages to a partly restored context; `request.end` completes it with
         its record. Raises `Unprocessable` for damaged data, `VersionConflict` for a gap or if
         another context has the id, and `Unavailable`."""
+        if request.chunks:
+            for digest, size, number, data in request.chunks:
+                if not 0 < len(data) == min(CHUNK_BYTES, size - number * CHUNK_BYTES) or number < 0:
+                    raise Unprocessable("A chunk of a file has the wrong size.")
+                await self._propose_chunk(
+                    StoreChunk(
+                        self._now_ms(), request.upload, context_id, digest, size, number, data
+                    )
+                )
+            return RestoredUpTo(0, False)
         check_messages(request.first_seq, request.messages)
         config = None if request.end is None else await _checked_config(request.end)
         replica = self._shards.replica_for(context_id)
@@ -54,7 +65,10 @@ class Restores(Operations):
             request.messages,
             request.end,
         )
-        return cast(RestoredUpTo, accepted(await replica.propose(command)))
+        result = cast(RestoredUpTo, accepted(await replica.propose(command)))
+        if request.upload:
+            await self.end_upload(context_id, request.upload)
+        return result
 
 
 async def _checked_config(end: RestoreEnd) -> Config:

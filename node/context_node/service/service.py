@@ -59,8 +59,8 @@ class Service(
     Backups,
 ):
     """The operations of all groups. `Previews` brings those of `Writes`, and `Steps` those of
-    `Appends`, `Branches` and `WindowReads`. In a cluster it also handles the calls of other
-    nodes."""
+    `Appends`, `Branches` and `WindowReads`. `Inlining` brings those of `Files`. In a cluster it
+    also handles the calls of other nodes."""
 
     def __init__(self, parts: ServiceParts, node: NodeState) -> None:
         super().__init__(parts)

@@ -25,9 +25,10 @@ from context_node.contexts.shard.context import (
     read_meta,
     read_record,
 )
+from context_node.contexts.shard.file_state import Upload, chunk_count
 from context_node.contexts.shard.sources import message_ranges
 from context_node.contexts.window.extents import Extent, Unchanged, held_ranges
-from context_node.contexts.window.items import Info, info_encoder, timestamp
+from context_node.contexts.window.items import Info, info_decoder, info_encoder, timestamp
 from context_node.contexts.window.parts import TEXT, Mark, encode_json
 from context_node.contexts.window.preambles import NO_PREAMBLE, encode_preamble
 from context_node.storage.disk import REAL_DISK
@@ -75,6 +76,7 @@ class Repair:
                 self.losses.append(f"Shard {self._old.shard} has lost its copies of the policies.")
             if not _copy_rows(source, target, "audit", "1"):
                 self.losses.append(f"Shard {self._old.shard} has lost records of erasures.")
+            _copy_contents(source, target)
             broken = [
                 row.ordinal
                 for row in self._contexts()
@@ -131,6 +133,8 @@ class Repair:
                 self._copied[owner] = seq
         if is_whole:
             target.execute(tables.PUT_CONTEXT, row)
+            if not _copy_rows(source, target, "file_holders", f"ordinal={row.ordinal}"):
+                self.losses.append(f"{row.id} has lost files.")
             shares = [
                 (at.ordinal, row.ordinal, at.last_seq, at.last_version) for at in meta.sources
             ]
@@ -164,6 +168,10 @@ class Repair:
         def send(upto: int, end: RestoreEnd | None = None) -> object:
             first = upto - len(batch) + 1
             command = RestoreContext(row.id, 0, Rules(), "repair", first, tuple(batch), end)
+            files = [file for one in batch for file in info_decoder.decode(one.info).files]
+            # `files.drop_incomplete` looks at their contents later.
+            chunks = {file.digest: chunk_count(file.size_bytes) for file in files}
+            replay.machine.uploads[b"repair"] = Upload(row.id, chunks)
             batch.clear()
             # The later entries of the log name the context by its incarnation.
             return replay.apply(meta.incarnation - replay.machine.restore.incarnation_base, command)
@@ -210,6 +218,14 @@ def _copy_rows(source: apsw.Connection, target: apsw.Connection, table: str, whe
     except (apsw.CorruptError, apsw.IOError):
         return False
     return True
+
+
+def _copy_contents(source: apsw.Connection, target: apsw.Connection) -> None:
+    """Copy all chunks and names of objects that can be read."""
+    _copy_rows(source, target, "file_objects", "1")
+    with suppress(apsw.CorruptError, apsw.IOError):
+        for (number,) in source.execute("SELECT rowid FROM file_chunks"):
+            _copy_rows(source, target, "file_chunks", f"rowid={number!r}")
 
 
 def _placeholder(seq: int, meta: ContextMeta) -> StoredMessage:

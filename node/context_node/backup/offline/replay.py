@@ -63,4 +63,5 @@ class Replay:
             rows = partial(self._store.messages, row.ordinal)
             contexts[context_id] = read_context(context_id, row.ordinal, row.record, rows)
             contexts[context_id].preamble = self._store.preamble(row.ordinal)
+            contexts[context_id].files = self._store.files.held(row.ordinal)
         return contexts[context_id]

@@ -5,10 +5,11 @@ are applied, because a lost leader may have acknowledged those that are not know
 """
 
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupRefused
 from context_node.backup.offline.directories import (
     Directory,
@@ -17,6 +18,7 @@ from context_node.backup.offline.directories import (
     open_state,
     read_entries,
 )
+from context_node.backup.offline.files import drop_incomplete
 from context_node.backup.offline.repair import ReadArchive, Repair
 from context_node.backup.offline.replay import Replay
 from context_node.contexts.window.items import timestamp
@@ -24,6 +26,7 @@ from context_node.raft import ConfState, EntryKind, LoggedEntry
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageCorrupt
+from context_node.storage.sqlite import connect
 from context_node.storage.state.mapping import machine_record
 from context_node.storage.state.snapshots import remove_database
 from context_node.storage.state.state_store import StateStore
@@ -70,9 +73,12 @@ class Survivors:
         """By shard that may lack acknowledged writes: the time of the last write that it has."""
         self._losses: list[str] = []
 
-    async def recover(self, shard: int, archive: ReadArchive | None = None) -> Path:
+    async def recover(
+        self, shard: int, archive: ReadArchive | None = None, bucket: Destination | None = None
+    ) -> Path:
         """A new database with the newest state of a group; an empty one if no replica survived.
-        Raises `StorageError`, `OSError`, and the errors of `archive`."""
+        Raises `StorageError`, `OSError`, and the errors of `archive` and of `bucket`, the object
+        storage of files."""
         copies = [
             copy
             for number, path in enumerate(self._files.get(shard, ()))
@@ -96,6 +102,8 @@ class Survivors:
         for copy in copies:
             if copy.store.path != store.path:
                 remove_database(copy.store.path, REAL_DISK)
+        with closing(connect(store.path, REAL_DISK)) as connection:
+            self._losses += await drop_incomplete(connection, bucket)
         return Path(store.path)
 
     def warnings(self) -> list[str]:

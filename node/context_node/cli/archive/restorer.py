@@ -9,6 +9,7 @@ not stop the others.
 """
 
 import asyncio
+import os
 from collections.abc import Iterable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
@@ -30,7 +31,9 @@ from context_node.contexts.shard.context import (
     read_open_message,
     read_record,
 )
+from context_node.contexts.shard.file_state import split_chunks
 from context_node.contexts.window.extents import held_ranges
+from context_node.contexts.window.items import info_decoder
 from context_node.server.exits import CannotStart, WorkFailed
 
 PART_BYTES = 512 * 1024
@@ -277,6 +280,7 @@ class Restorer:
             self.report.present += 1
             return
         self._count(first - 1, 0, 0)
+        sent_files: set[bytes] = set()
         page = await self._page(context, first)
         while True:
             following = first + len(page)
@@ -284,8 +288,10 @@ class Restorer:
             reading = None if is_last else asyncio.create_task(self._page(context, following))
             try:
                 messages = tuple([_restored(message, held) for message in page])
+                upload = await self._send_files(row, messages, sent_files)
                 await self._send(
-                    row.id, Restore(self._source(row), first, messages, end if is_last else None)
+                    row.id,
+                    Restore(self._source(row), first, messages, end if is_last else None, upload),
                 )
                 self._count(len(page), len(page), sum(len(message.raw) for message in page))
                 if reading is None:
@@ -368,6 +374,36 @@ class Restorer:
                 " incomplete and stays restoring."
             )
         return whole
+
+    async def _send_files(
+        self, row: ArchivedContextRow, messages: Sequence[RestoredMessage], sent: set[bytes]
+    ) -> bytes:
+        """Upload those files of the messages that are not `sent`, and add them there. Returns the
+        name of the upload; empty without one. Raises `ContextFailed`."""
+        try:
+            digests = {
+                file.digest for one in messages for file in info_decoder.decode(one.info).files
+            }
+        except MALFORMED as error:
+            raise ContextFailed(
+                "A message cannot be read; it may be of a newer version."
+            ) from error
+        upload = os.urandom(12) if digests - sent else b""
+        for digest in digests - sent:
+            content = await self._archive.file(row.id, row.incarnation, digest)
+            if content is None:
+                raise ContextFailed(
+                    f"The file {digest.hex()} is missing or damaged in the archive, so the context"
+                    " is incomplete. Restore its rows from a backup, and run this again with"
+                    " --resume."
+                )
+            for start in range(0, len(content), PART_BYTES):
+                found = split_chunks(digest, start, content[start : start + PART_BYTES])
+                chunks = tuple((digest, len(content), number, data) for _, number, data in found)
+                await self._send(row.id, Restore("", 1, upload=upload, chunks=chunks))
+            self._count(0, 0, len(content))
+        sent |= digests
+        return upload
 
     async def _send(self, context_id: str, part: Restore) -> None:
         headers = {"Content-Type": MSGPACK}

@@ -8,18 +8,22 @@ concurrent changes can cause are checked again before they are reported.
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NamedTuple
 
 from context_node.archive.errors import ArchiveError
 from context_node.archive.reader import ArchivedContextRow, ArchiveReader, Stray
+from context_node.archive.rows import verified
 from context_node.cli.archive.comparison import Ranges, archived_bodies, compare_messages
 from context_node.cli.remote.client import Client, ResponseError, RetriesExhausted, context_path
 from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.apply.restore_checks import MALFORMED
 from context_node.contexts.shard.context import read_meta, read_open_message
+from context_node.contexts.window.items import info_decoder
 
+PAGE_BYTES = 1 << 20
 FINDINGS_MAX = 1_000
 AGAIN_S = 3.0
 """Time before rows that seem left over are checked again, because purges reach the archive with a
@@ -182,6 +186,32 @@ class Verifier:
             self._found(
                 "differs", context_id, f"{result.differing.count:,} messages: {result.differing}"
             )
+        if row is not None:
+            await self._files(row, upto)
+
+    async def _files(self, row: ArchivedContextRow, upto: int) -> None:
+        """Check the files of the archived messages up to `upto` against their hashes."""
+        with suppress(*MALFORMED):
+            record = row.node_data and verified(row.node_data, row.id, row.incarnation)
+            if record and not read_meta(record).file_changes:
+                return
+        digests: set[bytes] = set()
+        read, first = partial(self._archive.messages, row.id, row.incarnation), 1
+        while first <= upto and (page := await read(first, upto, bytes_max=PAGE_BYTES)):
+            for message in page:
+                with suppress(*MALFORMED):  # it is reported already
+                    digests.update(file.digest for file in info_decoder.decode(message.info).files)
+            first = page[-1].seq + 1
+        for digest in digests:
+            if (content := await self._archive.file(row.id, row.incarnation, digest)) is not None:
+                self.report.size_bytes += len(content)
+                continue
+            path = f"{context_path(row.id)}/files/{digest.hex()}"
+            with suppress(ResponseError):  # It was erased in the meantime.
+                with suppress(RetriesExhausted):
+                    async with self._client.stream(path):
+                        pass
+                self._found("missing", row.id, f"the file {digest.hex()}, or it is damaged")
 
     async def _is_current(self, row: ArchivedContextRow | None) -> bool:
         """Whether the context has not changed since its row was listed."""

@@ -14,8 +14,9 @@ import msgspec
 
 from context_node.archive.reader import ArchiveReader
 from context_node.backup import pages
-from context_node.backup.destination import open_destination
+from context_node.backup.destination import Destination, open_destination
 from context_node.backup.errors import BackupFailed, BackupRefused
+from context_node.backup.offline.files import read_file_page
 from context_node.backup.offline.repair import ReadArchive
 from context_node.backup.offline.survivors import Survivors, open_survivors
 from context_node.backup.sources import Origin
@@ -32,13 +33,16 @@ ARCHIVE_PAGE_BYTES = 8 << 20
 
 
 class FileSource:
-    """Recovered state databases, by group."""
+    """Recovered state databases, by group. `bucket` is the object storage of files."""
 
-    def __init__(self, paths: dict[int, Path]) -> None:
+    def __init__(self, paths: dict[int, Path], bucket: Destination | None = None) -> None:
+        self._bucket = bucket
         self._paths = paths
 
     async def ask(self, shard: int, query: pages.Query, index_min: int | None) -> bytes:
         with closing(connect(str(self._paths[shard]), REAL_DISK)) as connection:
+            if isinstance(query, pages.FileQuery):
+                return await read_file_page(connection, self._bucket, query)
             return pages.read_page(connection, query)
 
 
@@ -85,11 +89,13 @@ async def run_offline(
 
 async def _recover(survivors: Survivors, read: ReadArchive | None, quiet: bool) -> FileSource:
     paths = {}
+    url = os.environ.get("CONTEXTSTORE_FILES_URL")
+    bucket = open_destination(url, os.environ) if url else None
     with ProgressBar("recover", len(survivors.groups), unit=" shards", quiet=quiet) as progress:
         for done, shard in enumerate(survivors.groups, 1):
-            paths[shard] = await survivors.recover(shard, read)
+            paths[shard] = await survivors.recover(shard, read, bucket)
             progress.reached(done, f"{done} shards")
-    return FileSource(paths)
+    return FileSource(paths, bucket)
 
 
 def _reader(archive: ArchiveReader, cluster_id: str) -> ReadArchive:

@@ -6,6 +6,7 @@ the other, in the form in which a state database stores them.
 
 import msgspec
 
+from context_node.contexts.shard.file_state import HeldFile
 from context_node.contexts.shard.patched_metadata import PatchedRow, row_bytes
 
 ROW_BYTES = 50
@@ -28,6 +29,8 @@ class PieceEnd(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """For each source in the record: its position among the ends that the shard got, from 0."""
     shared_seq: int = 0
     """Forks in this shard share its messages up to here."""
+    files: list[tuple[bytes, HeldFile]] = []
+    """With their digests. The pieces up to here have all their chunks."""
 
 
 class Piece(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -43,12 +46,15 @@ class Piece(msgspec.Struct, frozen=True, gc=False, array_like=True):
     end: PieceEnd | None = None
     patched: list[PatchedRow] = []
     """A later row replaces an earlier one with the same seq."""
+    chunks: list[tuple[bytes, int, bytes]] = []
+    """(digest, number, data) of files."""
 
     def size_bytes(self) -> int:
         """About the size of its encoding."""
         size = ROW_BYTES * (1 + len(self.ids) + len(self.keys)) + sum(map(len, self.messages))
         size += sum([len(record) for _, record in self.rewrites])
         size += sum([row_bytes(row.members) for row in self.patched])
+        size += sum([len(data) for _, _, data in self.chunks])
         return size if self.end is None else size + len(self.end.record) + len(self.end.preamble)
 
 

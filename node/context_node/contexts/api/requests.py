@@ -313,3 +313,8 @@ class Restore(msgspec.Struct, frozen=True, array_like=True):
     first_seq: int
     messages: tuple[RestoredMessage, ...] = ()
     end: RestoreEnd | None = None
+    upload: bytes = b""
+    """The name of the upload that has the files of `messages`, if they have any."""
+    chunks: tuple[tuple[bytes, int, int, bytes], ...] = ()
+    """(digest, size of the file in bytes, number, data) to add to it. Such a part has nothing
+    else, and its result says nothing."""

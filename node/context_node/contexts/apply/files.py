@@ -77,12 +77,11 @@ def share_files(state: ShardState, source: Context, fork: Context) -> None:
 
 
 def _store_chunk(state: ShardState, command: StoreChunk) -> None:
-    upload = state.uploads.get(command.upload) or Upload(command.context_id, 0)
+    upload = state.uploads.get(command.upload) or Upload(command.context_id)
     arrived = upload.chunks.get(command.digest, 0)
     if command.number > arrived:
         raise Unavailable(INTERRUPTED, retry_after_s=1)
     state.uploads[command.upload] = upload
-    upload.at_ms = state.clock_ms
     if command.number < arrived:
         return
     upload.chunks[command.digest] = arrived + 1
@@ -107,6 +106,7 @@ def _hold(
 ) -> None:
     """Set the messages that have a file. Without any, the context lets it go."""
     changes, key = state.changes.files, (context.ordinal, digest)
+    context.meta.file_changes += bool(seqs) != (digest in context.files)
     if seqs:
         context.meta.file_bytes += 0 if digest in context.files else held.size_bytes
         context.files[digest] = changes.held[key] = HeldFile(held.size_bytes, held.media_type, seqs)

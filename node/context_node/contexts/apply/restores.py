@@ -17,6 +17,7 @@ from context_node.contexts.api.errors import Unavailable, Unprocessable, Version
 from context_node.contexts.api.requests import RestoredMessage, RestoreEnd
 from context_node.contexts.api.results import CommandResult, RestoredUpTo
 from context_node.contexts.apply import rewrites
+from context_node.contexts.apply.files import add_files, check_files
 from context_node.contexts.apply.patched_metadata import put_rows
 from context_node.contexts.apply.restore_checks import (
     MALFORMED,
@@ -38,7 +39,14 @@ from context_node.contexts.shard.context import (
 from context_node.contexts.shard.past_windows import restored_record, rewrite_record
 from context_node.contexts.shard.shard_state import Event, ShardState
 from context_node.contexts.window.extents import Extent, Summary, Unchanged
-from context_node.contexts.window.items import Info, Item, info_decoder, info_encoder, live_item
+from context_node.contexts.window.items import (
+    FileRef,
+    Info,
+    Item,
+    info_decoder,
+    info_encoder,
+    live_item,
+)
 from context_node.contexts.window.parts import encode_json
 from context_node.contexts.window.window import Window
 
@@ -51,6 +59,7 @@ _TEMPORARY_CONFIG = Config(
 )
 """The configuration of a context until the last part brings the archived one."""
 
+_INVALID = "An archived message is invalid; it is damaged or from another version."
 
 _packed = msgspec.msgpack.Encoder().encode
 
@@ -65,6 +74,8 @@ def restore(
     last_seq = check_goes_on(context, command.source, command.first_seq)
     fresh = command.messages[max(0, last_seq + 1 - command.first_seq) :]
     held = _held_items(fresh, last_seq)
+    files = _files(fresh, last_seq)
+    check_files(state, command.context_id, [file for _, each in files for file in each])
     end, stored = command.end, None
     items: list[Item] = []
     if end is not None:
@@ -75,6 +86,8 @@ def restore(
     if context is None:
         context = _create(state, index, command)
     _add(state, context, fresh, held)
+    for seq, each in files:
+        add_files(state, context, seq, each)
     if end is None or stored is None:
         return RestoredUpTo(context.meta.last_seq, False), None
     _finish(state, context, command, stored, end, items)
@@ -144,9 +157,18 @@ def _held_items(messages: Sequence[RestoredMessage], last_seq: int) -> list[Item
             if message.is_held
         ]
     except MALFORMED as error:
-        raise Unprocessable(
-            "An archived message is invalid; it is damaged or from another version."
-        ) from error
+        raise Unprocessable(_INVALID) from error
+
+
+def _files(
+    messages: Sequence[RestoredMessage], last_seq: int
+) -> list[tuple[int, tuple[FileRef, ...]]]:
+    """(seq, files) of those `messages`, which follow `last_seq`, that have some."""
+    try:
+        infos = [info_decoder.decode(message.info) for message in messages]
+    except MALFORMED as error:
+        raise Unprocessable(_INVALID) from error
+    return [(seq, info.files) for seq, info in enumerate(infos, last_seq + 1) if info.files]
 
 
 def _window_items(
@@ -250,6 +272,8 @@ def _finish(
         archived_revision=own.archived_revision,
         archive_epoch=own.archive_epoch,
         trimmed_seq=own.trimmed_seq,
+        file_bytes=own.file_bytes,
+        file_changes=own.file_changes,
         sources=(),  # the archive has all messages of a fork
         kept_seq=0,
         policy_generation=generation,

@@ -83,6 +83,14 @@ class Changes:
         """Store rows of a backup."""
         self.restored.append(restored)
         self.pending_bytes += restored.piece.size_bytes()
+        files, piece = self.files, restored.piece
+        for digest, number, data in piece.chunks:
+            files.chunks.setdefault((digest, number), data)  # as in the database, the first stays
+            if not number:
+                files.objects.append((digest, None))
+                files.released.add(digest)  # in case its context is never completed
+        for digest, held in () if piece.end is None else piece.end.files:
+            files.held[restored.ordinal, digest] = held
 
     def add_chunk(self, digest: bytes, number: int, data: bytes) -> None:
         """Store a chunk of a content, unless the database has it."""

@@ -139,6 +139,8 @@ class ContextMeta(msgspec.Struct, array_like=True):
     """The message that gave the preview; 0 if none has. See `previews`."""
     lineage: Lineage | None = None
     """If it is a fork: where it comes from."""
+    file_changes: int = 0
+    """How often it has got or lost a file."""
 
     @property
     def head_seq(self) -> int:

@@ -28,8 +28,6 @@ class Upload(msgspec.Struct, array_like=True):
     """The contents that one request sends ahead of its messages."""
 
     context_id: str
-    at_ms: int
-    """The command time of its newest chunk."""
     chunks: dict[bytes, int] = {}
     """By digest, the number of chunks that have arrived."""
 
@@ -87,3 +85,11 @@ class FileChanges:
 def chunk_count(size_bytes: int) -> int:
     """The number of chunks of a content."""
     return -(-size_bytes // CHUNK_BYTES)
+
+
+def split_chunks(digest: bytes, start: int, data: bytes) -> list[tuple[bytes, int, bytes]]:
+    """(digest, number, data) for bytes of a content from `start` on, where a chunk begins."""
+    return [
+        (digest, (start + at) // CHUNK_BYTES, data[at : at + CHUNK_BYTES])
+        for at in range(0, len(data), CHUNK_BYTES)
+    ]

@@ -118,6 +118,6 @@ async def _send(
             raise
         if isinstance(error, ApiError):
             fields = {"context_id": context_id, "reason": error.message}
-            logger.warning("a download ended early", extra={"event": "download_failed", **fields})
+            logger.warning("a download ended early", extra={"event": "file_read_failed", **fields})
         if request.transport is not None:
             request.transport.abort()

@@ -1,0 +1,25 @@
+"""The tests of this folder may be coroutines, and get a running node with one shard."""
+
+from pathlib import Path
+
+import pytest
+
+from context_node.service import backups, files
+from support.nodes.node_tests import call_with_node
+from support.nodes.running_nodes import BY_HAND, NodeLife, life
+
+
+@pytest.fixture(autouse=True)
+def unpaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backups, "PAUSE_FACTOR", 0.0)
+    monkeypatch.setattr(files, "UPLOAD_BYTES_PER_S", 1 << 40)
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> NodeLife:
+    return life(tmp_path / "node", shards=1, maintenance=BY_HAND)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    return call_with_node(pyfuncitem)

@@ -1,0 +1,61 @@
+"""GET /contexts/{id}/files/{sha256}: ranges, caching, and no active content."""
+
+import pytest
+
+from context_node.http.handlers.files import byte_range
+from contextstore import AsyncStore, NotFound
+from support.nodes.http_api import http_api
+from support.nodes.running_nodes import NodeLife
+from support.nodes.stored_files import attach, content, digest
+
+
+@pytest.mark.parametrize(
+    ("header", "expected"),
+    [
+        ("bytes=2-4", (2, 5)),
+        ("bytes=2-", (2, 10)),
+        ("bytes=-3", (7, 10)),
+        ("bytes=-30", (0, 10)),
+        ("bytes=5-99", (5, 10)),
+        ("bytes=10-", (10, 10)),
+        *((ignored, None) for ignored in ("", "bytes=-", "bytes=4-2", "bytes=0-1,3-4", "a=1-2")),
+    ],
+)
+def test_a_range_is_read_as_rfc_9110_says(header: str, expected: tuple[int, int] | None) -> None:
+    assert byte_range(header, 10) == expected
+
+
+async def test_a_file_is_served_whole_in_ranges_and_not_again(node: NodeLife) -> None:
+    photo = content(8)
+    await attach(node, "a", photo)
+    path = f"/v1/contexts/a/files/{digest(photo).hex()}"
+    async with http_api(node.service) as api:
+        whole, head = await api.get(path), await api.call("HEAD", path)
+        part = await api.get(path, {"Range": "bytes=100000-300000"})
+        beyond = await api.get(path, {"Range": f"bytes={len(photo)}-"})
+        known = await api.get(path, {"If-None-Match": whole.headers["ETag"]})
+        foreign = await api.get(path.replace("/a/", "/b/"))
+        async with AsyncStore(api.server.url) as store:
+            file = await store.context("a").file(path)
+            with pytest.raises(NotFound):
+                await store.context("a").file("0" * 64)
+
+    assert (whole.body, file.content, file.media_type) == (photo, photo, "image/png")
+    assert (head.body, head.headers["Content-Length"]) == (b"", str(len(photo)))
+    assert (part.status, part.body) == (206, photo[100_000:300_001])
+    assert part.headers["Content-Range"] == f"bytes 100000-300000/{len(photo)}"
+    assert (beyond.error, known.status) == ("range_not_satisfiable", 304)
+    assert foreign.error == "file_not_found"
+
+
+async def test_a_file_is_never_served_as_active_content(node: NodeLife) -> None:
+    async with http_api(node.service) as api:
+        for media_type in ("text/html", "image/svg+xml", "text/javascript", "image/png\r\nA: b"):
+            page = f"<script>alert('{media_type}')</script>".encode()
+            await attach(node, "a", page, media_type=media_type)
+            headers = (await api.get(f"/v1/contexts/a/files/{digest(page).hex()}")).headers
+
+            assert headers["Content-Type"] == "application/octet-stream"
+            assert headers["Content-Disposition"] == "attachment"
+            assert headers["X-Content-Type-Options"] == "nosniff"
+            assert headers["Content-Security-Policy"].startswith("sandbox;")

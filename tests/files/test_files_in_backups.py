@@ -1,0 +1,96 @@
+"""Backups have the files of their contexts, and restores bring them back."""
+
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from context_node.backup.creation import Creation
+from context_node.backup.destination import Destination
+from context_node.backup.manifest import Manifest
+from context_node.backup.offline.survivors import open_survivors
+from context_node.backup.reader import read_parts
+from context_node.backup.resharding import plan_restore, restore_id
+from context_node.backup.sources import Origin
+from context_node.cli.backup.offline import FileSource
+from context_node.contexts.api.errors import Unprocessable
+from context_node.contexts.api.requests import Fork
+from support.nodes.backed_up_nodes import back_up, in_memory
+from support.nodes.restored_nodes import restore
+from support.nodes.running_nodes import NodeLife, append, life
+from support.nodes.stored_files import attach, content, digest, readable, stored_bytes
+
+
+async def digests_in(destination: Destination, manifest: Manifest) -> set[bytes]:
+    parts = read_parts(destination, manifest.shards[0])
+    return {chunk[0] async for part in parts for chunk in part.chunks}
+
+
+async def test_backups_add_only_new_files_and_restore_into_other_shards(
+    node: NodeLife, tmp_path: Path
+) -> None:
+    destination = in_memory()
+    first, second, purged, draft, final = contents = [content() for _ in range(5)]
+    await attach(node, "a", first)
+    await attach(node, "gone", purged)
+    await attach(node, "open", draft, id="m", open=True)
+    await back_up(node, destination)
+    await append(node.service, "a")
+    await attach(node, "a", second)
+    await attach(node, "open", final, id="m", open=True)
+    await node.service.purge_context("gone")
+    asked: list[object] = []
+
+    async def note(query: object) -> None:
+        asked.append(getattr(query, "digest", None))
+
+    await back_up(node, destination, note)
+    assert set(asked) == {None, digest(second), digest(final)}
+    await node.service.fork_context("a", Fork(1), "fork")
+    manifest = await back_up(node, destination)
+    assert await digests_in(destination, manifest) == set(map(digest, (first, second, final)))
+
+    other = await life(tmp_path / "other", shards=3).start()
+    await restore(other.service, destination, manifest, part_bytes=100_000)
+    await stored_bytes(other)
+    for name, files in {"a": [first, second], "fork": [first], "open": [final]}.items():
+        assert await readable(other.service, name, *contents) == files
+        await other.service.purge_context(name)
+    assert await stored_bytes(other) == 0
+    await other.stop()
+
+
+async def test_a_restore_refuses_a_file_that_does_not_match_its_hash(
+    node: NodeLife, tmp_path: Path
+) -> None:
+    destination, photo = in_memory(), content(0.5)
+    await attach(node, "a", photo)
+    manifest = await back_up(node, destination)
+    other = await life(tmp_path / "other", shards=1).start()
+    await other.service.begin_restore(restore_id(manifest), [])
+    (_, part), _ = [one async for one in (await plan_restore(destination, manifest, 1)).parts()]
+    forged = [(digest(photo), 0, bytes(len(photo)))]
+    pieces = [replace(one, chunks=forged) if one.chunks else one for one in part.pieces]
+
+    with pytest.raises(Unprocessable, match="invalid rows of a"):
+        await other.service.restore_part(0, replace(part, pieces=pieces))
+    await other.stop()
+
+
+async def test_a_backup_from_a_data_directory_has_stored_and_logged_files(
+    node: NodeLife, tmp_path: Path
+) -> None:
+    stored, logged, destination = content(), content(), in_memory()
+    await attach(node, "a", stored)
+    await stored_bytes(node)
+    await attach(node, "a", logged, stored)
+    await node.kill()
+
+    (scratch := tmp_path / "scratch").mkdir()
+    with open_survivors([Path(node.options.data_dir)], scratch) as survivors:
+        source = FileSource({shard: await survivors.recover(shard) for shard in survivors.groups})
+        manifest = await Creation(destination, source, Origin("c", 1, 1)).run()
+    await node.restart(hard=True, data_dir=str(tmp_path / "other"))
+    await restore(node.service, destination, manifest)
+
+    assert await readable(node.service, "a", stored, logged) == [stored, logged]

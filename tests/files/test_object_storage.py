@@ -1,0 +1,79 @@
+"""With `files_url`, contents move to a real MinIO, and leave it with their last message."""
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from context_node.backup.destination import Destination, open_destination
+from context_node.contexts.api.errors import Unavailable
+from context_node.service import file_bucket
+from context_node.service.file_bucket import object_name
+from support.machine.minio import BUCKET, Minio, running_minio
+from support.nodes.backed_up_nodes import back_up, in_memory
+from support.nodes.restored_nodes import restore
+from support.nodes.running_nodes import NodeLife, life
+from support.nodes.stored_files import attach, content, digest, readable, stored_bytes
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def minio(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Minio]:
+    with running_minio(tmp_path / "minio") as server:
+        for name, value in server.environment.items():
+            monkeypatch.setenv(name, value)
+        yield server
+
+
+async def settled(node: NodeLife, bucket: Destination) -> list[str]:
+    """The names of all objects, once the node has moved and deleted what it can."""
+    assert node.node.file_mover is not None
+    await stored_bytes(node)
+    assert await node.node.file_mover.round()
+    return [file.path async for file in bucket.files("")]
+
+
+async def test_the_life_of_files_in_a_bucket(
+    node: NodeLife, minio: Minio, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bucket = open_destination(f"s3://{BUCKET}/files", os.environ)
+    early, photo = content(), content(9)
+    await attach(node, "a", early)
+    folder = f"{node.node.store.cluster_id}/0"
+    await bucket.put(object_name(folder, digest(photo), 1, b"orphan"), photo)
+    others = [object_name(folder, digest(photo), 99, b"newer leader"), f"{folder}/readme"]
+    for name in others:
+        await bucket.put(name, b"x")
+    await node.restart(bucket=bucket)
+    for name in ("a", "b"):
+        await attach(node, name, photo)
+        assert len(await settled(node, bucket)) == 4
+
+    assert await stored_bytes(node) == 0
+    await node.restart(hard=True)
+    assert await readable(node.service, "a", early, photo) == [early, photo]
+    assert await node.service.read_file("b", digest(photo), 5, 9) == photo[5:9]
+
+    destination, other = in_memory(), await life(tmp_path / "other", shards=2).start()
+    await restore(other.service, destination, await back_up(node, destination))
+    assert await readable(other.service, "a", early, photo) == [early, photo]
+    await other.stop()
+
+    await node.service.purge_context("a")
+    assert len(await settled(node, bucket)) == 3
+    assert await readable(node.service, "b", photo) == [photo]
+
+    minio.kill()
+    monkeypatch.setattr(file_bucket, "READ_TIMEOUT_S", 0.1)
+    await attach(node, "b", early)
+    assert await readable(node.service, "b", early) == [early]
+    with pytest.raises(Unavailable, match="object storage"):
+        await node.service.read_file("b", digest(photo))
+    await node.service.purge_context("b")
+    await stored_bytes(node)
+    await node.kill()  # It forgets what it had to delete.
+    minio.start()
+    await node.start()
+    assert sorted(await settled(node, bucket)) == sorted(others)
