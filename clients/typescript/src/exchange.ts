@@ -155,7 +155,12 @@ export class Exchange {
     }
   }
 
-  private async fetch(url: string, init: RequestInit, timeoutMs: number, isBinary = false): Promise<Fetched> {
+  private async fetch(
+    url: string,
+    init: RequestInit,
+    timeoutMs: number,
+    isBinary = false,
+  ): Promise<Fetched> {
     const stop = new AbortController();
     const start = () => setTimeout(() => stop.abort(new Error("timeout")), timeoutMs);
     let timer = start();
