@@ -95,3 +95,6 @@ faults-archive-chaos: setup ## Kill the node that archives most 50 times under l
 
 faults-monitoring: setup ## Show the dashboard's first screen and the alerts in a real Prometheus: healthy, one node dead, all dead (8 min; ARGS=--quick)
 	$(BIN)/python bench/faults/monitoring.py $(ARGS)
+
+faults-chats: setup ## Compare generated chats with a model: branches, files and erasures, under kills and after both restores (ARGS="--kills 5 --seed 2")
+	$(WITH) postgres $(BIN)/python bench/faults/chats.py $(ARGS)

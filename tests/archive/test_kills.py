@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from support.fault_runs.archive_run import ArchiveRun
+from support.fault_runs.chat_run import ChatRun
 from support.fault_runs.machines import log_tails
 
 
@@ -24,3 +25,18 @@ def test_leaders_killed_while_archiving_lose_and_duplicate_nothing(
     assert report.kills == 3
     assert report.rows == report.acknowledged > 600
     assert report.checks > 20
+
+
+@pytest.mark.slow
+@pytest.mark.crash
+def test_generated_chats_equal_their_model_under_kills_and_after_both_restores(
+    dsn: str, tmp_path: Path
+) -> None:
+    """A short run of `make faults NAME=chats`."""
+    try:
+        report = asyncio.run(ChatRun(tmp_path, dsn, seed=1).inject_faults(kills=2, steps=15))
+    except Exception as error:
+        error.add_note(log_tails(tmp_path))
+        raise
+    assert len(report.compared) == 3 and all(report.compared.values())
+    assert {"edit", "regenerate", "switch", "file", "erase", "fork"} <= report.done.keys()
