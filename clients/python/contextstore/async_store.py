@@ -433,6 +433,7 @@ class AsyncContext:
         head: MessageName | None = None,
         before: MessageName | None = None,
         through: MessageName | None = None,
+        if_version: int | None = None,
         if_seq: int | None = None,
     ) -> ContextInfo:
         """Make another branch the active one (`PUT /contexts/{id}/branch`). The window, pages,
@@ -444,14 +445,17 @@ class AsyncContext:
             head: The branch ends at this message.
             before: It ends at the parent of this message.
             through: It ends at the newest message under this one, such as one of `Page.siblings`.
+            if_version: The version that the window must have.
             if_seq: The last seq that the context must have.
 
         Raises:
             NotFound: There is no such context or message.
-            Conflict: The context does not have `if_seq`.
+            Conflict: A condition fails.
         """
         return await self._store._run(
-            self._calls.switch_branch(head=head, before=before, through=through, if_seq=if_seq)
+            self._calls.switch_branch(
+                head=head, before=before, through=through, if_version=if_version, if_seq=if_seq
+            )
         )
 
     async def report_usage(self, usage: Any, window: Window | None = None) -> None:

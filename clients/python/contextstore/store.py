@@ -431,6 +431,7 @@ class Context:
         head: MessageName | None = None,
         before: MessageName | None = None,
         through: MessageName | None = None,
+        if_version: int | None = None,
         if_seq: int | None = None,
     ) -> ContextInfo:
         """Make another branch the active one (`PUT /contexts/{id}/branch`). The window, pages,
@@ -442,14 +443,17 @@ class Context:
             head: The branch ends at this message.
             before: It ends at the parent of this message.
             through: It ends at the newest message under this one, such as one of `Page.siblings`.
+            if_version: The version that the window must have.
             if_seq: The last seq that the context must have.
 
         Raises:
             NotFound: There is no such context or message.
-            Conflict: The context does not have `if_seq`.
+            Conflict: A condition fails.
         """
         return self._store._run(
-            self._calls.switch_branch(head=head, before=before, through=through, if_seq=if_seq)
+            self._calls.switch_branch(
+                head=head, before=before, through=through, if_version=if_version, if_seq=if_seq
+            )
         )
 
     def report_usage(self, usage: Any, window: Window | None = None) -> None:

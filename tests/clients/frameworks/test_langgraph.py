@@ -151,12 +151,8 @@ async def test_runs_of_a_thread_at_once_get_their_own_messages(store: Store, cha
     for run in runs:
         model.invoke(run["messages"])
     assert ours == model.inputs
-    stored = str([[*store.context(id).history()] for id in thread_contexts(store, chat_id)])
+    stored = str([*store.context(chat_id).history(all_branches=True)])
     assert all(f"Question {n}." in stored for n in range(4))
-
-
-def thread_contexts(store: Store, thread_id: str) -> list[str]:
-    return [thread_id, *(info.id for info in store.list(metadata={"branch_of": thread_id}))]
 
 
 def trimmed(window: ContextStoreWindow, thread_id: str, messages: list[Any]) -> list[BaseMessage]:
@@ -176,22 +172,25 @@ def test_evicted_messages_return_when_the_graph_goes_back(store: Store, chat_id:
     edited = [*messages[:4], HumanMessage("Or rather this.", id=messages[4].id)]
     assert trimmed(window, chat_id, edited) == edited
     assert trimmed(window, chat_id, [*edited, *messages[5:7]]) == [*edited, *messages[5:7]]
-    lengths = [store.context(id).info().last_seq for id in thread_contexts(store, chat_id)]
-    assert lengths == [1199, 7]
+    page = store.context(chat_id).page()
+    assert (page.seqs, page.siblings) == ([1, 2, 3, 4, 1200, 1201, 1202], {1200: [5, 1200]})
+
+    assert trimmed(window, chat_id, messages[:-1]) == kept
+    assert store.context(chat_id).info().last_seq == 1202, "the first branch is not stored again"
 
 
-def test_forks_have_the_policy_of_the_thread_and_are_erased_with_it(
+def test_all_branches_have_the_policy_of_the_thread_and_are_erased_with_it(
     store: Store, chat_id: str
 ) -> None:
     store.context(chat_id).update(policy={"strategy": "last_n", "config": {"limit": 4}})
     window, messages = ContextStoreWindow(store), turns(40)
     for start in range(0, 70, 2):
-        assert len(trimmed(window, chat_id, messages[start:-1])) <= 5
-    assert len(store.context(chat_id).info().metadata["langgraph_branches"]) == 32
+        kept = trimmed(window, chat_id, messages[start:-1])
+        assert len(kept) <= 5 and kept == messages[-1 - len(kept) : -1]
+    assert [info.id for info in store.list(chat_id)] == [chat_id]
 
-    ids = thread_contexts(store, chat_id)
     window.delete_thread(chat_id)
-    assert [store.context(id).page().last_seq for id in ids] == [0] * 35
+    assert store.context(chat_id).page().last_seq == 0
 
 
 def test_a_call_without_a_result_gets_a_marker(store: Store, chat_id: str) -> None:

@@ -142,7 +142,8 @@ async def test_popping_takes_only_the_newest_item_from_the_agent(
     for session in (ours, theirs):
         await session.add_items(ITEMS[-1:])
     assert await ours.get_items() == await theirs.get_items() == ITEMS[-1:]
-    assert len([item async for item in async_store.context(chat_id).history()]) == len(items) + 1
+    history = async_store.context(chat_id).history(all_branches=True)
+    assert len([item async for item in history]) == len(items) + 1
 
 
 async def test_two_writers_pop_each_item_once(async_store: AsyncStore, chat_id: str) -> None:

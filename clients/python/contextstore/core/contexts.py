@@ -398,10 +398,10 @@ class ContextCalls:
     def get(self, path: str, query: Mapping[str, Any]) -> Steps[Response]:
         return self._send("GET", path, query=query)
 
-    def claim(self, key: str, owner: str, metadata: Mapping[str, Any] | None = None) -> Steps[bool]:
-        """Use an idempotency key for `owner`, and merge the metadata. Returns False if another one
-        has the key. The owner is a field of the metadata that never existed, and is removed."""
-        return (yield from _is_free(self._merge({owner: None, **(metadata or {})}, key)))
+    def claim(self, key: str, owner: str) -> Steps[bool]:
+        """Use an idempotency key for `owner`. Returns False if another one has the key. The owner
+        is a field of the metadata that never existed, and is removed."""
+        return (yield from _is_free(self._merge({owner: None}, key)))
 
     def is_claimed(self, key: str) -> Steps[bool]:
         """Whether an idempotency key was used. Appends nothing, as the context has messages."""

@@ -13,6 +13,7 @@ from langchain_core.messages import (  # type: ignore[import-not-found]
 
 from contextstore.core.contexts import new_key
 from contextstore.core.errors import Conflict, NotFound
+from contextstore.core.responses import Window
 from contextstore.store import Store
 
 AGAIN = "~again~"
@@ -39,12 +40,9 @@ class ContextStoreChatHistory(BaseChatMessageHistory):
     @property
     def messages(self) -> list[BaseMessage]:
         try:
-            messages = list(messages_from_dict(self._chat.window("langchain").messages))
+            return window_messages(self._chat.window("langchain"))
         except NotFound:
             return []
-        for message in messages:
-            message.id = message.id and message.id.partition(AGAIN)[0]
-        return messages
 
     def add_messages(self, messages: Sequence[BaseMessage]) -> None:
         """Append messages, all or none. One with a known id is appended again."""
@@ -68,6 +66,14 @@ class ContextStoreChatHistory(BaseChatMessageHistory):
             if error.code != "idempotency_conflict":
                 raise
             return False
+
+
+def window_messages(window: Window) -> list[BaseMessage]:
+    """The messages of a window in the format `langchain`, with the ids that the app gave them."""
+    messages = list(messages_from_dict(window.messages))
+    for message in messages:
+        message.id = message.id and message.id.partition(AGAIN)[0]
+    return messages
 
 
 def _with_new_id(message: BaseMessage) -> BaseMessage:

@@ -4,15 +4,14 @@ agent = create_agent(model, middleware=[ContextStoreWindow(Store(), budget=100_0
 agent.invoke({"messages": [question]}, {"configurable": {"thread_id": "chat-42"}})
 
 The graph's state decides what the conversation is, and it may change anywhere, while a history only
-grows. Invariant: a window is read only from a context whose history equals the given messages. Each
-stored message has a digest of the conversation up to it, so the newest one proves that.
+grows. Invariant: a window is read only from a branch that equals the given messages. Each stored
+message has a digest of the conversation up to it, so the head of a branch proves that.
 """
 
 import asyncio
 import json
-import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from typing import Any
 
@@ -27,23 +26,18 @@ from langchain_core.messages import (  # type: ignore[import-not-found]
     BaseMessage,
     ToolMessage,
     convert_to_messages,
-    messages_from_dict,
 )
 from langgraph.config import get_config
 
-from contextstore.core.errors import Conflict, Deleted, InvalidRequest
+from contextstore.core.contexts import new_key
+from contextstore.core.errors import Conflict
 from contextstore.core.messages import JsonObject, encode, json_value
 from contextstore.core.responses import Window
+from contextstore.frameworks.langchain import AGAIN, window_messages
 from contextstore.store import PAGE, Context, Store
 
 DIGEST = "langgraph_digest"
 """The field of a message's metadata with the digest of the conversation up to it."""
-BRANCH_OF = "branch_of"
-"""The field of a fork's metadata with the id of its thread."""
-BRANCHES = "langgraph_branches"
-"""The field of the metadata of a thread's context that names its newest forks: the time and the id,
-by the digest of their first message. A missing entry only costs another fork."""
-BRANCHES_MAX = 32
 BATCH_BYTES = 4 << 20
 """Size after which a batch ends. With one more message it is within the server's default limit."""
 TRIES_MAX = 10
@@ -55,7 +49,7 @@ class ContextStoreWindow(AgentMiddleware):
     graph's state.
 
     The messages are kept in the context with the thread's id. A conversation that does not continue
-    it, as after an edit or in a sub-agent, is kept in a fork with the metadata `branch_of`.
+    it, as after an edit or in a sub-agent, is another branch of that context.
 
     Args:
         store: The client.
@@ -81,18 +75,20 @@ class ContextStoreWindow(AgentMiddleware):
         given = convert_to_messages(messages)
         if not given:
             return []
+        chat = self._chat()
         for _ in range(TRIES_MAX):
-            window = self._save(given).window("langchain", explain=True)
-            if window.body["last_seq"] == len(given):
+            head, version = _save(chat, given)
+            window = chat.window("langchain", explain=True)
+            if _branch(window)[-1:] != [head]:  # Another run of the thread has moved the head.
+                window = chat.window("langchain", explain=True, at_version=version)
+            if _branch(window)[-1:] == [head]:
                 return _messages_in(window, given)
         raise _contended()
 
     def delete_thread(self, thread_id: str) -> None:
-        """Erase the context of a thread and its forks for good. The checkpointer's `delete_thread`
-        erases only the graph's state."""
-        forks = [info.id for info in self._store.list(metadata={BRANCH_OF: str(thread_id)})]
-        for id in (*forks, str(thread_id)):
-            self._store.context(id).delete(purge=True)
+        """Erase the context of a thread for good. The checkpointer's `delete_thread` erases only
+        the graph's state."""
+        self._store.context(str(thread_id)).delete(purge=True)
 
     def wrap_model_call(
         self, request: ModelRequest, handler: Callable[[ModelRequest], ModelResponse]
@@ -106,7 +102,7 @@ class ContextStoreWindow(AgentMiddleware):
 
     def after_agent(self, state: AgentState, runtime: Any) -> None:
         if state["messages"]:
-            self._save(state["messages"])
+            _save(self._chat(), state["messages"])
 
     async def aafter_agent(self, state: AgentState, runtime: Any) -> None:
         await asyncio.to_thread(self.after_agent, state, runtime)
@@ -114,55 +110,33 @@ class ContextStoreWindow(AgentMiddleware):
     def _with_window(self, request: ModelRequest) -> ModelRequest:
         return request.override(messages=self.trim(request.messages))
 
-    def _save(self, messages: Sequence[BaseMessage]) -> Context:
-        """The context whose history is these messages, after the new ones were appended."""
+    def _chat(self) -> Context:
         thread_id = get_config().get("configurable", {}).get("thread_id")
         if thread_id is None:
             raise ValueError(
                 'ContextStoreWindow needs a thread: run with {"configurable": {"thread_id": id}}.'
             )
-        stored = _stored(messages)
-        for _ in range(TRIES_MAX):
-            try:
-                return self._try_to_save(str(thread_id), stored)
-            except Deleted:
-                raise
-            except Conflict:
-                continue  # Another run of the thread was faster.
-        raise _contended()
+        return self._store.context(str(thread_id), budget=self._budget, model=self._model)
 
-    def _try_to_save(self, thread_id: str, stored: Sequence[JsonObject]) -> Context:
-        digests = [each["data"]["metadata"][DIGEST] for each in stored]
-        root = source = self._store.context(thread_id)
-        length = _length_if_prefix(root, digests)
-        if length is not None:
-            return self._extend(thread_id, stored, length)
-        branches = root.info().metadata.get(BRANCHES, {})
-        if digests[0] in branches:
-            source = self._store.context(branches[digests[0]][1])
-            if length := _length_if_prefix(source, digests):
-                return self._extend(source.id, stored, length)
-        length, metadata = _shared_length(source, digests), {BRANCH_OF: thread_id}
+
+def _save(chat: Context, messages: Sequence[BaseMessage]) -> tuple[int, int]:
+    """Make these messages the active branch, and append those that are new. Returns the seq of the
+    last one, and the version of the window after it."""
+    stored = _stored(messages)
+    lengths = {each["data"]["metadata"][DIGEST]: count for count, each in enumerate(stored, 1)}
+    head, length = _longest_prefix(chat, lengths)
+    if length == len(stored):
+        return head, chat.switch_branch(head=head).version
+    for batch in _batches(stored[length:]):
         try:
-            # A fork without messages still has the thread's policy.
-            fork = (source if length else root).fork(length, metadata=metadata)
-        except InvalidRequest as error:
-            if "forks_max" not in error.details:
+            appended = chat.append(batch, format="langchain", parent=head)
+        except Conflict as error:
+            if error.code != "idempotency_conflict":
                 raise
-            length, fork = 0, root.fork(0, metadata=metadata)
-        chat = self._extend(fork.id, stored, length)
-        oldest = sorted(branches, key=branches.get, reverse=True)[BRANCHES_MAX - 1 :]
-        newest = {digests[0]: [int(time.time() * 1000), fork.id]}
-        root.update(metadata={BRANCHES: dict.fromkeys(oldest) | newest})
-        return chat
-
-    def _extend(self, id: str, stored: Sequence[JsonObject], length: int) -> Context:
-        """Append to a context that has the first `length` messages. Raises `Conflict` if not."""
-        chat = self._store.context(id, budget=self._budget, model=self._model)
-        for batch in _batches(stored[length:]):
-            chat.append(batch, format="langchain", if_seq=length)
-            length += len(batch)
-        return chat
+            # LangGraph keeps the id of an edited message, and those of the messages after it.
+            appended = chat.append([*map(_with_new_id, batch)], format="langchain", parent=head)
+        head = appended.seq
+    return head, appended.version
 
 
 def _stored(messages: Sequence[BaseMessage]) -> list[JsonObject]:
@@ -183,26 +157,24 @@ def _stored(messages: Sequence[BaseMessage]) -> list[JsonObject]:
     return stored
 
 
-def _length_if_prefix(context: Context, digests: Sequence[str]) -> int | None:
-    """The length of the history, if the conversation begins with all of it."""
-    page = context.page(limit=1)
-    return page.last_seq if all(_is_shared(each, digests) for each in page.messages) else None
+def _with_new_id(message: JsonObject) -> JsonObject:
+    id = message["data"]["id"]
+    return {**message, "data": {**message["data"], "id": id and f"{id}{AGAIN}{new_key()}"}}
 
 
-def _shared_length(context: Context, digests: Sequence[str]) -> int:
-    """The number of messages with which both the history and the conversation begin."""
-    before: int | None = len(digests) + 1
-    while before is not None:
-        page = context.page(before_seq=before, limit=PAGE)
-        if shared := [each["seq"] for each in page.messages if _is_shared(each, digests)]:
-            return int(shared[-1])
-        before = page.previous
-    return 0
-
-
-def _is_shared(message: JsonObject, digests: Sequence[str]) -> bool:
-    seq = message["seq"]
-    return bool(seq <= len(digests) and message["metadata"].get(DIGEST) == digests[seq - 1])
+def _longest_prefix(chat: Context, lengths: Mapping[str, int]) -> tuple[int, int]:
+    """The seq at which the longest stored beginning of a conversation ends, and its length.
+    `lengths` has those of all beginnings, by their digests. A message is newer than its parent, so
+    the newest match is the longest."""
+    before, limit = None, 1
+    while True:
+        page = chat.page(before_seq=before, limit=limit, all_branches=True)
+        for message in reversed(page.messages):
+            if length := lengths.get(message["metadata"].get(DIGEST)):
+                return message["seq"], length
+        if page.previous is None:
+            return 0, 0
+        before, limit = page.previous, min(16 * limit, PAGE)
 
 
 def _batches(messages: Sequence[JsonObject]) -> Iterator[list[JsonObject]]:
@@ -218,19 +190,26 @@ def _batches(messages: Sequence[JsonObject]) -> Iterator[list[JsonObject]]:
         yield batch
 
 
+def _branch(window: Window) -> list[int]:
+    """The seqs of the branch of a window with an explanation."""
+    return _seqs(each for each in window.explanation if each["state"] != "other_branch")
+
+
+def _seqs(ranges: Iterable[JsonObject]) -> list[int]:
+    return [seq for each in ranges for seq in range(each["from_seq"], each["to_seq"] + 1)]
+
+
 def _messages_in(window: Window, given: Sequence[BaseMessage]) -> list[BaseMessage]:
     """The graph's own objects, if the window only leaves some out. Otherwise the server's, which
     have instructions, summaries, markers for missing results, only the reasoning that is still
     valid, and the shape that the context's model takes."""
     if "instructions_tokens" in window.body or ("model" in window.body and window.omitted):
-        return list(messages_from_dict(window.messages))
-    states = {each["state"] for each in window.explanation}
+        return window_messages(window)
+    states = {each["state"] for each in window.explanation} - {"other_branch"}
     is_whole = states <= {"here", "blank"}
+    here = set(_seqs(each for each in window.explanation if each["state"] == "here"))
     kept = [
-        message
-        for each in window.explanation
-        if is_whole or each["state"] == "here"
-        for message in given[each["from_seq"] - 1 : each["to_seq"]]
+        each for seq, each in zip(_branch(window), given, strict=True) if is_whole or seq in here
     ]
     answers = [message for message in kept if isinstance(message, AIMessage)]
     calls = [
@@ -240,7 +219,7 @@ def _messages_in(window: Window, given: Sequence[BaseMessage]) -> list[BaseMessa
     is_cut = states <= {"here", "blank", "evicted"} and not any(map(_has_reasoning, answers))
     if (is_whole or is_cut) and Counter(calls) == Counter(results):
         return kept
-    return list(messages_from_dict(window.messages))
+    return window_messages(window)
 
 
 def _has_reasoning(message: AIMessage) -> bool:

@@ -5,7 +5,6 @@ response = await agent.run("Where is my order?", memory=memory)
 """
 
 import json
-from itertools import takewhile
 from typing import Any
 
 from llama_index.core.base.llms.types import (  # type: ignore[import-not-found]
@@ -26,15 +25,13 @@ from contextstore.store import Context, Store
 OTHER = "llamaindex"
 """The type of parts that only LlamaIndex knows."""
 TYPES = {"text", "tool_call", "tool_result", "image_url", OTHER}
-FILLER = {"type": OTHER}
-SYSTEM_ROLES = ("system", "developer")
 KEPT = "additional_kwargs"
 _BLOCK: TypeAdapter[Any] = TypeAdapter(ContentBlock)
 
 
 class ContextStoreMemory(BaseMemory):
     """One conversation. An agent gets its window, which fits the budget and keeps each tool call
-    with its result. `set` replaces the window; the history keeps all messages.
+    with its result. `set` begins a new branch; the history keeps all messages.
 
     Args:
         chat_id: The id of the context.
@@ -62,7 +59,7 @@ class ContextStoreMemory(BaseMemory):
                 messages = [from_openai(each) for each in self._chat.window("openai").messages]
         except NotFound:
             return []
-        return [_message_in(each) for each in messages if each["parts"] != [FILLER]]
+        return [_message_in(each) for each in messages]
 
     def get_all(self) -> list[ChatMessage]:
         return self.get()
@@ -77,34 +74,18 @@ class ContextStoreMemory(BaseMemory):
 
     def set(self, messages: list[ChatMessage]) -> None:
         """Make these messages the conversation. If they continue the window, only the new ones are
-        appended. Otherwise this takes several requests: call it again if it raises an error."""
+        appended. Otherwise they become a new branch."""
         present = self.get()
         if not messages:
             self.reset()
         elif messages[: len(present)] == present:
             self.put_messages(messages[len(present) :])
         else:
-            self._replace([_stored(each) for each in messages])
+            self._chat.append([_stored(each) for each in messages], parent=0)
 
     def reset(self) -> None:
         """Erase the conversation for good."""
         self._chat.delete(purge=True)
-
-    def _replace(self, messages: list[dict[str, Any]]) -> None:
-        """One rewrite is not enough. It must fit the budget, it keeps calls that wait for their
-        results, and it keeps the system messages unless it brings others."""
-        system = list(takewhile(lambda each: each["role"] in SYSTEM_ROLES, messages))
-        others = messages[len(system) :] or [_filler("user")]
-        if not system and any(each.role.value in SYSTEM_ROLES for each in self.get()):
-            system = [_filler("system")]
-        self._chat.compact(*system, _filler("user"), replace_system=True)
-        first = self._chat.append(others).first_seq
-        self._chat.compact(covers=(1, first - 1))
-
-
-def _filler(role: str) -> dict[str, Any]:
-    """A message that `get` leaves out, for a position in the window that cannot be empty."""
-    return {"role": role, "parts": [FILLER]}
 
 
 def _stored(message: ChatMessage) -> dict[str, Any]:

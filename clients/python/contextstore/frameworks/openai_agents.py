@@ -6,6 +6,7 @@ await Runner.run(agent, "Where is my order?", session=session, run_config=config
 """
 
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import pairwise
 from typing import Any
 
 from agents import SessionSettings
@@ -13,15 +14,12 @@ from agents.run import CallModelData, ModelInputData
 
 from contextstore.async_store import AsyncStore
 from contextstore.core.contexts import new_key
-from contextstore.core.errors import Conflict, InvalidRequest, NotFound
-from contextstore.core.responses import ContextInfo, Window
+from contextstore.core.errors import Conflict, Deleted, NotFound
+from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import blank_seqs
 
 FORMAT = "openai-responses"
 PAGE = 500
-POPPED = "popped"
-"""The field of the context's metadata with the ranges of seqs that `pop_item` removed: the first
-by the last. Two writers never change the same range."""
 NO_ID = "__fake_id__"
 """The id that the SDK gives all items of models other than OpenAI's Responses."""
 AGAIN = "~again~"
@@ -33,7 +31,7 @@ class ContextStoreSession:
     with its result.
 
     With a `limit`, also in `session_settings`, it gets the newest items instead. What `pop_item`
-    removes is gone for the agent, but stays in the history.
+    removes is gone for the agent, but stays in the history, on another branch.
 
     Args:
         session_id: The id of the context.
@@ -66,9 +64,16 @@ class ContextStoreSession:
         try:
             if limit is None or limit < 0:
                 return await self._shown(await self._chat.window("parts", explain=True))
-            items = await self._items(_newest(await self._chat.info(), limit))
         except NotFound:
             return []
+        items: list[Any] = []
+        before = None
+        while len(items) < limit:
+            size = min(limit - len(items), PAGE)
+            page = await self._chat.page(before_seq=before, limit=size, format=FORMAT)
+            items[:0] = map(_with_own_id, page.messages)
+            if (before := page.previous) is None:
+                break
         return items[-limit:]
 
     async def add_items(self, items: list[Any]) -> None:
@@ -98,21 +103,18 @@ class ContextStoreSession:
         while True:
             try:
                 info = await self._chat.info()
-                seqs = _newest(info, 1)
-                if not seqs:
+                if not info.head_seq:
                     return None
-                first = last = seqs[0]
-                (*_, item) = await self._items(seqs)
-                last = next(
-                    (end for end, start in _popped(info).items() if start == last + 1), last
-                )
-                claim = {POPPED: {str(last): first}}
-                calls = self._chat._calls
-                if await self._chat._store._run(calls.claim(f"pop-{first}", new_key(), claim)):
-                    await self._hide(first, last)
-                    return item
+                items = await self._items([info.head_seq])
+                await self._chat.switch_branch(before=info.head_seq, if_version=info.version)
             except NotFound:
                 return None
+            except Deleted:
+                raise
+            except Conflict:
+                continue  # Another writer was faster.
+            if items:  # An erased message has none.
+                return items[-1]
 
     async def clear_session(self) -> None:
         """Erase the conversation for good."""
@@ -146,17 +148,11 @@ class ContextStoreSession:
         return ModelInputData(input=fitted, instructions=call.model_data.instructions)
 
     async def _shown(self, window: Window) -> list[Any]:
-        """The items of a window with an explanation, without the popped ones."""
-        info = await self._chat.info()
+        """The items of a window with an explanation."""
         if not _are_originals(window):
-            return await self._converted(info)
-        for first, last in _popped_in(window, info):
-            if last < info.last_seq:  # The window had to keep it while it was the newest.
-                await self._hide(first, last)
+            return [_with_own_id(item) for item in (await self._chat.window(FORMAT)).messages]
         # The SDK has its own rules for blank items, such as a result without a call.
         seqs = {each["seq"] for each in window.messages if each["seq"]} | set(blank_seqs(window))
-        for last, first in _popped(info).items():
-            seqs.difference_update(range(first, last + 1))
         items: list[Any] = []
         for before, summary in _summaries(window):
             earlier = {seq for seq in seqs if seq <= before}
@@ -170,49 +166,14 @@ class ContextStoreSession:
         wanted = sorted(seqs)
         while wanted:
             first = wanted[0]
-            near = [seq for seq in wanted[:PAGE] if seq < first + PAGE]
-            limit = near[-1] - first + 1
+            near = {seq for seq in wanted[:PAGE] if seq < first + PAGE}
+            limit = max(near) - first + 1
             page = await self._chat.page(after_seq=first - 1, limit=limit, format=FORMAT)
-            if len(near) == limit:
-                items += page.messages
-            elif len(page.messages) == limit:
-                items += [page.messages[seq - first] for seq in near]
-            else:  # A message of another SDK has become several items.
-                for seq in near:
-                    items += await self._items([seq])
+            items += [
+                item for item, seq in zip(page.messages, page.seqs, strict=True) if seq in near
+            ]
             del wanted[: len(near)]
         return [_with_own_id(item) for item in items]
-
-    async def _converted(self, info: ContextInfo, *, is_tidy: bool = False) -> list[Any]:
-        """The window as the server writes it, without popped items. It has to keep the only
-        message, a call that has no result, and a result whose call stays. They leave it when others
-        follow."""
-        window = await self._chat.window(FORMAT)
-        if not (left := _newest(info, 1)):
-            return []
-        newest = left[0]
-        popped = _popped_in(window, info)
-        if popped and popped[0][0] < newest and not is_tidy:
-            for covers in popped:
-                nearest = await self._hide(*covers)
-                if nearest:
-                    # A popped result leaves together with its call.
-                    await self._hide(*nearest)
-            return await self._converted(info, is_tidy=True)
-        items = [_with_own_id(item) for item in window.messages]
-        for first, last in popped:
-            if first > newest:
-                del items[len(items) - len(await self._items(range(first, last + 1))) :]
-        return items
-
-    async def _hide(self, first: int, last: int) -> list[int] | None:
-        """Take messages from the window. If some have to stay, returns the nearest range that may
-        leave, if there is one."""
-        try:
-            await self._chat.compact(covers=(first, last))
-        except InvalidRequest as error:
-            return error.details.get("nearest")
-        return None
 
 
 _CHANGED = ("shortened", "cleared", "partial", "skipped")
@@ -220,7 +181,7 @@ _CHANGED = ("shortened", "cleared", "partial", "skipped")
 
 def _is_rewritten(explained: Mapping[str, Any]) -> bool:
     """Whether the policy has removed or changed a range of an explanation."""
-    return explained["state"] not in ("here", "blank", "replaced")
+    return explained["state"] not in ("here", "blank", "replaced", "other_branch")
 
 
 def _are_originals(window: Window) -> bool:
@@ -246,9 +207,11 @@ def _splits_a_response(window: Window) -> bool:
         for message in window.messages
         if message["role"] == "assistant" and not message.get("id", NO_ID).startswith(NO_ID)
     }
+    branch = [each for each in window.explanation if each["state"] != "other_branch"]
     return any(
-        is_reasoning.get(each["from_seq"] - 1) or is_reasoning.get(each["to_seq"] + 1) is False
-        for each in filter(_is_rewritten, window.explanation)
+        (_is_rewritten(after) and is_reasoning.get(before["to_seq"]))
+        or (_is_rewritten(before) and is_reasoning.get(after["from_seq"]) is False)
+        for before, after in pairwise(branch)
     )
 
 
@@ -302,36 +265,3 @@ def _merged(own: dict[str, Any], shown: Mapping[str, Any]) -> dict[str, Any]:
     if own.get("id", NO_ID) != NO_ID and "id" not in shown:
         return dict(shown)  # Its reasoning has left the window, so OpenAI would reject the id.
     return {**own, **{name: shown[name] for name in ("output", "arguments") if name in shown}}
-
-
-def _popped_in(window: Window, info: ContextInfo) -> list[tuple[int, int]]:
-    """The popped messages that the window has, as ranges of seqs in order."""
-    live = [
-        (each["from_seq"], each["to_seq"])
-        for each in window.body["segments"]
-        if each["type"] == "live"
-    ]
-    return sorted(
-        (max(first, low), min(last, high))
-        for last, first in _popped(info).items()
-        for low, high in live
-        if first <= high and low <= last
-    )
-
-
-def _popped(info: ContextInfo) -> dict[int, int]:
-    return {int(last): first for last, first in info.metadata.get(POPPED, {}).items()}
-
-
-def _newest(info: ContextInfo, limit: int) -> list[int]:
-    """The seqs of the newest messages that were not popped, in order."""
-    popped = _popped(info)
-    seqs: list[int] = []
-    seq = info.last_seq
-    while seq > 0 and len(seqs) < limit:
-        if seq in popped:
-            seq = popped[seq]
-        else:
-            seqs.append(seq)
-        seq -= 1
-    return seqs[::-1]
