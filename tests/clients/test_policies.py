@@ -19,6 +19,7 @@ CONFIGS: dict[str, type[msgspec.Struct]] = {
     "last_n": strategies.LastNConfig,
     "agent": strategies.AgentConfig,
     "clear_tool_results": strategies.ClearToolResultsConfig,
+    "clear_media": strategies.ClearMediaConfig,
     "skip_parts": strategies.SkipPartsConfig,
     "pipeline": strategies.PipelineConfig,
     "manual": strategies.ManualConfig,

@@ -3,7 +3,8 @@ before they can reach the log (S1)."""
 
 import pytest
 
-from context_node.contexts.window.items import PLACEHOLDER_TEXT, PLACEHOLDER_TOKENS
+from context_node.contexts.window.items import PLACEHOLDER_TOKENS
+from context_node.contexts.window.parts import PLACEHOLDER_TEXT
 from support.contexts.window_messages import (
     Message,
     assistant,

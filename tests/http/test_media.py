@@ -13,6 +13,7 @@ import pytest
 
 from context_node import formats
 from context_node.contexts.api.requests import NewMessage
+from context_node.contexts.window import items
 from context_node.file_stubs import SIGN
 from context_node.http.handlers import media
 from context_node.http.limits import HttpLimits
@@ -68,7 +69,8 @@ CHATS: dict[str, tuple[str, list[Json]]] = {
         {"type": "input_audio", "input_audio": {"data": mp3(9), "format": "mp3"}},
         {"type": "file", "file": {"filename": "a.pdf",
                                   "file_data": f"data:application/pdf;base64,{DOCUMENT}"}})]),
-    "a generated image": ("openai-responses", [ASK, {
+    "a generated image": ("openai-responses", [
+        ASK, {"type": "reasoning", "id": "rs_1", "summary": [], "encrypted_content": "x"}, {
         "type": "image_generation_call", "id": "ig_1", "status": "completed", "result": DATA}]),
     "a screenshot": ("anthropic", looked([{"type": "text", "text": "Home"}, image(DATA)])),
     "an image inside JSON": ("anthropic", looked(json.dumps({"title": "Home", "image": URL}))),
@@ -79,6 +81,29 @@ CHATS: dict[str, tuple[str, list[Json]]] = {
             "inline_data": {"mime_type": "image/png", "display_name": None,
                             "data": base64.urlsafe_b64encode(PHOTO).decode()},
             "thought_signature": SIGNATURE, "text": None}]}]),
+    "a function's file": ("gemini", [
+        {"role": "user", "parts": [{"text": "Look."}]},
+        {"role": "model", "parts": [{"functionCall": {"name": "look", "args": {}}}]},
+        {"role": "user", "parts": [{"functionResponse": {
+            "name": "look", "response": {"output": "Home"},
+            "parts": [{"inlineData": {"mimeType": "image/png", "data": DATA}}]}}]}]),
+    "a computer's screen": ("openai-responses", [
+        ASK,
+        {"type": "computer_call", "id": "c", "call_id": "a", "action": {"type": "screenshot"}},
+        {"type": "computer_call_output", "call_id": "a",
+         "output": {"type": "computer_screenshot", "image_url": URL}}]),
+    "a tool's picture": ("ai-sdk", [{"id": "m", "role": "assistant", "parts": [
+        {"type": "tool-look", "toolCallId": "a", "state": "output-available", "input": {},
+         "output": {"mediaType": "image/png", "data": DATA}}]}]),
+    "a tool's content": ("ai-sdk-model", [
+        ASK,
+        {"role": "assistant", "content": [
+            {"type": "tool-call", "toolCallId": "a", "toolName": "look", "input": {}}]},
+        {"role": "tool", "content": [{
+            "type": "tool-result", "toolCallId": "a", "toolName": "look",
+            "output": {"type": "content", "value": [
+                {"type": "text", "text": "Home"},
+                {"type": "image-data", "mediaType": "image/png", "data": DATA}]}}]}]),
     "bytes": ("bedrock", [user({"text": "What?"},
                                {"image": {"format": "png", "source": {"bytes": DATA}}})]),
     "an attachment": ("ai-sdk", [{"id": "m", "role": "user", "parts": [
@@ -336,3 +361,60 @@ async def test_a_summary_keeps_a_large_file_only_of_the_messages_that_it_replace
         assert tried.json["window"]["messages"] == (await read(api, f"{CHAT}/context"))["messages"]
         window = await read(api, f"{CHAT}/context?format=openai")
         assert URL in msgspec.json.encode(window["messages"][0]).decode()
+
+
+async def test_clear_media_leaves_the_text_and_a_note_in_every_format(tmp_path: Path) -> None:
+    policy = {"strategy": "clear_media", "config": {"keep_last": 0}}
+    async with node_api(tmp_path, shards=1) as api:
+        for number, (name, (format, sent)) in enumerate(CHATS.items()):
+            chat = f"/v1/contexts/c{number}"
+            await api.call("PUT", chat, {"token_budget": 100_000})
+            await append(api, *sent, query=f"&format={format}", chat=chat)
+            await append(api, {"role": "assistant", "content": "Done."}, ASK, chat=chat)
+            used = (await read(api, f"{chat}/context"))["used_tokens"]
+            ratios = {"trigger_ratio": 1.0, "target_ratio": 0.99}
+            await api.call("PUT", chat, {"policy": policy, "token_budget": used - 1, **ratios})
+
+            window = await read(api, f"{chat}/context?explain=true")
+            states = {each["state"] for each in window["explanation"]}
+            assert states - {"skipped"} == {"here", "cleared"}, name
+            inline = [NewMessage(one["role"], one["parts"]) for one in window["messages"]]
+            exact = sum(one.tokens for one in prepare_all(inline, "o200k_base", False))
+            assert window["used_tokens"] == exact, name
+            for target in formats.FORMATS:
+                body = (await api.get(f"{chat}/context?format={target}")).body
+                assert len(body) < 4000 and b"rs_1" not in body, (name, target)
+                assert b" cleared" in body or name == "a computer's screen", (name, target)
+                assert (b"Home" in body) == ("Home" in json.dumps(sent)), (name, target)
+            assert (await read(api, f"{chat}/messages?format={format}"))["messages"][:-2] == sent
+
+
+async def test_cleared_media_stays_cleared_after_a_recount_and_a_restart(tmp_path: Path) -> None:
+    policy = {"strategy": "clear_media", "config": {"keep_last": 2}}
+    settings = {"policy": policy, "token_budget": 4000, "target_ratio": 0.9}
+    async with node_api(tmp_path, shards=1) as api:
+        await api.call("PUT", CHAT, settings)
+        for _ in range(4):
+            await append(api, asked(URL), {"role": "assistant", "content": "A cat."})
+        await api.call("PUT", CHAT, {"tokenizer": "cl100k_base"})
+        before = await read(api, f"{CHAT}/context")
+
+    async with node_api(tmp_path, shards=1) as api:
+        assert await read(api, f"{CHAT}/context") == before
+    kinds = [one["parts"][-1]["type"] for one in before["messages"][::2]]
+    assert kinds == ["text", "text", "image_url", "image_url"]
+
+
+async def test_the_oldest_files_leave_a_window_that_has_too_many_bytes_before_its_text(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(items, "FILE_WEIGHT_DIVISOR", len(DATA) / (7 << 20))  # Four fit.
+    async with node_api(tmp_path, shards=1) as api:
+        for _ in range(5):
+            await append(api, asked(URL), {"role": "assistant", "content": "A cat."})
+
+        window = await read(api, f"{CHAT}/context?format=openai&explain=true")
+
+    assert [URL in json.dumps(one) for one in window["messages"][::2]] == [0, 0, 0, 1, 1]
+    assert window["messages"][0]["content"][0]["text"] == "What is this?"
+    assert window["explanation"][0]["reason"] == "bytes"

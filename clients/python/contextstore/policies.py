@@ -49,6 +49,13 @@ class ClearToolResultsConfig(StrategyConfig, total=False):
     """Whether the calls lose their long arguments too."""
 
 
+class ClearMediaConfig(StrategyConfig, total=False):
+    """Replaces old images, files, sound and video with a note. The text around them stays."""
+
+    keep_last: int
+    """Number of newest parts with media that stay; by default 3."""
+
+
 class SkipPartsConfig(StrategyConfig, total=False):
     """Leaves parts out of old messages. Give either `kinds` or its alias."""
 
@@ -134,6 +141,11 @@ class ClearToolResultsPolicy(TypedDict):
     config: NotRequired[ClearToolResultsConfig]
 
 
+class ClearMediaPolicy(TypedDict):
+    strategy: Literal["clear_media"]
+    config: NotRequired[ClearMediaConfig]
+
+
 class SkipPartsPolicy(TypedDict):
     strategy: Literal["skip_parts"]
     config: SkipPartsConfig
@@ -169,7 +181,7 @@ class WorkerPolicy(TypedDict):
     config: NotRequired[CompactorConfig]
 
 
-PipelineStep: TypeAlias = LastNPolicy | ClearToolResultsPolicy | SkipPartsPolicy
+PipelineStep: TypeAlias = LastNPolicy | ClearToolResultsPolicy | ClearMediaPolicy | SkipPartsPolicy
 """The policies that can also be a step of a pipeline."""
 Policy: TypeAlias = (
     PipelineStep

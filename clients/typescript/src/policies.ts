@@ -21,6 +21,7 @@ export type Policy =
 export type PipelineStep =
   | { strategy: "last_n"; config?: LastNConfig }
   | { strategy: "clear_tool_results"; config?: ClearToolResultsConfig }
+  | { strategy: "clear_media"; config?: ClearMediaConfig }
   | { strategy: "skip_parts"; config: SkipPartsConfig };
 
 /** The settings of all strategies. */
@@ -51,6 +52,12 @@ export interface ClearToolResultsConfig extends StrategyConfig {
   clear_at_least?: number;
   /** Whether the calls lose their long arguments too. */
   inputs?: boolean;
+}
+
+/** Replaces old images, files, sound and video with a note. The text around them stays. */
+export interface ClearMediaConfig extends StrategyConfig {
+  /** Number of newest parts with media that stay; by default 3. */
+  keep_last?: number;
 }
 
 /** Leaves parts out of old messages. Give either `kinds` or its alias. */

@@ -29,7 +29,7 @@ from context_node.contexts.window.parts import (
     with_short_arguments,
 )
 from context_node.file_stubs import STUB_CHARS, parse_stub
-from context_node.service.preparation import add_sent_beside
+from context_node.service.preparation import add_sent_beside, count_bare
 
 FORMS_BYTES_MAX = 16 << 20
 """Maximum size of the open messages that a node keeps. They take about twice that in memory."""
@@ -141,7 +141,8 @@ class OpenForm:
             return None
         outputs = {position: cost.output_tokens for position, cost in enumerate(costs)}
         arguments = {position: cost.argument_tokens for position, cost in enumerate(costs)}
-        return prepare_message(message, counts, outputs, arguments, cut_tokens=cuts)
+        bare = count_bare(tokenizer, [shown_part(part) for part in message.parts], beside, model)
+        return prepare_message(message, counts, outputs, arguments, True, cuts, bare)
 
     def note_exact(self, message: NewMessage, prepared: PreparedMessage) -> None:
         """Take the counted cuts of the present form as the base of later bounds."""

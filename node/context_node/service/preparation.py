@@ -16,8 +16,10 @@ from context_node.contexts.shard.commands import Recount
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
 from context_node.contexts.window.cuts import WHOLE_TOKENS_MAX, all_cuts, cut_texts
 from context_node.contexts.window.items import FileRef, Item
+from context_node.contexts.window.media import without_media
 from context_node.contexts.window.parts import shown_part, with_short_arguments
 from context_node.formats.file_members import typed_files
+from context_node.formats.outputs import may_hold_media
 
 STEP_MESSAGES_MAX = 32
 """Number of short messages that are prepared in one step, in about a millisecond."""
@@ -113,13 +115,29 @@ def _prepare(message: NewMessage, tokenizer: str, has_key: bool, model: str) -> 
     if message.token_count is not None:
         counts = tokens.distribute(message.token_count, counted)
     cuts = _count_cuts(tokenizer, parts, counted, counts, beside, model)
+    bare = () if outputs is None else count_bare(tokenizer, parts, beside, model)
     needs_digest = has_key or message.id is not None
-    prepared = prepare_message(message, counts, outputs, arguments, needs_digest, cuts)
+    prepared = prepare_message(message, counts, outputs, arguments, needs_digest, cuts, bare)
     if not message.file_key:
         return prepared
     found = typed_files(b"{%b}" % prepared.fields, message.file_key)
     files = tuple([FileRef(stub.digest, stub.size_bytes, mime) for stub, mime in found])
     return msgspec.structs.replace(prepared, files=files)
+
+
+def count_bare(
+    tokenizer: str, parts: Sequence[Mapping[str, Any]], beside: Mapping[int, int], model: str
+) -> tuple[int, ...]:
+    """`Mark.bare_tokens` of each part; nothing if none has media."""
+    costs = [0] * len(parts)
+    for position, part in enumerate(parts):
+        output = part.get("output", part.get("content"))
+        if part["type"] == "text" or (type(output) is str and not may_hold_media(output)):
+            continue
+        if (bare := without_media(part)) is not part:
+            (cost,) = tokens.count_parts(tokenizer, [bare], model)
+            costs[position] = cost + beside.get(position, 0)
+    return tuple(costs) if any(costs) else ()
 
 
 def _count_cuts(
@@ -195,4 +213,6 @@ def _recount(
     counts = tokens.count_parts(tokenizer, parts, model)
     beside = add_sent_beside(counts, message, tokenizer, model)
     cuts = _count_cuts(tokenizer, parts, counts, counts, beside, model)
-    return Recount(item.kind, item.seq, tuple(counts), cuts)
+    return Recount(
+        item.kind, item.seq, tuple(counts), cuts, count_bare(tokenizer, parts, beside, model)
+    )

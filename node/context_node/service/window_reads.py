@@ -21,9 +21,10 @@ from context_node.contexts.api.views import RenderedWindow
 from context_node.contexts.apply.checks import check_whole
 from context_node.contexts.compaction.explanations import Explanation
 from context_node.contexts.compaction.fitting import fit
-from context_node.contexts.compaction.plan import Plan, needs_compaction
+from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_compaction
 from context_node.contexts.shard.context import Context, extra_tokens
 from context_node.contexts.shard.shard_state import not_found
+from context_node.contexts.window.items import FILE_WEIGHT_DIVISOR
 from context_node.contexts.window.window import Window
 from context_node.replication.replica import Replica
 from context_node.service.contexts import find_context
@@ -42,9 +43,9 @@ from context_node.service.windows.sources import (
 from context_node.service.windows.versions import Versions
 from context_node.service.windows.written import Facts, WrittenWindow
 
-WINDOW_FILE_BYTES_MAX = 256 << 20
-"""Maximum size of the base64 in a window. Only the format `parts` and signatures can reach it: in a
-request for a provider, old files give way much earlier."""
+WINDOW_FILE_BYTES_MAX = FILE_WEIGHT_DIVISOR * WINDOW_BYTES_MAX
+"""Maximum size of the base64 in a response. Compaction keeps a window below it, except for its
+floor."""
 
 
 class WindowReads(Operations):
@@ -207,8 +208,7 @@ def _check_files(size: int) -> None:
     if size > WINDOW_FILE_BYTES_MAX:
         raise Unprocessable(
             f"The files of the window have {size} bytes in base64, and may have"
-            f" {WINDOW_FILE_BYTES_MAX}; read it in a provider's format, with media=reference or"
-            " with a smaller budget_tokens, or use the strategy clear_media.",
+            f" {WINDOW_FILE_BYTES_MAX}; read it in a provider's format, or with media=reference.",
             field="media",
             bytes_max=WINDOW_FILE_BYTES_MAX,
         )

@@ -21,7 +21,7 @@ _CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u
 STATES = {
     "here": "in the window",
     "shortened": "in the window without the middle of long texts",
-    "cleared": "in the window without old tool output",
+    "cleared": "in the window without old tool output or media",
     "partial": "in the window without some parts",
     "summarized": "replaced by a summary",
     "skipped": "left out by the policy",

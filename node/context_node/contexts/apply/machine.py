@@ -401,8 +401,9 @@ def recounted_item(item: Item, recounts: list[Recount]) -> Item:
     if not recounts or item.kind not in (LIVE, SUMMARY):
         return item
     counts, cut_tokens = recounts[0].counts, recounts[0].cut_tokens
-    if len(counts) != len(item.marks) or len(cut_tokens) not in (0, len(counts)):
+    bare_tokens = recounts[0].bare_tokens
+    if len(counts) != len(item.marks) or {len(cut_tokens), len(bare_tokens)} - {0, len(counts)}:
         return item
     if item.kind == LIVE:
-        return edited(item, counts=counts, cut_tokens=cut_tokens)
+        return edited(item, counts=counts, cut_tokens=cut_tokens, bare_tokens=bare_tokens)
     return recounted_summary(item, recounts.pop(0).counts)

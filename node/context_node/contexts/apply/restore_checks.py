@@ -148,7 +148,8 @@ def checked_items(extents: Sequence[Extent], messages: Mapping[int, BodyWithInfo
     """The items of a window. Raises one of `MALFORMED` if its edits do not fit the messages."""
     items = restore_items(extents, messages)
     for item in items:
-        if any(at >= len(item.marks) for at in (*item.skipped, *item.cleared, *item.shortened)):
+        edited = *item.skipped, *item.cleared, *item.shortened, *item.stripped
+        if any(at >= len(item.marks) for at in edited):
             raise LookupError(f"message {item.seq} lacks an edited part")
     return items
 
@@ -318,6 +319,7 @@ def _extents_problem(extents: Sequence[Extent], last_seq: int) -> str:
             return "the window refers to missing messages"
         elif isinstance(extent, Edited):
             numbers += [*extent.skipped, *extent.cleared, *extent.shortened, *(extent.counts or ())]
+            numbers += [*extent.stripped, *extent.bare_tokens]
             numbers += [number for each in (*extent.cuts, *extent.cut_tokens) for number in each]
     if _item_count(extents) > WINDOW_ITEMS_MAX:
         return "the window has too many items"

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from context_node.contexts.compaction.shortening import Shortening, shorten
-from context_node.contexts.window.items import SUMMARY, SYSTEM_ROLES, Item
+from context_node.contexts.window.items import SUMMARY, SYSTEM_ROLES, Item, window_bytes
 from context_node.contexts.window.ranges import Range
 from context_node.contexts.window.units import Analysis, Unit
 from context_node.contexts.window.window import Window
@@ -81,7 +81,7 @@ def evict(window: Window, analysis: Analysis, goal: Goal) -> tuple[Range, ...]:
         gone.update(positions)
         body = rest
         counted -= len(positions)
-        size -= sum([len(items[position].body) for position in positions])
+        size -= window_bytes([items[position] for position in positions])
     if cuts is not None and cuts.depths:
         new = cuts.applied(items)
         window.replace_items([item for position, item in enumerate(new) if position not in gone])

@@ -31,8 +31,8 @@ State = Literal[
     "other_branch",
 ]
 """`here`, `shortened` (without the middle of long parts), `cleared` (without the text of a tool
-result, or long arguments) and `partial` (without some of its parts) are in the window. A summary
-stands for `summarized` ones. The others have left: `skipped` by the strategy, `evicted`, or
+result, long arguments or media) and `partial` (without some of its parts) are in the window. A
+summary stands for `summarized` ones. The others have left: `skipped` by the strategy, `evicted`, or
 `replaced` by hand or by a newer result of the same call. `blank` ones have nothing for a model.
 `unknown` ones left before the history was restored. The active branch does not have those in
 `other_branch`."""
@@ -82,7 +82,7 @@ def diff_extents(
 
 
 def _edits(extent: Edited) -> tuple[tuple[object, ...], ...]:
-    return extent.skipped, extent.cleared, extent.shortened, extent.cuts
+    return extent.skipped, extent.cleared, extent.shortened, extent.cuts, extent.stripped
 
 
 def _covered(extents: Iterable[Extent]) -> Iterable[Range]:
@@ -198,14 +198,14 @@ def _edited_states(items: Sequence[Item]) -> dict[int, State]:
     changed = {
         item.seq: item
         for item in items
-        if item.skipped or item.cleared or item.shortened or item.cuts
+        if item.skipped or item.cleared or item.shortened or item.cuts or item.stripped
     }
     shown: dict[int, set[int]] = {seq: set() for seq in changed}
     cleared = set()
     for item in items:
         if item.kind == LIVE and item.seq in changed:
             shown[item.seq].update(position for position, _ in item.active_marks())
-            if item.cleared or item.shortened:
+            if item.cleared or item.shortened or item.stripped:
                 cleared.add(item.seq)
     states: dict[int, State] = dict.fromkeys(cleared, "cleared")
     for seq, item in changed.items():

@@ -13,6 +13,7 @@ from typing import NamedTuple, Protocol
 from context_node.contexts.compaction.compactor_configs import Compactor
 from context_node.contexts.compaction.eviction import Goal, evict
 from context_node.contexts.compaction.shortening import Shortening, shorten
+from context_node.contexts.compaction.stripping import without_oldest_files
 from context_node.contexts.window.items import LIVE, Item, edited
 from context_node.contexts.window.provider_summaries import discounted
 from context_node.contexts.window.ranges import Range
@@ -35,8 +36,9 @@ earlier messages, as far as the trigger allows."""
 
 
 WINDOW_BYTES_MAX = 32 << 20
-"""Maximum size of a window's bodies, revision 1. Above it eviction acts, as with `limit`. Tokens do
-not bound the size: an image costs few tokens, and a client's own `token_count` may be 0."""
+"""Maximum size of a window's bodies, revision 1. It includes a share of their files
+(`FILE_WEIGHT_DIVISOR`). Above it the oldest files leave, and then eviction acts, as with `limit`.
+Tokens do not bound the size: an image costs few tokens, and a client's `token_count` may be 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,6 +222,13 @@ def _shrink(
     the two removed."""
     goal = _goal(window, plan, analysis)
     before = window.items
+    if window.size_bytes > goal.size:
+        items = without_oldest_files(before, analysis, window.size_bytes - goal.size)
+        if items is not None:
+            window.replace_items(items)
+            if not is_due(window, plan):
+                return _gone(before, window.items), ()
+            analysis = plan.analyse(window)
     for edit in plan.strategy.edits:
         items = edit(window.items, analysis, goal.tokens)
         if items is not None:

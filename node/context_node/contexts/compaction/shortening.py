@@ -39,7 +39,7 @@ def shorten(items: Sequence[Item], positions: Iterable[int], tokens_max: int) ->
             largest += [
                 (-item.part_tokens(part), position, part, depths.get(part, 0))
                 for part, mark in item.active_marks()
-                if mark.cut_tokens and part not in item.cleared and part not in item.shortened
+                if mark.cut_tokens and part not in (*item.cleared, *item.shortened, *item.stripped)
             ]
     heapify(largest)
     chosen: dict[int, dict[int, int]] = {}

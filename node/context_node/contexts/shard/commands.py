@@ -177,6 +177,8 @@ class Recount(msgspec.Struct, frozen=True, array_like=True):
     counts: tuple[int, ...]
     cut_tokens: tuple[tuple[int, ...], ...] = ()
     """As in `Mark`, for all parts of a message."""
+    bare_tokens: tuple[int, ...] = ()
+    """The same; empty if none has media."""
 
 
 class PutConfig(msgspec.Struct, frozen=True, array_like=True, tag="put/1"):

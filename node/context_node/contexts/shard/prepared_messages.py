@@ -63,6 +63,7 @@ def prepare_message(
     argument_tokens: Mapping[int, int] | None = None,
     needs_digest: bool = True,
     cut_tokens: Sequence[tuple[int, ...]] = (),
+    bare_tokens: Sequence[int] = (),
 ) -> PreparedMessage:
     """Make a message ready for the log.
 
@@ -70,7 +71,7 @@ def prepare_message(
     spread over them. `output_tokens` gives, by position, the cost of the output alone for parts
     that are call and result in one, and `argument_tokens` what shortening the arguments of a call
     saves. A message without an id needs no digest if its request has no key. `cut_tokens` are
-    the costs of the cuts of each part, if any has some.
+    the costs of the cuts of each part, if any has some, and `bare_tokens` those without media.
     """
     parts = message.parts
     if len(parts) == 1:
@@ -94,6 +95,11 @@ def prepare_message(
         marks = tuple(
             msgspec.structs.replace(mark, cut_tokens=costs)
             for mark, costs in zip(marks, cut_tokens, strict=True)
+        )
+    if bare_tokens:
+        marks = tuple(
+            msgspec.structs.replace(mark, bare_tokens=bare)
+            for mark, bare in zip(marks, bare_tokens, strict=True)
         )
     tokens = message.token_count
     if tokens is None:

@@ -44,6 +44,9 @@ class Edited(msgspec.Struct, frozen=True, array_like=True, tag=1, forbid_unknown
     cuts: tuple[tuple[int, int], ...] = ()
     cut_tokens: tuple[tuple[int, ...], ...] = ()
     """By part, if there are `counts`."""
+    stripped: tuple[int, ...] = ()
+    bare_tokens: tuple[int, ...] = ()
+    """As `cut_tokens`."""
 
 
 class Summary(msgspec.Struct, frozen=True, array_like=True, tag=2, forbid_unknown_fields=True):
@@ -105,6 +108,8 @@ def _to_extent(item: Item) -> Extent:
             item.counts,
             item.cuts,
             () if item.counts is None else tuple([mark.cut_tokens for mark in item.marks]),
+            item.stripped,
+            () if item.counts is None else tuple([mark.bare_tokens for mark in item.marks]),
         )
     if item.kind == MARKER:
         return Marker(item.seq, item.call_id)
@@ -159,6 +164,8 @@ def restore_items(extents: Iterable[Extent], messages: Mapping[int, BodyWithInfo
                         cuts=cuts,
                         counts=counts,
                         cut_tokens=cut_tokens,
+                        stripped=extent.stripped,
+                        bare_tokens=extent.bare_tokens,
                         pinned=pinned,
                     )
                 )

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from context_node.contexts.window.items import Item
+from context_node.contexts.window.items import Item, window_bytes
 from context_node.contexts.window.units import link
 
 ReadItems = Callable[[int, int], list[Item]]
@@ -75,7 +75,7 @@ def open_end(items: Sequence[Item], sealed_count: int) -> Totals:
     return Totals(
         len(items) - start,
         sum([item.tokens for item in items[start:]]),
-        sum([len(item.body) for item in items[start:]]),
+        window_bytes(items[start:]),
         sum([len(unit.positions) for unit in prefix]),
         sum([unit.tokens for unit in prefix]),
     )

@@ -12,10 +12,12 @@ from typing import Any
 import msgspec
 
 from context_node.contexts.window.cuts import cut_part, cut_source
+from context_node.contexts.window.media import without_media
 from context_node.contexts.window.parts import (
     CALL,
     CALL_AND_RESULT,
     OUTPUT_FIELDS,
+    PLACEHOLDER_TEXT,
     PROVIDER_SUMMARY,
     REASONING,
     RESULT,
@@ -23,6 +25,7 @@ from context_node.contexts.window.parts import (
     shown_part,
     with_short_arguments,
 )
+from context_node.file_stubs import file_keys, inline_bytes, may_have_files
 
 LIVE, SUMMARY, MARKER = range(3)
 """A message of the history; an item that a rewrite put in place of others; the replacement for a
@@ -33,7 +36,6 @@ SYSTEM_ROLES = frozenset({"system", "developer"})
 MESSAGE_OVERHEAD_TOKENS = 4
 """The cost of a message in addition to its parts (role and separators)."""
 
-PLACEHOLDER_TEXT = "[old tool result cleared]"
 PLACEHOLDER_TOKENS = 72
 """The cost of a cleared result, revision 1. It is an upper bound for the compact JSON of a result
 with `PLACEHOLDER_TEXT` and an id of OpenAI, Anthropic, vLLM or a UUID, in o200k_base and
@@ -43,6 +45,10 @@ MARKER_TEXT = "[no result was received for this call]"
 MARKER_TOKENS = 64
 """The cost of a marker with its message overhead, revision 1 (measured with the same ids: at most
 54 + 4)."""
+
+FILE_WEIGHT_DIVISOR = 8
+"""The base64 of stored files counts with this share in the size of a window, revision 1. It is
+sent, but never kept in memory."""
 
 _json = msgspec.json.Encoder()
 
@@ -89,6 +95,10 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
     """See `Info`."""
     cuts: tuple[tuple[int, int], ...] = ()
     """Positions of the parts that have lost their middle, each with the depth of its cut."""
+    stripped: tuple[int, ...] = ()
+    """Positions of parts whose media is replaced by a note."""
+    file_weight: int = 0
+    """What its stored files add to the size of a window, in bytes."""
 
     def is_message(self, seq: int) -> bool:
         """Whether the item is message `seq`, or some of its parts."""
@@ -101,13 +111,14 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
 
     def is_changed(self) -> bool:
         """Whether a live item has other parts or costs than the message in the history."""
-        edits = self.skipped or self.cleared or self.shortened or self.cuts
+        edits = self.skipped or self.cleared or self.shortened or self.cuts or self.stripped
         return bool(edits) or self.counts is not None
 
     def part_tokens(self, part: int) -> int:
         """The cost of the part at this position, with its edits."""
         depth = next((depth for position, depth in self.cuts if position == part), 0)
-        return cost(self.marks[part], part in self.cleared, part in self.shortened, depth)
+        edits = part in self.cleared, part in self.shortened, depth, part in self.stripped
+        return cost(self.marks[part], *edits)
 
     def active_marks(self) -> Iterable[tuple[int, Mark]]:
         """The marks of the parts that are still in the item, with their positions."""
@@ -237,7 +248,18 @@ def live_item(seq: int, body: bytes, info: Info, pinned: bool = False) -> Item:
         pinned or is_prompt,
         pinned,
         is_prompt=is_prompt,
+        file_weight=_file_weight(shown) if may_have_files(shown) else 0,
     )
+
+
+def _file_weight(body: bytes) -> int:
+    keys = file_keys([body])
+    return inline_bytes(body, keys) // FILE_WEIGHT_DIVISOR if keys else 0
+
+
+def window_bytes(items: Iterable[Item]) -> int:
+    """What items add to the size of a window."""
+    return sum([len(item.body) + item.file_weight for item in items])
 
 
 def edited(
@@ -247,31 +269,43 @@ def edited(
     cleared: Iterable[int] = (),
     shortened: Iterable[int] = (),
     cuts: Iterable[tuple[int, int]] = (),
+    stripped: Iterable[int] = (),
     counts: tuple[int, ...] | None = None,
     cut_tokens: Sequence[tuple[int, ...]] = (),
+    bare_tokens: Sequence[int] = (),
     pinned: bool | None = None,
 ) -> Item:
     """A copy of a live item with further edits: parts at `skipped` are left out, results at
     `cleared` are replaced by a placeholder, calls at `shortened` lose the long strings of their
-    arguments, and `cuts` gives parts a new depth, unless they have another edit. `counts` and
-    `cut_tokens` are new costs by position. The result depends only on the message in the history
-    and the sum of all edits, not on their order, because a record stores only the sum."""
+    arguments, parts at `stripped` their media, and `cuts` gives parts a new depth, unless they have
+    another edit. `counts`, `cut_tokens` and `bare_tokens` are new costs by position. The result
+    depends only on the message in the history and the sum of all edits, not on their order, because
+    a record stores only the sum."""
     skip = tuple(sorted({*item.skipped, *skipped}))
     clear = tuple(sorted({*item.cleared, *cleared} - set(skip)))
     short = tuple(sorted({*item.shortened, *shortened} - set(skip)))
+    bare = tuple(sorted({*item.stripped, *stripped} - {*skip, *clear}))
     new_counts = item.counts if counts is None else counts
     pin = item.pinned if pinned is None else pinned
     in_prefix = pin or item.is_prompt
-    marks = item.marks if counts is None else recounted(item.marks, counts, cut_tokens)
-    others = {*skip, *clear, *short}
+    marks = item.marks if counts is None else recounted(item.marks, counts, cut_tokens, bare_tokens)
+    others = {*skip, *clear, *short, *bare}
     depths = {
         part: depth
         for part, depth in dict([*item.cuts, *cuts]).items()
         if part not in others and depth <= len(marks[part].cut_tokens)
     }
     cut = tuple(sorted(depths.items()))
-    old = (item.skipped, item.cleared, item.shortened, item.cuts, item.counts, item.marks)
-    if (skip, clear, short, cut, new_counts, marks) == old:
+    old = (
+        item.skipped,
+        item.cleared,
+        item.shortened,
+        item.cuts,
+        item.stripped,
+        item.counts,
+        item.marks,
+    )
+    if (skip, clear, short, cut, bare, new_counts, marks) == old:
         return msgspec.structs.replace(item, pinned=pin, in_prefix_itself=in_prefix)
     full = msgspec.json.decode(item.original)
     # A client's own token_count is spread completely over the parts. Only the server's count has an
@@ -280,17 +314,20 @@ def edited(
     if new_counts is None:
         overhead = full["token_count"] - sum(mark.tokens for mark in item.marks)
     tokens = overhead + sum(
-        cost(mark, position in clear, position in short, depths.get(position, 0))
+        cost(mark, position in clear, position in short, depths.get(position, 0), position in bare)
         for position, mark in enumerate(marks)
         if position not in skip
     )
     if new_counts is not None and not any(new_counts):
         tokens = 0  # No model reads the message, so it has no overhead and no placeholders.
+    for position in bare:
+        full["parts"][position] = without_media(full["parts"][position])
+    body = _edited_body(_with_cuts(full, depths), skip, clear, short, tokens)
     return Item(
         LIVE,
         item.seq,
         item.role,
-        _edited_body(_with_cuts(full, depths), skip, clear, short, tokens),
+        body,
         tokens,
         marks,
         item.seq,
@@ -304,11 +341,16 @@ def edited(
         new_counts,
         is_prompt=item.is_prompt,
         cuts=cut,
+        stripped=bare,
+        file_weight=_file_weight(body),
     )
 
 
 def recounted(
-    marks: Sequence[Mark], counts: Sequence[int], cut_tokens: Sequence[tuple[int, ...]] = ()
+    marks: Sequence[Mark],
+    counts: Sequence[int],
+    cut_tokens: Sequence[tuple[int, ...]] = (),
+    bare_tokens: Sequence[int] = (),
 ) -> tuple[Mark, ...]:
     """The marks with new costs. The shares of output and arguments keep their proportion."""
     return tuple(
@@ -318,18 +360,27 @@ def recounted(
             output_tokens=mark.output_tokens * count // max(1, mark.tokens),
             argument_tokens=mark.argument_tokens * count // max(1, mark.tokens),
             cut_tokens=cut_tokens[position] if cut_tokens else (),
+            bare_tokens=bare_tokens[position] if bare_tokens else mark.bare_tokens,
         )
         for position, (mark, count) in enumerate(zip(marks, counts, strict=True))
     )
 
 
-def cost(mark: Mark, is_cleared: bool, is_shortened: bool = False, depth: int = 0) -> int:
-    """The cost of a part: unchanged, with its result cleared or its arguments shortened, or cut."""
+def cost(
+    mark: Mark,
+    is_cleared: bool,
+    is_shortened: bool = False,
+    depth: int = 0,
+    is_stripped: bool = False,
+) -> int:
+    """The cost of a part: unchanged, with its result cleared or its arguments shortened, cut, or
+    without its media."""
     if depth:
         return mark.cut_tokens[depth - 1]
     if is_cleared and mark.kind != CALL_AND_RESULT:
         return PLACEHOLDER_TOKENS
-    tokens = mark.tokens - mark.argument_tokens if is_shortened else mark.tokens
+    tokens = mark.bare_tokens if is_stripped else mark.tokens
+    tokens -= mark.argument_tokens if is_shortened else 0
     return tokens - mark.output_tokens + PLACEHOLDER_TOKENS if is_cleared else tokens
 
 
@@ -439,6 +490,7 @@ def stored_summary(
         _is_plain(marks),
         in_prefix,
         origin=origin,
+        file_weight=_file_weight(body),
     )
 
 

@@ -29,6 +29,7 @@ _REASONING_TEXT_FIELDS = frozenset({"type", "text", "thinking", "state"})
 
 NO_OUTPUT = "(no output)"
 
+PLACEHOLDER_TEXT = "[old tool result cleared]"
 SHORTENED_TEXT = "[old tool input cleared]"
 ARGUMENT_CHARS_MAX = 200
 """Longer strings in the arguments of a call are replaced if its arguments are shortened."""
@@ -76,6 +77,8 @@ class Mark(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The share of `tokens` that shortening the arguments of a call saves."""
     cut_tokens: tuple[int, ...] = ()
     """The cost of the part at each depth of `cuts`, from 1. Empty if it is never cut."""
+    bare_tokens: int = 0
+    """The cost of the part `without_media`; 0 if it has none."""
 
     def is_unseen(self) -> bool:
         """Whether a model gets nothing of the part. A blank result reads `NO_OUTPUT` instead."""

@@ -24,7 +24,15 @@ from context_node.contexts.window.folds import (
     open_end,
     original_bytes,
 )
-from context_node.contexts.window.items import LIVE, MARKER, SYSTEM_ROLES, Item, edited, marker_item
+from context_node.contexts.window.items import (
+    LIVE,
+    MARKER,
+    SYSTEM_ROLES,
+    Item,
+    edited,
+    marker_item,
+    window_bytes,
+)
 from context_node.contexts.window.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT
 from context_node.contexts.window.units import (
     Bond,
@@ -140,7 +148,7 @@ class Window:
             return
         self.recent.append(item)
         self.tokens += item.tokens
-        self.size_bytes += len(item.body)
+        self.size_bytes += len(item.body) + item.file_weight
         if item.in_prefix_itself:
             self.prefix_tokens += item.tokens
             self.prefix_count += 1
@@ -149,7 +157,7 @@ class Window:
         """Add an item at the end and merge the units of `bonds` with it."""
         self.recent.append(item)
         self.tokens += item.tokens
-        self.size_bytes += len(item.body)
+        self.size_bytes += len(item.body) + item.file_weight
         mine = Bond(item.tokens, 1, item.in_prefix_itself)
         if mine.in_prefix:
             self._add_to_prefix(mine)
@@ -334,7 +342,7 @@ class Window:
             assert marker is not None
             result = _only(item, {part})
             self.recent[self.recent.index(marker)] = result
-            self.size_bytes += len(result.body) - len(marker.body)
+            self.size_bytes += window_bytes([result]) - len(marker.body)
             more = result.tokens - marker.tokens
             self.tokens += more
             bond = call.bond.root()
@@ -359,7 +367,7 @@ class Window:
         """Compute the totals and open calls again, after `recent` changed in the middle."""
         items, folded = self.recent, self.fold.totals
         self.tokens = folded.tokens + sum([item.tokens for item in items])
-        self.size_bytes = folded.size_bytes + sum([len(item.body) for item in items])
+        self.size_bytes = folded.size_bytes + window_bytes(items)
         self.original_bytes = original_bytes(items)
         self.prefix_tokens, self.prefix_count = folded.prefix_tokens, folded.prefix_count
         self.is_stale = False
@@ -403,7 +411,7 @@ class Window:
                 for call_id, calls in self.open_calls.items()
             }
             self.open_calls = {call_id: calls for call_id, calls in kept.items() if calls}
-        self.size_bytes -= sum([len(items[position].body) for position in gone])
+        self.size_bytes -= window_bytes([items[position] for position in gone])
         self.recent = [item for position, item in enumerate(items) if position not in gone]
         self.tokens -= tokens
         self._note_change()

@@ -16,6 +16,7 @@ import msgspec
 from context_node.contexts.api.errors import InvalidPolicy
 from context_node.contexts.compaction.compactor_configs import COMPACTORS, StrategyConfig
 from context_node.contexts.compaction.plan import Strategy
+from context_node.contexts.compaction.strategies.clear_media import ClearMedia
 from context_node.contexts.compaction.strategies.clear_tool_results import ClearToolResults
 from context_node.contexts.compaction.strategies.shorten_outputs import shorten_outputs
 from context_node.contexts.compaction.strategies.skip_parts import SkipParts
@@ -50,6 +51,12 @@ class ClearToolResultsConfig(StrategyConfig, frozen=True):
     exclude_tools: list[str] = msgspec.field(default_factory=list)
     clear_at_least: int = 0
     inputs: bool = False
+
+
+class ClearMediaConfig(StrategyConfig, frozen=True):
+    """The newest `keep_last` parts with media stay."""
+
+    keep_last: int = 3
 
 
 class ManualConfig(StrategyConfig, frozen=True):
@@ -176,6 +183,12 @@ def _parse_clear(config: Mapping[str, Any], field: str) -> Strategy:
     )
 
 
+def _parse_clear_media(config: Mapping[str, Any], field: str) -> Strategy:
+    keep_last = _convert(ClearMediaConfig, config, field).keep_last
+    _check_count(keep_last, "keep_last", field)
+    return Strategy((ClearMedia(keep_last),))
+
+
 def _parse_agent(config: Mapping[str, Any], field: str) -> Strategy:
     _convert(AgentConfig, config, field)
     return Strategy((shorten_outputs,), keep_first=None)
@@ -221,6 +234,7 @@ _PARSERS: dict[str, Callable[[Mapping[str, Any], str], Strategy]] = {
     "agent": _parse_agent,
     "skip_parts": _parse_skip_parts,
     "clear_tool_results": _parse_clear,
+    "clear_media": _parse_clear_media,
     "manual": _parse_manual,
     "pipeline": _parse_pipeline,
     **{name: partial(_parse_outside, name) for name in COMPACTORS},

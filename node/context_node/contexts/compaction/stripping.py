@@ -1,0 +1,61 @@
+"""Takes media out of the items of a window, for `clear_media` and for the limit of its bytes."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+
+from context_node.contexts.window.items import LIVE, Item, edited
+from context_node.contexts.window.parts import REASONING
+from context_node.contexts.window.units import Analysis
+
+Place = tuple[int, int]
+"""The position of an item, and that of one of its parts."""
+
+
+def find_media(items: Sequence[Item]) -> list[Place]:
+    """The parts whose media can be replaced by a note, oldest first."""
+    return [
+        (position, part)
+        for position, item in enumerate(items)
+        if item.kind == LIVE
+        for part, mark in item.active_marks()
+        if mark.bare_tokens and not (mark.fixed or part in item.stripped or part in item.cleared)
+    ]
+
+
+def stripped(items: Sequence[Item], analysis: Analysis, places: Iterable[Place]) -> list[Item]:
+    """The items without the media of these parts."""
+    parts: dict[int, list[int]] = defaultdict(list)
+    thoughts: dict[int, list[int]] = {}
+    for position, part in places:
+        parts[position].append(part)
+        if items[position].marks[part].type == "image_generation_call":
+            # OpenAI refuses reasoning without the item that it led to.
+            for before in analysis.unit_of[position].positions:
+                if before < position and items[before].kind == LIVE:
+                    marks = items[before].active_marks()
+                    thoughts[before] = [at for at, mark in marks if mark.kind == REASONING]
+    new = []
+    for position, item in enumerate(items):
+        if position in parts or position in thoughts:
+            item = edited(item, stripped=parts[position], skipped=thoughts.get(position, ()))
+            if item.is_blank():
+                continue
+        new.append(item)
+    return new
+
+
+def without_oldest_files(
+    items: Sequence[Item], analysis: Analysis, excess: int
+) -> list[Item] | None:
+    """The items without so many of their oldest files that their size falls by `excess`, or as near
+    as possible. None if no file can leave."""
+    places: list[Place] = []
+    for position, part in find_media(items):
+        item = items[position]
+        is_new = not places or places[-1][0] != position
+        if is_new and excess <= 0:
+            break
+        if item.file_weight and not analysis.unit_of[position].floor:
+            places.append((position, part))
+            excess -= item.file_weight if is_new else 0
+    return stripped(items, analysis, places) if places else None
