@@ -10,6 +10,7 @@ import openapiTS, { astToString } from "openapi-typescript";
 const ROOTS = [
   "AppendResponse",
   "ContextResponse",
+  "ContextsResponse",
   "DryRunResponse",
   "FormattedWindow",
   "Message",

@@ -376,6 +376,14 @@ export interface components {
             retry_at?: string;
         };
         /**
+         * ContextsResponse
+         * @description A page of contexts. `next_cursor` is null on the last page.
+         */
+        ContextsResponse: {
+            contexts: components["schemas"]["ContextResponse"][];
+            next_cursor: string | null;
+        };
+        /**
          * DryRunResponse
          * @description What a rewrite would do to the window at `version`: its size in tokens before and after, the
          *         messages that would leave, and those that would return.
@@ -586,6 +594,7 @@ export type PolicyResponse = components['schemas']['PolicyResponse'];
 export type UsageSum = components['schemas']['UsageSum'];
 export type ForkedFrom = components['schemas']['ForkedFrom'];
 export type CompactionResponse = components['schemas']['CompactionResponse'];
+export type ContextsResponse = components['schemas']['ContextsResponse'];
 export type DryRunResponse = components['schemas']['DryRunResponse'];
 export type Message = components['schemas']['Message'];
 export type MessageMetadataResponse = components['schemas']['MessageMetadataResponse'];
