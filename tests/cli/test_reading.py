@@ -51,6 +51,12 @@ def test_contexts_are_found_by_id_and_metadata(node: RunningNode) -> None:
     assert output(node, "list", "--where", "user=43") == ""
 
 
+def test_a_fork_without_a_title_is_listed_with_its_first_question(node: RunningNode) -> None:
+    call(f"{node.url}/v1/contexts/chat/fork", "POST", {"metadata": {}})
+    (line,) = output(node, "list", "--forks-of", "chat").splitlines()
+    assert line.endswith("Question 1 about an order that has not come yet")
+
+
 def test_a_conversation_is_shown_from_its_end_or_whole(node: RunningNode) -> None:
     end = output(node, "show", "chat", "--last", "2")
     assert "Question 6" not in end and "Question 7" in end and "Question 8" in end

@@ -9,7 +9,7 @@ A list flushes nothing: contexts with pending changes come from memory, and thei
 import asyncio
 from collections.abc import Iterator
 from heapq import merge, nsmallest
-from itertools import groupby, islice
+from itertools import groupby, islice, takewhile
 
 import msgspec
 
@@ -53,8 +53,9 @@ class Lists(Operations):
         found: list[tuple[Position, int]] = []
         for shard, index in enumerate(indexes):
             await next_slice()
-            found += [(one, shard) for one in await self.list_positions(shard, index, asked)]
-        found.sort()
+            before = found[request.limit][0] if len(found) > request.limit else None
+            positions = await self.list_positions(shard, index, asked, before)
+            found = sorted([*found, *((one, shard) for one in positions)])[: request.limit + 1]
         page = found[: request.limit]
         ids: dict[int, list[str]] = {}
         for (_, context_id), shard in page:
@@ -97,11 +98,14 @@ class Lists(Operations):
         return replica.applied_index
 
     @read(On.SHARD_REPLICA)
-    async def list_positions(self, shard: int, index: int, asked: ShardList) -> list[Position]:
-        """The first positions of one shard at `index` or later: one more than a page has."""
+    async def list_positions(
+        self, shard: int, index: int, asked: ShardList, before: Position | None
+    ) -> list[Position]:
+        """The first positions of one shard at `index` or later: one more than a page has. Later
+        ones than `before` are left out, because other shards have enough earlier ones."""
         replica = await self._replica_at(shard, index)
         wanted = ListFilter(asked.request, asked.family)
-        return find_positions(replica, wanted, asked.after, asked.request.limit + 1)
+        return find_positions(replica, wanted, asked.after, asked.request.limit + 1, before)
 
     @read(On.SHARD_REPLICA)
     async def list_views(
@@ -128,15 +132,20 @@ class Lists(Operations):
 
 
 def find_positions(
-    replica: Replica, wanted: ListFilter, after: Position | None, count: int
+    replica: Replica,
+    wanted: ListFilter,
+    after: Position | None,
+    count: int,
+    before: Position | None = None,
 ) -> list[Position]:
-    """The first `count` positions after `after` among the contexts of one replica."""
+    """The first `count` positions between `after` and `before` among the contexts of a replica."""
     streams: list[Iterator[Position]] = []
     for search in wanted.searches():
         streams += _stored(replica, wanted, search, after, count)
         if replica.machine.changes.contexts:
             streams.append(iter(nsmallest(count, _pending(replica, wanted, search, after))))
-    return [one for one, _ in islice(groupby(merge(*streams)), count)]
+    found = merge(*streams) if before is None else takewhile(before.__gt__, merge(*streams))
+    return [one for one, _ in islice(groupby(found), count)]
 
 
 def _stored(
