@@ -21,6 +21,7 @@ from context_node.contexts.api.results import (
     Put,
     Rewritten,
 )
+from context_node.contexts.shard.branches import seqs_in
 from context_node.contexts.shard.commands import (
     Defaults,
     KeyUse,
@@ -34,6 +35,7 @@ from support.contexts import window_rules
 from support.contexts.random_commands import random_messages
 from support.contexts.reference import Entry, Model, Refused, read
 from support.contexts.window_messages import RULES, Message, prepare_one
+from support.disks.forked_shard import new_head, switch
 from support.disks.stored_shard import StoredShard
 from support.machine.effort import examples
 
@@ -81,8 +83,8 @@ def _content(message: Message) -> object:
 
 
 class ModelComparison(RuleBasedStateMachine):
-    """Appends, configuration, pins and ranges on one context, in the state machine and the
-    model."""
+    """Appends, branches, configuration, pins and ranges on one context, in the state machine and
+    the model."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -216,6 +218,32 @@ class ModelComparison(RuleBasedStateMachine):
         self._check_growth()
         return result
 
+    @rule(seed=seeds, is_edit=st.booleans())
+    def branch(self, seed: int, is_edit: bool) -> None:
+        """Return to an earlier head: with a switch, or with an append behind it."""
+        model, rng = self.model, Random(seed)
+        pins = model.all_pins()
+        heads = [
+            head
+            for head, (path, window) in model.branches.items()
+            if head != model.head
+            and pins & set(path) <= {entry.seq for entry in window if entry.kind == "live"}
+        ]
+        if not heads or not self.is_active:
+            return
+        head = rng.choice(heads)
+        model.switch(head)
+        if is_edit:
+            messages = random_messages(rng, 1, 2)
+            result, _ = self.shard.append(*messages, parent=new_head(self.shard, "c", head))
+            model.append(messages)
+            model.changed = True
+            assert isinstance(result, Appended) and result.version == model.version
+        else:
+            assert switch(self.shard, head) == Rewritten(model.version)
+        self.revision += 1
+        self._check_growth()
+
     @rule(value=st.sampled_from([{"a": 1}, {"a": None, "b": 2}, {"b": None}]))
     def patch(self, value: dict[str, int | None]) -> None:
         result, _ = self.shard.apply(
@@ -303,7 +331,7 @@ class ModelComparison(RuleBasedStateMachine):
         lag=st.sampled_from([None, None, 0, 1, 3]),
     )
     def replace(self, seed: int, back: int, size: int, lag: int | None) -> None:
-        first = self.model.last_seq - back
+        first = self.model.head - back
         messages = _plain(Random(seed), 0, 1, 2)
         if_version = None if lag is None else max(0, self.model.version - lag)
         result = self.shard.rewrite(*messages, covers=(first, first + size), if_version=if_version)
@@ -324,7 +352,7 @@ class ModelComparison(RuleBasedStateMachine):
         system=st.booleans(),
     )
     def replace_all(self, seed: int, back: int | None, lag: int | None, system: bool) -> None:
-        through = None if back is None else self.model.last_seq - back
+        through = None if back is None else self.model.head - back
         messages = _plain(Random(seed), 0, 1, 2, 3)
         if_version = None if lag is None else max(0, self.model.version - lag)
         result = self.shard.rewrite(
@@ -354,7 +382,7 @@ class ModelComparison(RuleBasedStateMachine):
             assert self.model.works(*nearest), (
                 f"{nearest} was suggested instead of [{first}, {last}], but it is invalid"
             )
-        elif 1 <= first <= last <= self.model.last_seq:
+        elif 1 <= first <= last <= self.model.head:
             inner = [(low, high) for low in range(first, last + 1) for high in range(low, last + 1)]
             assert not any(self.model.works(low, high) for low, high in inner), (
                 "a part of the range is valid"
@@ -379,6 +407,7 @@ class ModelComparison(RuleBasedStateMachine):
             _expected(entry) for entry in model.window
         ]
         meta = context.meta
+        assert list(seqs_in(meta.branch.ranges)) == model.path
         assert (meta.version, meta.last_seq, meta.revision) == (
             model.version,
             model.last_seq,

@@ -19,6 +19,7 @@ FACTS = (
     "messages",
     "version",
     "last_seq",
+    "head_seq",
     "used_tokens",
     "segments",
     "prefix_hash",
@@ -37,9 +38,11 @@ def live(window: dict[str, Any]) -> set[int]:
     return {message["seq"] for message in window["messages"] if message["seq"]}
 
 
-def check_explanation(window: dict[str, Any], windows: dict[int, dict[str, Any]]) -> None:
+def check_explanation(
+    window: dict[str, Any], windows: dict[int, dict[str, Any]], has_switched: bool
+) -> None:
     """Check the states of the messages in `window` against the windows that were served, by
-    version."""
+    version. If the context `has_switched`, some of them are of other branches."""
     reached = 0
     inside: set[int] = set()
     for first, last, cause in window["explanation"]:
@@ -52,6 +55,8 @@ def check_explanation(window: dict[str, Any], windows: dict[int, dict[str, Any]]
             since = [
                 each for at, each in windows.items() if cause.version <= at <= window["version"]
             ]
+            if has_switched:
+                since = [each for each in since if each["version"] == cause.version]
             assert not any(seqs & live(each) for each in since)
         elif cause.state == "blank":
             # The newest message may have had another form.
@@ -140,14 +145,15 @@ def test_w5_each_version_equals_the_window_that_was_served(
     def check() -> None:
         for name, windows in seen.items():
             for version, window in windows.items():
+                context = shard.context(name)
+                assert context is not None
                 try:
                     found = shard.past_window(version, name)
                 except VersionGone:
-                    context = shard.context(name)
-                    assert context is not None and context.meta.grown_seq
+                    assert context.meta.grown_seq
                 else:
                     assert facts(found) == window
-                    check_explanation(found, windows)
+                    check_explanation(found, windows, context.meta.tree.switched_version > 0)
 
     run(before)
     check()

@@ -139,8 +139,8 @@ def test_a_restored_shard_equals_the_old_one_and_behaves_like_it(
     restored = set(new.rewrites)
     for step in after:
         step = without_key(step)
-        if step.name == "policy":
-            continue
+        if step.name in ("policy", "switch", "edit"):
+            continue  # An archive has neither generations nor the windows of other branches.
         # Ordinals and incarnations differ between the shards, but no result contains them.
         assert perform(new, step) == perform(old, step), step
         if rng.random() < 0.2:
@@ -181,9 +181,8 @@ def test_a_record_that_is_ahead_of_the_messages_is_cut(before: list[Step], seed:
             meta.revision + 1,
         )
         window = new.window(context_id)
-        assert all(
-            message["seq"] is None or message["seq"] <= last_seq for message in window["messages"]
-        )
+        assert cut.branch.ranges == meta.branch.between(1, last_seq)
+        assert all(each["seq"] is None or each["seq"] in cut.branch for each in window["messages"])
         pinned = [
             extent
             for extent in read_record(record).window.extents

@@ -36,6 +36,7 @@ def render_facts(
     *,
     version: int,
     last_seq: int,
+    head_seq: int | None = None,
     tokenizer: str = "o200k_base",
     about_model: Mapping[str, object] | None = None,
     extra_tokens: int = 0,
@@ -63,12 +64,13 @@ def render_facts(
     if preamble:
         digest = sha256(preamble.digest() + digest.encode()).hexdigest()
     body = (
-        b'{"version":%d,"last_seq":%d,"token_budget":%d,"used_tokens":%d,'
+        b'{"version":%d,"last_seq":%d,"head_seq":%d,"token_budget":%d,"used_tokens":%d,'
         b'"tokenizer":"%b","token_count":%d,'
         b'"needs_compaction":%b,"over_budget":%b,%b"segments":%b,"prefix_hash":"%b","stable_through_seq":%d,"rewritten_version":%d}'
     ) % (
         version,
         last_seq,
+        last_seq if head_seq is None else head_seq,
         plan.budget + extra_tokens,
         used_tokens,
         tokenizer.encode(),

@@ -4,7 +4,8 @@ The leader finds the new head, reads the window that the context had there, and 
 token counts up to date. docs/design/branches.md has the reasons.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -33,6 +34,7 @@ from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.service.contexts import find_context, find_view
 from context_node.service.cut_counts import count_open_cuts
+from context_node.service.history import HistoryReader
 from context_node.service.operations import Operations
 from context_node.service.routing import On, write
 from context_node.service.windows.past_windows import read_prompt_seq, read_window_at_message
@@ -66,42 +68,8 @@ class Branches(Operations):
         return find_view(replica, context_id)
 
     async def _new_head(self, replica: Replica, context: Context, seq: int) -> NewHead:
-        """What a command needs to make message `seq` the head."""
-        meta = context.meta
-        head = NewHead(seq, meta.incarnation, context.window.rewritten_version)
-        if seq == meta.head_seq:
-            return head
-        branch = meta.tree.branch(seq)
-        pins = {*meta.tree.pins, *pinned_seqs(context.window_extents())}
-        pins = {each for each in pins if each in branch}
-        held = {
-            at: StoredMessage(at, body, info_encoder.encode(info))
-            for at, (body, info) in whole_messages(context.window.items).items()
-            if at in branch
-        }
-        prompt_seq = await read_prompt_seq(self._histories, replica, context, seq)
-        base_version, extents, found = await read_window_at_message(
-            self._histories, replica, context, seq, held
-        )
-        rows = {row.seq: row for row in found}
-        is_counted = not meta.recounted_version or meta.recounted_version <= base_version
-        if pins != pinned_seqs(extents) or not is_counted:
-            messages = {at: (row.body, recent_info(row.info)) for at, row in rows.items()}
-            items = _with_pins(restore_items(extents, messages), pins)
-            for pin in sorted(pins - {item.seq for item in items if item.kind == LIVE}):
-                await replica.stored()
-                unit = await self._histories.read_unit(replica, context, branch, pin)
-                rows.update((row.seq, replace(row, skipped=())) for row in unit)
-                items = with_unit(items, unit, pin) or items
-            if not is_counted:
-                items = await self._recounted(context, items)
-            extents = to_extents(items)
-        return replace(
-            head,
-            extents=extents,
-            messages=_without(rows, held),
-            prompt_seq=prompt_seq,
-            base_version=base_version,
+        return await read_new_head(
+            self._histories, replica, context, seq, partial(self._recounted, context)
         )
 
     async def _recounted(self, context: Context, items: Sequence[Item]) -> list[Item]:
@@ -114,6 +82,53 @@ class Branches(Operations):
             keeps_given=True,
         )
         return recounted_items(items, recounts)
+
+
+async def read_new_head(
+    histories: HistoryReader,
+    replica: Replica,
+    context: Context,
+    seq: int,
+    recount: Callable[[Sequence[Item]], Awaitable[list[Item]]],
+) -> NewHead:
+    """What a command needs to make message `seq` the head. `recount` gives items the counts of the
+    context's present model."""
+    meta = context.meta
+    head = NewHead(seq, meta.incarnation, context.window.rewritten_version)
+    if seq == meta.head_seq:
+        return head
+    branch = meta.tree.branch(seq)
+    pins = {*meta.tree.pins, *pinned_seqs(context.window_extents())}
+    pins = {each for each in pins if each in branch}
+    held = {
+        at: StoredMessage(at, body, info_encoder.encode(info))
+        for at, (body, info) in whole_messages(context.window.items).items()
+        if at in branch
+    }
+    prompt_seq = await read_prompt_seq(histories, replica, context, seq)
+    base_version, extents, found = await read_window_at_message(
+        histories, replica, context, seq, held
+    )
+    rows = {row.seq: row for row in found}
+    is_counted = not meta.recounted_version or meta.recounted_version <= base_version
+    if pins != pinned_seqs(extents) or not is_counted:
+        messages = {at: (row.body, recent_info(row.info)) for at, row in rows.items()}
+        items = _with_pins(restore_items(extents, messages), pins)
+        for pin in sorted(pins - {item.seq for item in items if item.kind == LIVE}):
+            await replica.stored()
+            unit = await histories.read_unit(replica, context, branch, pin)
+            rows.update((row.seq, replace(row, skipped=())) for row in unit)
+            items = with_unit(items, unit, pin) or items
+        if not is_counted:
+            items = await recount(items)
+        extents = to_extents(items)
+    return replace(
+        head,
+        extents=extents,
+        messages=_without(rows, held),
+        prompt_seq=prompt_seq,
+        base_version=base_version,
+    )
 
 
 def find_seq(replica: Replica, context: Context, name: MessageName, *, lowest: int = 1) -> int:

@@ -86,7 +86,9 @@ class Previews(Writes):
         if has_window:
             plan = replica.machine.live_plan(after, self._rules.window_items_max)
             preamble = replica.machine.preamble(meta.config, context.preamble)
-            facts = rendered_facts(meta, preamble, after.window, plan, meta.version, meta.last_seq)
+            facts = rendered_facts(
+                meta, preamble, after.window, plan, meta.version, meta.last_seq, meta.head_seq
+            )
             body = render_window(facts, after.window.items).body
         return WindowChange(
             version=context.meta.version,

@@ -7,7 +7,9 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 
 from context_node.contexts.api.errors import ContextNotFound, MessageNotFound
+from context_node.contexts.api.requests import Shown
 from context_node.contexts.api.views import ContextView, Page
+from context_node.contexts.apply.checks import check_seq
 from context_node.contexts.shard.branches import Branch, Tree
 from context_node.contexts.shard.context import Context, ContextMeta
 from context_node.contexts.shard.shard_state import not_found
@@ -44,20 +46,19 @@ class Reads(Operations):
         limit: int,
         descending: bool,
         local: int | None = None,
-        has_all: bool = False,
+        branch: Shown = "active",
     ) -> Page:
-        """Up to `limit` messages of the active branch, or with `has_all` of the whole history, from
-        `from_seq` on. A negative `from_seq` counts from the end; None is the first message, or the
-        newest if `descending`."""
+        """Up to `limit` messages of a branch from `from_seq` on. A negative `from_seq` counts from
+        the end; None is the first message, or the newest if `descending`."""
         replica, context = await find_context(self._shards, context_id, local)
-        shown = _shown(context.meta, has_all)
+        shown = _shown(context.meta, branch)
         start = from_seq
         if start is None:
             start = shown.head if descending else 1
         elif start < 0:
             start = shown.before(shown.head + 1, -start)[0][0] if shown.head else 1
         ranges = shown.before(start + 1, limit) if descending else shown.after(start - 1, limit)
-        return await self._page(replica, context, shown, ranges, descending)
+        return await self._page(replica, context, branch, shown, ranges, descending)
 
     @read(On.SHARD_REPLICA)
     async def tail(
@@ -66,21 +67,21 @@ class Reads(Operations):
         offset: int,
         limit: int,
         local: int | None = None,
-        has_all: bool = False,
+        branch: Shown = "active",
     ) -> Page:
-        """The `limit` messages before the newest `offset` ones, oldest first. `has_all` is as in
-        `page`."""
+        """The `limit` messages before the newest `offset` ones, oldest first."""
         replica, context = await find_context(self._shards, context_id, local)
-        shown = _shown(context.meta, has_all)
+        shown = _shown(context.meta, branch)
         skipped = shown.before(shown.head + 1, offset)
         ranges = shown.before(skipped[0][0] if skipped else shown.head + 1, limit)
-        page = await self._page(replica, context, shown, ranges, True)
+        page = await self._page(replica, context, branch, shown, ranges, True)
         return replace(page, messages=page.messages[::-1])
 
     async def _page(
         self,
         replica: Replica,
         context: Context,
+        branch: Shown,
         shown: Branch,
         ranges: list[Range],
         descending: bool,
@@ -88,7 +89,8 @@ class Reads(Operations):
         """The page with these ranges of `shown`, up to `PAGE_BYTES_MAX`. Raises `ContextNotFound`
         if the context is purged during the read."""
         meta = context.meta
-        tree, last_seq, head_seq = meta.tree, meta.last_seq, meta.head_seq
+        tree, last_seq = meta.tree, meta.last_seq
+        head_seq = meta.head_seq if branch == "all" else shown.head
         rows = await self._histories.read_ranges(
             replica, context, ranges, bytes_max=PAGE_BYTES_MAX, descending=descending
         )
@@ -156,6 +158,9 @@ class Reads(Operations):
         return [body for _, body in with_patches(replica, context, rows)], rows[-1][0]
 
 
-def _shown(meta: ContextMeta, has_all: bool) -> Branch:
-    """The messages that a read pages through."""
-    return Tree().branch(meta.last_seq) if has_all else meta.branch
+def _shown(meta: ContextMeta, branch: Shown) -> Branch:
+    """The messages that a read pages through. Raises `MessageNotFound`."""
+    if isinstance(branch, int):
+        check_seq(meta, branch)
+        return meta.tree.branch(meta.tree.newest_leaf(branch, meta.last_seq))
+    return Tree().branch(meta.last_seq) if branch == "all" else meta.branch

@@ -34,6 +34,7 @@ from context_node.contexts.shard.commands import (
 )
 from context_node.contexts.window.preambles import Preamble, PreambleChange, Sizes
 from support.contexts.window_messages import RULES, Message, Part
+from support.disks.forked_shard import new_head, switch
 from support.disks.stored_shard import StoredShard
 
 CALL_IDS = ("a", "b", "c")
@@ -140,6 +141,14 @@ _ARGUMENTS: dict[str, tuple[int, Callable[[Random], dict[str, Any]]]] = {
         lambda rng: {
             "messages": _with_long_texts(rng, random_messages(rng, 1, 1, 1, 2)),
             "open": rng.random() < 0.8,
+        },
+    ),
+    "switch": (4, lambda rng: {"back": rng.choice((0, 0, 1, 2, 3, 5, 9, 99))}),
+    "edit": (
+        3,
+        lambda rng: {
+            "back": rng.choice((0, 1, 1, 2, 4, 99)),
+            "messages": _with_long_texts(rng, random_messages(rng, 1, 1, 2)),
         },
     ),
     "put": (
@@ -278,6 +287,20 @@ def _grow(shard: StoredShard, name: str, messages: list[Message], open: bool) ->
         first, *messages[1:], context_id=name, rules=SMALL_RULES, create=Defaults(token_budget=120)
     )
     return result
+
+
+def _switch(shard: StoredShard, name: str, back: int) -> CommandResult:
+    return switch(shard, _seq_before_last(shard, name, back), name)
+
+
+def _edit(shard: StoredShard, name: str, back: int, messages: list[Message]) -> CommandResult:
+    parent = new_head(shard, name, _seq_before_last(shard, name, back))
+    return shard.append(*messages, context_id=name, rules=SMALL_RULES, parent=parent)[0]
+
+
+def _seq_before_last(shard: StoredShard, name: str, back: int) -> int:
+    context = shard.context(name)
+    return 0 if context is None else max(0, context.meta.last_seq - back)
 
 
 def _put(
@@ -441,6 +464,8 @@ def _fail_run(shard: StoredShard, name: str, lag: int, pause_ms: int) -> Command
 _STEPS: dict[str, Callable[..., CommandResult]] = {
     "append": _append,
     "grow": _grow,
+    "switch": _switch,
+    "edit": _edit,
     "put": _put,
     "preamble": _preamble,
     "put_ref": _put_ref,

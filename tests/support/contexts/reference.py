@@ -190,6 +190,12 @@ class Model:
     """The number of entries before the message that has just grown."""
     open_seq: int = 0
     """The message that may still grow, if it is the newest."""
+    path: list[int] = field(default_factory=list)
+    """The messages of the active branch."""
+    branches: dict[int, tuple[list[int], list[Entry]]] = field(default_factory=dict)
+    """By message: the path and the window of the last time when it was the head."""
+    pins: set[int] = field(default_factory=set)
+    """The pinned messages of other branches."""
 
     @property
     def trigger(self) -> Fraction:
@@ -202,6 +208,10 @@ class Model:
     @property
     def last_seq(self) -> int:
         return len(self.history)
+
+    @property
+    def head(self) -> int:
+        return self.path[-1] if self.path else 0
 
     @property
     def tokens(self) -> int:
@@ -230,7 +240,7 @@ class Model:
             return entry.pinned or entry.role == "system"
         seen = [
             piece(0, message, list(range(len(message.parts))))
-            for message in self.history[: entry.seq]
+            for message in (self.history[seq - 1] for seq in self.path if seq <= entry.seq)
         ]
         return {each.role for each in seen if each.kinds} == {"system"}
 
@@ -354,9 +364,9 @@ class Model:
 
     def return_call(self, call_id: str) -> None:
         """Bring back the unit of the latest call with this id, as the history alone defines it."""
-        past = Model(history=self.history)
-        for seq, message in enumerate(self.history, 1):
-            past.join(seq, replace(message, pinned=False))
+        past = Model(history=self.history, path=self.path)
+        for seq in self.path:
+            past.join(seq, replace(self.history[seq - 1], pinned=False))
         callers = [
             entry
             for entry in past.window
@@ -535,11 +545,33 @@ class Model:
     def append(self, messages: list[Message]) -> None:
         self.changed = False
         self.version += 1
+        self.leave_head()
         self.return_calls(messages)
         for message in messages:
             self.history.append(message)
+            self.path.append(len(self.history))
             self.join(len(self.history), message)
         self.compact()
+
+    def leave_head(self) -> None:
+        self.branches[self.head] = self.path[:], [replace(entry) for entry in self.window]
+
+    def all_pins(self) -> set[int]:
+        return self.pins | {entry.seq for entry in self.window if entry.pinned}
+
+    def switch(self, head: int) -> None:
+        """Return to an earlier head. Its window must have the pinned messages of its branch."""
+        self.leave_head()
+        path, window = self.branches[head] if head else ([], [])
+        pins, shared = self.all_pins(), max({0, *path} & {0, *self.path})
+        self.path, self.pins, self.open_seq = path[:], pins - set(path), 0
+        self.window = [
+            replace(entry, pinned=entry.kind == "live" and entry.seq in pins) for entry in window
+        ]
+        self.version += 1
+        self.rewrites.append((self.version, shared + 1, self.last_seq))
+        self.compact()
+        self.changed = True
 
     def grow(self, message: Message) -> None:
         """Replace the newest message. It must have no results for calls of other messages."""
@@ -598,7 +630,7 @@ class Model:
     def works(self, first: int, last: int) -> bool:
         """Whether a range can be replaced: it splits no unit and has no call that still waits for
         its result."""
-        if not 1 <= first <= last <= self.last_seq:
+        if not 1 <= first <= last <= self.head:
             return False
         units, open_calls = read(self.window)
         prefix = self.prefix()
@@ -670,8 +702,8 @@ class Model:
         self.changed = False
         if if_version is not None and if_version != self.version:
             raise Refused("version_conflict")
-        last = self.last_seq if through is None else through
-        if not 0 <= last <= self.last_seq:
+        last = self.head if through is None else through
+        if not 0 <= last <= self.head:
             raise Refused("unprocessable")
         units, open_calls = read(self.window)
         prefix = self.prefix()

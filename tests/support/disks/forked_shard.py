@@ -1,12 +1,15 @@
-"""Forks contexts of a `StoredShard`, with the window that the service reads for it."""
+"""Forks contexts of a `StoredShard` and switches their branches, with the windows that the service
+reads for that."""
 
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from typing import Any, TypeVar, cast
 
 from context_node.contexts.api.results import CommandResult
-from context_node.contexts.shard.commands import ForkContext, StoredMessage
+from context_node.contexts.shard.commands import ForkContext, NewHead, StoredMessage, SwitchBranch
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.sources import Source, rewrite_ranges
+from context_node.contexts.window.items import Item
+from context_node.service.branches import read_new_head
 from context_node.service.forks import with_window
 from context_node.service.history import HistoryReader
 from context_node.storage.state.rows import RewriteRow
@@ -71,3 +74,23 @@ def fork(shard: StoredShard, source_id: str, fork_id: str, seq: int) -> CommandR
         shard.flush()
     command = ForkContext(fork_id, shard.at_ms, RULES, source_id, source.meta.incarnation, seq)
     return shard.apply(_run(with_window(leader, leader, source, command)))[0]
+
+
+def new_head(shard: StoredShard, context_id: str, seq: int) -> NewHead:
+    """What a command needs to make a message the head. Items keep their counts."""
+
+    async def recount(items: Sequence[Item]) -> list[Item]:
+        return list(items)
+
+    context = shard.context(context_id)
+    if context is None:
+        return NewHead(0)
+    leader: Any = _Leader(shard)
+    shard.flush()
+    return _run(read_new_head(leader, leader, context, seq, recount))
+
+
+def switch(shard: StoredShard, seq: int, context_id: str = "c") -> CommandResult:
+    """Make the branch that ends at a message the active one."""
+    command = SwitchBranch(context_id, shard.at_ms, RULES, new_head(shard, context_id, seq))
+    return shard.apply(command)[0]

@@ -148,6 +148,12 @@ class StoredShard:
         """Messages that a leader reads for a command. Subclasses may have them elsewhere."""
         return self.rows(context.ordinal, [(first, last)], context.meta.sources)
 
+    def branch_rows(self, context: Context, head: int | None = None) -> list[StoredMessage]:
+        """The messages of the active branch, or of that which ends at `head`."""
+        branch = context.meta.branch if head is None else context.meta.tree.branch(head)
+        rows = [row for each in branch.ranges for row in self.history_rows(context, *each)]
+        return [StoredMessage(*row) for row in rows]
+
     def _found(self, command: Any) -> Found:
         for mark in getattr(command, "archived", ()):
             self.context(mark.context_id)
@@ -272,16 +278,19 @@ class StoredShard:
         command = AppendMessages(context_id, self.at_ms, rules, prepare_messages(messages), **more)
         result, event = self.apply(command)
         if type(result) is ErrorResult and "calls" in result.details:
-            found = self.found_calls(context_id, result.details["calls"])
+            head = None if command.parent is None else command.parent.seq
+            found = self.found_calls(context_id, result.details["calls"], head)
             result, event = self.apply(replace(command, found=found))
         return result, event
 
-    def found_calls(self, context_id: str, call_ids: Iterable[str]) -> tuple[FoundCall, ...]:
+    def found_calls(
+        self, context_id: str, call_ids: Iterable[str], head: int | None = None
+    ) -> tuple[FoundCall, ...]:
         """The units of calls that left the window, as the leader finds them."""
         self.flush()
         context = self.context(context_id)
         assert context is not None
-        rows = [StoredMessage(*row) for row in self.history_rows(context, 1, context.meta.last_seq)]
+        rows = self.branch_rows(context, head)
         callers = newest_callers(rows, set(call_ids))
         return tuple(
             FoundCall(
@@ -300,10 +309,11 @@ class StoredShard:
         self.flush()
         context = self.context(context_id)
         last = context.meta.sealed_seq if context is not None else 0
-        rows = self.history_rows(context, 1, last) if context is not None else []
-        command = RebuildWindow(
-            context_id, self.at_ms, RULES, tuple(StoredMessage(*row) for row in rows), last, **more
-        )
+        rows = self.branch_rows(context) if context is not None else []
+        sealed = tuple(row for row in rows if row.seq <= last)
+        command = RebuildWindow(context_id, self.at_ms, RULES, sealed, last, **more)
+        if context is not None:
+            command = replace(command, switched_version=context.meta.tree.switched_version)
         return self.apply(command)[0]
 
     def pin(self, seq: int, pinned: bool = True, context_id: str = "c") -> CommandResult:
@@ -311,10 +321,7 @@ class StoredShard:
         context = self.context(context_id)
         restored: tuple[StoredMessage, ...] = ()
         if pinned and context is not None:
-            rows = [
-                StoredMessage(*row) for row in self.history_rows(context, 1, context.meta.last_seq)
-            ]
-            restored = tuple(find_unit(rows, seq))
+            restored = tuple(find_unit(self.branch_rows(context), seq))
         return self.apply(PinMessage(context_id, self.at_ms, RULES, seq, pinned, restored))[0]
 
     def ratios(self, context_id: str = "c") -> tuple[float, float]:
@@ -341,7 +348,9 @@ class StoredShard:
         if budget is not None or self.machine.follows_newer_policy(context):
             window = fit(window, plan)
         meta = context.meta
-        facts = render_facts(window, plan, version=meta.version, last_seq=meta.last_seq)
+        facts = render_facts(
+            window, plan, version=meta.version, last_seq=meta.last_seq, head_seq=meta.head_seq
+        )
         return render_window(facts, window.items_from(0)).body
 
     def past_window(self, version: int, context_id: str = "c") -> dict[str, Any]:
@@ -386,7 +395,8 @@ class StoredShard:
         plan = self.machine.live_plan(context, RULES.window_items_max)
         response: dict[str, Any] = json.loads(
             render_window(
-                render_facts(window, plan, version=version, last_seq=last_seq), window.items
+                render_facts(window, plan, version=version, last_seq=last_seq, head_seq=head),
+                window.items,
             ).body
         )
         response["explanation"] = explanation.end(unknown_to)

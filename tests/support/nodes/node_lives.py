@@ -24,6 +24,7 @@ import apsw
 from context_node.contexts.api.errors import ApiError, ContextNotFound
 from context_node.contexts.api.requests import (
     Append,
+    ChooseBranch,
     Compact,
     PatchMetadata,
     PolicyChoice,
@@ -334,6 +335,9 @@ async def random_write(
         lambda: service.compact(context_id, Compact(rebuild=True)),
         lambda: service.compact(context_id, Compact([short])),
         lambda: service.pin(context_id, seq, rng.random() < 0.7),
+        lambda: service.switch_branch(context_id, ChooseBranch("through", seq)),
+        lambda: service.switch_branch(context_id, ChooseBranch("before", seq)),
+        lambda: service.append(context_id, Append([short], replaces=seq)),
         lambda: service.delete_context(context_id),
         lambda: service.purge_context(context_id),
         lambda: service.put_policy(

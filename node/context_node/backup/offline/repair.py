@@ -229,8 +229,10 @@ def _copy_contents(source: apsw.Connection, target: apsw.Connection) -> None:
 
 
 def _placeholder(seq: int, meta: ContextMeta) -> StoredMessage:
+    parent = meta.tree.parent(seq)
     body = {
         "seq": seq,
+        **({} if parent == seq - 1 else {"parent": parent}),
         "role": "user",
         "parts": [{"type": "text", "text": LOST_TEXT}],
         "metadata": {"lost": True},

@@ -144,11 +144,13 @@ def window_seqs(
     ]
     if meta.last_seq <= last_seq:
         return SeqSet(ranges), 0
-    rebuild_from, spent = last_seq + 1, 0
+    rebuild_from, spent, count, branch = last_seq + 1, 0, 0, meta.branch
     for seq, tokens in newest:
-        if spent > meta.config.token_budget and seq + UNIT_REACH <= last_seq:
+        if spent > meta.config.token_budget and count >= UNIT_REACH:
             break
-        rebuild_from, spent = seq, spent + tokens
+        rebuild_from = seq
+        if seq in branch:
+            spent, count = spent + tokens, count + 1
     kept = [(first, min(last, rebuild_from - 1)) for first, last in ranges if first < rebuild_from]
     return (
         SeqSet([*kept, (rebuild_from, last_seq)] if rebuild_from <= last_seq else kept),

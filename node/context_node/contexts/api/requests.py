@@ -20,6 +20,8 @@ TOKEN_BUDGET_MAX = 10_000_000
 
 MessageName = int | str
 """The seq or the id of a message."""
+Shown = Literal["active", "all"] | int
+"""The messages that a read shows: the active branch, all, or the newest branch through a seq."""
 
 
 class NewMessage(msgspec.Struct, frozen=True, gc=False):

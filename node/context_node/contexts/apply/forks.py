@@ -53,7 +53,7 @@ def fork(
         meta.preview, meta.preview_seq = old.preview, old.preview_seq
     meta.version = version + 1
     meta.history_bytes = old.history_bytes if command.version is None else command.history_bytes
-    meta.tree = old.tree.up_to(seq, version, pinned_seqs(source.window_extents()))
+    meta.tree = old.tree.up_to(seq, seq, version, pinned_seqs(source.window_extents()))
     meta.prompt_seq = min(old.prompt_seq, seq) if command.extents is None else command.prompt_seq
     meta.recounted_version = min(old.recounted_version, meta.version)
     meta.grown_seq = min(old.grown_seq, seq)

@@ -160,7 +160,9 @@ def check_rewrite(version: int, record: bytes) -> None:
     # The record of a restore from an archive has no last seq.
     last_seq = SEQ_MASK if rewrite.last_seq == -1 else rewrite.last_seq
     numbers = version, last_seq, rewrite.stable_seq, rewrite.stable_count
-    if not _are_numbers(*numbers) or _extents_problem(rewrite.extents, last_seq):
+    head, base_version = rewrite.head or 0, rewrite.base_version or 0
+    before = head, last_seq - head, base_version, version - base_version
+    if not _are_numbers(*numbers, *before) or _extents_problem(rewrite.extents, last_seq):
         raise ValueError(f"the window at version {version} is invalid")
 
 
@@ -245,6 +247,7 @@ def _meta_problem(meta: ContextMeta) -> str:
         *(meta.version, meta.revision - 1, meta.policy_generation, meta.used_tokens),
         *(meta.key_number, meta.keys_from, meta.keys_since_ms, meta.config.opening_tokens),
         *(meta.open_revision or 0, meta.grown_seq, run.number, run.count, run.failures),
+        meta.recounted_version,
         *(meta.patched_bytes, meta.patched_revision, meta.revision - meta.patched_revision),
         *(meta.history_bytes, meta.newest_bytes, meta.history_bytes - meta.newest_bytes),
         *(abs(meta.history_tokens), meta.preview_seq, meta.lineage.seq if meta.lineage else 0),
@@ -265,6 +268,8 @@ def _meta_problem(meta: ContextMeta) -> str:
         return "the mark of its instructions and tools is out of range"
     if not 0 <= meta.prompt_seq <= meta.last_seq < SEQ_MASK:
         return "last_seq is out of range"
+    if not meta.tree.is_valid(meta.last_seq, meta.version) or meta.open_seq > meta.head_seq:
+        return "its branches do not match its messages"
     _check_object(meta.metadata)
     return ""
 

@@ -26,6 +26,7 @@ from context_node.contexts.apply.restore_checks import (
     parse_record,
 )
 from context_node.contexts.compaction.plan import NOTHING
+from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import PolicySpec, RestoreContext, StoredMessage
 from context_node.contexts.shard.context import (
@@ -264,8 +265,13 @@ def _finish(
         # command applies the policy to a window that it has not compacted yet.
         generation = state.policies[ref].record.generation if end.is_current else 0
     is_open = stored.meta.open_revision is not None and stored.meta.last_seq == own.last_seq
+    # If the newest messages are missing, the active branch ends before them.
+    tree, branch = stored.meta.tree, Branch(stored.meta.branch.between(1, own.last_seq))
+    if stored.meta.last_seq > own.last_seq:
+        tree = tree.up_to(own.last_seq, branch.head, stored.meta.version)
     context.meta = msgspec.structs.replace(
         stored.meta,
+        tree=tree,
         incarnation=own.incarnation,
         last_seq=own.last_seq,
         archived_seq=own.archived_seq,
@@ -280,7 +286,7 @@ def _finish(
         key_number=0,
         keys_from=1,
         keys_since_ms=0,
-        prompt_seq=min(stored.meta.prompt_seq, own.last_seq),
+        prompt_seq=min(stored.meta.prompt_seq, branch.head),
         open_revision=stored.meta.open_revision if is_open else None,
         has_recorded_open=is_open,  # below
         has_cut_bounds=is_open and stored.meta.has_cut_bounds,
@@ -306,7 +312,7 @@ def _finish(
     ):
         state.changes.rewrites.append((context.ordinal, version, record))
     if end.rebuild_from:
-        _rebuild(state, context, command, fresh)
+        _rebuild(state, context, command, [item for item in fresh if item.seq in branch])
     put_rows(state, context, end.patched)
     state.changes.touch(context)
 

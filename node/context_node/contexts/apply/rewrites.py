@@ -50,8 +50,8 @@ def replaced_range(
     first, last = covers
     items = context.window.items
     spans = Spans.of(items, _links(context), context.meta.head_seq)
-    if last > context.meta.last_seq or if_version is None:
-        spans.check_bounds(first, last)  # A range that a switch has left is a conflict.
+    if if_version is None or not 1 <= first <= last <= context.meta.last_seq:
+        spans.check_bounds(first, last)  # Otherwise a range that a switch has left is a conflict.
     is_from_the_future = if_version is not None and if_version > context.meta.version
     if if_version is not None and (
         is_from_the_future or context.was_rewritten_since(if_version, first, last)

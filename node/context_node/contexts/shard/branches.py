@@ -173,14 +173,33 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
             tuple(sorted(seq for seq in {*self.pins, *pins} if seq not in branch)),
         )
 
-    def up_to(self, seq: int, version: int, pins: Iterable[int] = ()) -> "Tree":
-        """The tree of the messages up to `seq`, which is its head, as far as it is known at
+    def up_to(self, last_seq: int, head: int, version: int, pins: Iterable[int] = ()) -> "Tree":
+        """The tree of the messages up to `last_seq` with this head, as far as it is known at
         `version`. `pins` are those of the window."""
-        branch = self.branch(seq)
+        branch = self.branch(head)
+        left = [(seq, at) for seq, at in self.left if seq <= last_seq and at <= version]
         return Tree(
-            self.parents[: bisect_right(self.parents, seq, key=_first)],
-            left=tuple(each for each in self.left if each[0] < seq and each[1] <= version),
-            pins=tuple(sorted(at for at in {*self.pins, *pins} if at < seq and at not in branch)),
+            self.parents[: bisect_right(self.parents, last_seq, key=_first)],
+            None if head == last_seq else head,
+            left=tuple(each for each in left if each[0] != head),
+            pins=tuple(
+                sorted(at for at in {*self.pins, *pins} if at <= last_seq and at not in branch)
+            ),
+        )
+
+    def is_valid(self, last_seq: int, version: int) -> bool:
+        """Whether a context with this newest message and version can have the tree."""
+        seqs = [seq for seq, _ in self.parents]
+        named = [*seqs, *self.pins, *[seq for seq, _ in self.left]]
+        return (
+            len(seqs) <= BRANCHES_MAX
+            and len(self.left) <= LEFT_MAX
+            and seqs == sorted(set(seqs))
+            and all(0 <= parent < seq - 1 for seq, parent in self.parents)
+            and all(0 <= seq <= last_seq for seq in named)
+            and all(0 <= at <= version for _, at in (*self.left, (0, self.switched_version)))
+            and (self.head is None or 0 <= self.head < last_seq)
+            and 0 not in self.pins
         )
 
 

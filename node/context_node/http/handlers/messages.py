@@ -9,7 +9,7 @@ from aiohttp import web
 
 from context_node.admission.scheduler import in_slices, in_thread
 from context_node.contexts.api.errors import ApiError, InvalidRequest
-from context_node.contexts.api.requests import Append, NewMessage, ReadWindow
+from context_node.contexts.api.requests import Append, NewMessage, ReadWindow, Shown
 from context_node.contexts.api.results import ErrorResult
 from context_node.contexts.api.views import Page
 from context_node.file_stubs import file_keys
@@ -170,7 +170,7 @@ async def page(request: web.Request) -> web.Response:
         limit,
         is_descending or before is not None,
         local_version(query),
-        query.branch == "all",
+        _shown(query),
     )
     messages = result.messages if before is None else result.messages[::-1]
     return await _page_response(request, context_id, messages, result, query, before is not None)
@@ -185,7 +185,7 @@ async def by_id(request: web.Request) -> web.Response:
     local = local_version(query)
     message_id = read_message_id(request)
     seq = await environment.service.find_seq(context_id, message_id, local)
-    result = await environment.service.page(context_id, seq, 1, False, local, True)
+    result = await environment.service.page(context_id, seq, 1, False, local, "all")
     (message,), keys = result.messages, file_keys(result.messages)
     if query.format != "parts":
         message = await in_thread(message_as, message, query.format)
@@ -204,9 +204,15 @@ async def tail(request: web.Request) -> web.Response:
         query.offset,
         _limit(query.limit, environment),
         local_version(query),
-        query.branch == "all",
+        _shown(query),
     )
     return await _page_response(request, context_id, result.messages, result, query, True)
+
+
+def _shown(query: PageQuery | TailQuery) -> Shown:
+    if query.through is not None and query.branch == "all":
+        raise InvalidRequest("Give either through or branch=all, not both.", field="through")
+    return query.through or query.branch
 
 
 def _limit(limit: int, environment: Environment) -> int:

@@ -58,6 +58,14 @@ Branches = Annotated[
     Literal["active", "all"],
     Meta(description="The active branch, or the messages of all branches in the order of seq."),
 ]
+Through = Annotated[
+    int,
+    Meta(
+        ge=1,
+        le=SEQ_MAX,
+        description="Read the newest branch that has this message, without making it active.",
+    ),
+]
 Consistency = Literal["linearizable", "local"]
 StreamCursor = Annotated[
     int,
@@ -164,6 +172,7 @@ class PageQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     limit: Limit = 100
     direction: Literal["asc", "desc"] = "asc"
     branch: Branches = "active"
+    through: Through | None = None
     format: Format = "parts"
     media: Media = "inline"
     consistency: Consistency = "linearizable"
@@ -176,6 +185,7 @@ class TailQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ] = 0
     limit: Limit = 100
     branch: Branches = "active"
+    through: Through | None = None
     format: Format = "parts"
     media: Media = "inline"
     consistency: Consistency = "linearizable"

@@ -325,6 +325,7 @@ class WindowFacts(msgspec.Struct, frozen=True, kw_only=True):
 
     version: Version
     last_seq: Count
+    head_seq: Count
     token_budget: Budget
     used_tokens: Count
     tokenizer: str

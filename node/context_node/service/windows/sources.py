@@ -48,7 +48,7 @@ class Source:
         """The window's JSON object without `messages`."""
         window, plan = self.window, self.plan
         return rendered_facts(
-            self.meta, self.preamble, window, plan, self.version, self.last_seq
+            self.meta, self.preamble, window, plan, self.version, self.last_seq, self.head_seq
         ).body
 
 
@@ -99,7 +99,13 @@ async def fitted(
 
 
 def rendered_facts(
-    meta: ContextMeta, preamble: Preamble, window: Window, plan: Plan, version: int, last_seq: int
+    meta: ContextMeta,
+    preamble: Preamble,
+    window: Window,
+    plan: Plan,
+    version: int,
+    last_seq: int,
+    head_seq: int,
 ) -> Rendered:
     """The JSON of a context's window at a version, without `messages`."""
     return render_facts(
@@ -107,6 +113,7 @@ def rendered_facts(
         plan,
         version=version,
         last_seq=last_seq,
+        head_seq=head_seq,
         tokenizer=meta.config.tokenizer,
         about_model=model_members(meta.config),
         extra_tokens=extra_tokens(meta),
