@@ -130,7 +130,7 @@ def gpt_node(parent: str, role: str, content: dict[str, Any], **more: Any) -> di
     return {"parent": parent, "message": {"author": {"role": role}, "content": content, **more}}
 
 
-def test_of_a_chatgpt_export_the_shown_branch_is_read() -> None:
+def test_a_chatgpt_export_has_all_branches_and_the_shown_one_is_active() -> None:
     photo = {"content_type": "image_asset_pointer", "asset_pointer": "sediment://1"}
     thoughts = {"content_type": "thoughts", "thoughts": [{"content": "Add them."}]}
     facts = {"create_time": 1700000000.5, "metadata": {"model_slug": "gpt-4o"}}
@@ -151,11 +151,13 @@ def test_of_a_chatgpt_export_the_shown_branch_is_read() -> None:
         ("assistant", "tool_call", "call_1", "python", {"input": "1+1"}),
         ("tool", "tool_result", "call_1", "2"),
         ("assistant", "text", "2"),
+        ("assistant", "text", "3"),
     ]
     metadata = {"created_at": "2023-11-14T22:13:20.500Z", "model": "gpt-4o"}
-    assert found.messages[-1]["metadata"] == metadata
+    assert found.messages[4]["metadata"] == metadata
     assert found.config == {"metadata": {"title": "Sums"}}
-    assert found.left_out["messages on other branches"] == 1
+    assert [each.get("parent") for each in found.messages] == [*[None] * 5, 1]
+    assert found.head_seq == 5
 
 
 def test_an_answer_of_claude_is_split_at_its_results() -> None:
@@ -175,6 +177,7 @@ def test_an_answer_of_claude_is_split_at_its_results() -> None:
     assert outline(parse_record({"uuid": "c", "chat_messages": messages})) == [
         ("user", "text", "[file: notes.txt]\nmilk"),
         ("user", "text", "Price?"),
+        ("assistant", "text", "No idea."),
         ("assistant", "reasoning", "Search."),
         ("assistant", "tool_call", "call_1", "search", {"q": "milk"}),
         ("tool", "tool_result", "call_1", "Shop\n1 €"),
@@ -191,6 +194,8 @@ def test_an_answer_of_claude_is_split_at_its_results() -> None:
         (b'{"id":"a","messages":["Hi"]}', "`messages` must be a list"),
         (b'{"id":"a","messages":[{"text":"Hi"}]}', "Message 1: The message has no role"),
         (b'{"conversations":[{"from":"human"}]}', "missing required field `value`"),
+        (b'{"id":"a","messages":[],"head_seq":1}', "`head_seq` must be"),
+        (b'{"messages":[{"role":"user","parts":[],"parent":1}]}', "an earlier message"),
         (b'{"mapping":[]}', "`$.mapping`"),
         (b'{"id":"\xff","messages":[]}', "not JSON"),
         pytest.param(b"[" * 100_000, "not JSON", id="deep"),

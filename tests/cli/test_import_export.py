@@ -440,3 +440,21 @@ def test_instructions_and_tools_are_imported_and_exported(
     first, second = map(json.loads, (tmp_path / "out.jsonl").read_text().splitlines())
     assert settings.items() <= first.items()
     assert "tools" not in second and second["metadata"] == {"tools": "a hammer"}
+
+
+@pytest.mark.slow
+def test_branches_survive_an_export_and_an_import(node: RunningNode) -> None:
+    path = "/v1/contexts/a"
+    for text, parent in (("Hi", 0), ("One", 1), ("Two", 1), ("More", 2)):
+        body = {"message": {"role": "user", "content": text}, "parent": parent}
+        send(node, "POST", f"{path}/messages?create=true", body)
+    send(node, "PUT", f"{path}/branch", {"head": 3})
+    exported = run_command("export", "--url", node.url).stdout
+
+    assert imported(node, "-", "--prefix", "b", stdin=exported).returncode == 0
+
+    page = get(node, "/v1/contexts/ba/messages?branch=all")
+    assert [each.get("parent") for each in page["messages"]] == [None, None, 1, 2]
+    assert page["head_seq"] == 3
+    shown = run_command("show", "ba", "--through", "2", "--url", node.url).stdout.decode()
+    assert "1 of 2 (#2, #3)" in shown and "More" in shown and "Two" not in shown

@@ -86,7 +86,9 @@ class Chat(StoredShard):
         assert context is not None
         meta, plan = context.meta, self.machine.live_plan(context, RULES.window_items_max)
         window = context.window
-        facts = rendered_facts(meta, context.preamble, window, plan, meta.version, meta.last_seq)
+        facts = rendered_facts(
+            meta, context.preamble, window, plan, meta.version, meta.last_seq, meta.head_seq
+        )
         return render_window(facts, window.items).body
 
     def asked(self, format: str, model: str | None) -> Submission:

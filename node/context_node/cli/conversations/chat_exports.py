@@ -1,17 +1,19 @@
 """Reads conversations as ChatGPT and Claude export them, and in the format ShareGPT.
 
 Neither app documents its export, so the shapes are those of real files, and only what is needed is
-required. Both keep edited and regenerated messages in a tree: the branch that the app shows is
-read. Each reader raises `msgspec.ValidationError`, which names the field that has another shape.
+required. Both keep edited and regenerated messages in a tree. All its branches are read, and the
+transcript ends on the one that the app shows. Each reader raises `msgspec.ValidationError`, which
+names the field that has another shape.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
+from heapq import heapify, heappop, heappush
 from typing import Annotated, Any
 
 import msgspec
 
-from context_node.cli.conversations.transcript import Transcript
+from context_node.cli.conversations.transcript import Position, Transcript
 from context_node.formats.dialects.openai import arguments_value
 from context_node.formats.messages import compact, object_or_empty, string_or_empty
 
@@ -108,10 +110,10 @@ def read_chatgpt(record: dict[str, Any]) -> Transcript:
     leaf = chat.current_node
     if leaf not in parents:
         leaf = max(reversed(messages), key=lambda key: messages[key].create_time or 0, default=None)
-    shown = [messages[key] for key in _branch(parents, leaf) if key in messages]
-    transcript.left_out["messages on other branches"] += len(messages) - len(shown)
-    for message in shown:
-        _add_gpt_message(transcript, message)
+    times = {key: _timestamp(message.create_time) for key, message in messages.items()}
+    for key in _walk(transcript, parents, times, leaf):
+        if key in messages:
+            _add_gpt_message(transcript, messages[key])
     return transcript
 
 
@@ -189,9 +191,7 @@ def read_claude(record: dict[str, Any]) -> Transcript:
     """Read an element of Claude's conversations.json."""
     chat = msgspec.convert(record, _ClaudeChat)
     transcript = Transcript(title=chat.name, created_at=chat.created_at)
-    shown = _claude_branch(chat)
-    transcript.left_out["messages on other branches"] += len(chat.chat_messages) - len(shown)
-    for message in shown:
+    for message in _claude_messages(transcript, chat):
         role = "user" if message.sender == "human" else message.sender
         transcript.begin(created_at=message.created_at)
         texts = {
@@ -206,18 +206,19 @@ def read_claude(record: dict[str, Any]) -> Transcript:
     return transcript
 
 
-def _claude_branch(chat: _ClaudeChat) -> list[_ClaudeMessage]:
-    """Older exports name no parents: all their messages are read."""
+def _claude_messages(transcript: Transcript, chat: _ClaudeChat) -> Iterator[_ClaudeMessage]:
+    """Older exports name no parents: their messages are one branch."""
     messages = {each.uuid: each for each in chat.chat_messages if each.uuid}
     parents = {key: each.parent_message_uuid for key, each in messages.items()}
     if not any(parent in messages for parent in parents.values()):
-        return chat.chat_messages
+        return iter(chat.chat_messages)
     leaf = chat.current_leaf_message_uuid
     if leaf not in messages:
         inner = set(parents.values())
         leaves = [key for key in reversed(messages) if key not in inner]
         leaf = max(leaves, key=lambda key: messages[key].created_at or "", default=None)
-    return [messages[key] for key in _branch(parents, leaf)]
+    times = {key: each.created_at for key, each in messages.items()}
+    return (messages[key] for key in _walk(transcript, parents, times, leaf))
 
 
 def _add_claude_block(transcript: Transcript, role: str, block: dict[str, Any]) -> None:
@@ -244,13 +245,31 @@ def _claude_output(item: dict[str, Any]) -> str:
     return "\n".join(filter(None, texts)) or compact(item)
 
 
-def _branch(parents: Mapping[str, str | None], leaf: str | None) -> list[str]:
-    """The keys from the root to `leaf`."""
-    path: dict[str, None] = {}
-    while leaf is not None and leaf in parents and leaf not in path:
-        path[leaf] = None
-        leaf = parents[leaf]
-    return list(reversed(path))
+def _walk(
+    transcript: Transcript,
+    parents: Mapping[str, str | None],
+    times: Mapping[str, str | None],
+    leaf: str | None,
+) -> Iterator[str]:
+    """The keys of a tree, the oldest first but each after its parent, so that a later export
+    begins alike. The transcript is at the parent of each key, and in the end at `leaf`."""
+    children: dict[str | None, list[tuple[str, int, str]]] = {}
+    for number, (key, parent) in enumerate(parents.items()):
+        entry = times.get(key) or "", number, key
+        children.setdefault(parent if parent in parents else None, []).append(entry)
+    ends: dict[str | None, Position] = {}
+    ready = children.get(None, [])
+    heapify(ready)
+    while ready:
+        *_, key = heappop(ready)
+        transcript.go_to(ends.get(parents[key], Position()))
+        yield key
+        ends[key] = transcript.position
+        for entry in children.get(key, ()):
+            heappush(ready, entry)
+    if len(ends) < len(parents):
+        transcript.left_out["messages whose parents form a cycle"] += len(parents) - len(ends)
+    transcript.go_to(ends.get(leaf, transcript.position))
 
 
 def _objects(value: Any) -> list[dict[str, Any]]:

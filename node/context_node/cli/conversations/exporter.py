@@ -119,6 +119,8 @@ class Exporter:
         if view.keys() & {"instructions_tokens", "tools_tokens"} or "ref" in view["policy"]:
             view = (await self._client.call("GET", context_path(view["id"]))).body
         fields = context_fields(view)
+        if view["head_seq"] != view["last_seq"]:
+            fields["head_seq"] = view["head_seq"]
         if "ref" in view["policy"]:
             name = fields.pop("policy")["ref"]
             fields |= await self._policies.fields(name)

@@ -129,16 +129,31 @@ class Importer:
         """Create the context if needed, and append the messages that it lacks."""
         path = context_path(conversation.id)
         messages = conversation.messages
-        done = await self._prepare(path, conversation)
+        done, head_seq = await self._prepare(path, conversation)
         if done:
             done = min(done, len(messages))
             await self._check_same(path, messages, done)
             self.report.present += done
+        if done < len(messages) and head_seq != done:
+            await self._switch(path, done, done)
         for first, bodies in batches(messages, done, self._options.batch):
             await self._append(path, conversation.id, first, bodies)
+        # If the context was complete before, its users may have chosen the branch that it has.
+        is_at_end = done < len(messages) or head_seq == done
+        if is_at_end and conversation.head_seq not in (None, len(messages)):
+            await self._switch(path, conversation.head_seq, len(messages))
 
-    async def _prepare(self, path: str, conversation: Conversation) -> int:
-        """Create or configure the context. Returns its number of messages."""
+    async def _switch(self, path: str, head: int | None, count: int) -> None:
+        """Make a branch active, unless the context has more than `count` messages."""
+        body = msgspec.json.encode({"head": head, "if_seq": count})
+        try:
+            await self._client.call("PUT", f"{path}/branch", body=body)
+        except ResponseError as error:
+            if error.code != "version_conflict":
+                raise
+
+    async def _prepare(self, path: str, conversation: Conversation) -> tuple[int, int]:
+        """Create or configure the context. Returns its number of messages, and its head."""
         config = {**conversation.config, **dict(self._options.config)}
         if isinstance(config.get("policy"), dict):
             # Exported lines may have the generation of a named policy, which requests do not
@@ -161,7 +176,7 @@ class Importer:
             )
         elif config:
             found = await self._client.call("PUT", path, body=msgspec.json.encode(config))
-        return int(found.body["last_seq"])
+        return int(found.body["last_seq"]), int(found.body["head_seq"])
 
     async def _check_same(self, path: str, messages: list[dict[str, Any]], count: int) -> None:
         """Raise `ImportFailed` unless message `count` of the context equals that of the file.
@@ -169,7 +184,9 @@ class Importer:
         Comparing one message is enough, because `if_seq` keeps all appends in order."""
         if not count:
             return
-        page = await self._client.call("GET", f"{path}/messages?from_seq={count}&limit=1")
+        page = await self._client.call(
+            "GET", f"{path}/messages?from_seq={count}&limit=1&branch=all"
+        )
         stored = page.body["messages"][0]
         if not is_same(stored, messages[count - 1]):
             raise ImportFailed(

@@ -53,6 +53,8 @@ class Conversation:
     """If not, the id is derived from the content, so equal conversations have the same."""
     named_policy: dict[str, Any] | None = None
     """The settings of the policy that `config` refers to."""
+    head_seq: int | None = None
+    """The last message of the active branch, if the file names it."""
 
 
 def parse_record(record: Any) -> Conversation:
@@ -90,7 +92,8 @@ def _from_app(record: dict[str, Any], transcript: Transcript) -> Conversation:
     if not transcript.messages:
         left_out["empty conversations"] += 1
     config = {"metadata": transcript.metadata} if transcript.messages else {}
-    return Conversation(_context_id(given, record), transcript.messages, config, left_out)
+    messages, head_seq = transcript.messages, transcript.position.seq
+    return Conversation(_context_id(given, record), messages, config, left_out, head_seq=head_seq)
 
 
 def _from_messages(record: dict[str, Any]) -> Conversation:
@@ -109,10 +112,10 @@ def _from_messages(record: dict[str, Any]) -> Conversation:
         messages = chat_exports.read_sharegpt(messages).messages
     if isinstance(others.get("system"), (str, list)) and (system := others.pop("system")):
         messages = [{"role": "system", "content": system}, *messages]
-    messages = [
-        {key: value for key, value in message.items() if key not in ASSIGNED_FIELDS}
-        for message in messages
-    ]
+    messages = [_as_new(message, seq) for seq, message in enumerate(messages, 1)]
+    head_seq = others.pop("head_seq", None)
+    if head_seq is not None and not (type(head_seq) is int and 0 <= head_seq <= len(messages)):
+        raise InvalidRecord(f"`head_seq` must be a number from 0 to {len(messages)}.")
     config = {key: others.pop(key) for key in CONFIG_FIELDS if key in others}
     for key, check in PREAMBLE_FIELDS.items():
         with suppress(KeyError, msgspec.ValidationError, InvalidRequest, TooLarge):
@@ -123,7 +126,17 @@ def _from_messages(record: dict[str, Any]) -> Conversation:
     if given is not None and context_id != str(given):
         others = {"id": given, **others}
     left_out = _keep_in_metadata(others, config)
-    return Conversation(context_id, messages, config, left_out, given is not None, named)
+    return Conversation(context_id, messages, config, left_out, given is not None, named, head_seq)
+
+
+def _as_new(message: dict[str, Any], seq: int) -> dict[str, Any]:
+    """The message for an append that gives it this seq. In a file with one branch of a history,
+    the seqs are others, and each message follows the one before."""
+    if message.get("seq") not in (None, seq):
+        message = {key: value for key, value in message.items() if key != "parent"}
+    elif "parts" in message and type(parent := message.get("parent")) is int and parent >= seq:
+        raise InvalidRecord(f"Message {seq}: its `parent` must be an earlier message.")
+    return {key: value for key, value in message.items() if key not in ASSIGNED_FIELDS}
 
 
 def _context_id(given: Any, record: dict[str, Any]) -> str:

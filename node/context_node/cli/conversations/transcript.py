@@ -1,9 +1,16 @@
 """Builds messages from a chat log, in which calls and results may have no ids."""
 
 from collections import Counter
-from typing import Any
+from typing import Any, NamedTuple
 
 from context_node.formats.messages import Part
+
+
+class Position(NamedTuple):
+    """The end of a branch: its last message, counted from 1, and its calls that wait."""
+
+    seq: int = 0
+    waiting: tuple[Part, ...] = ()
 
 
 class Transcript:
@@ -19,6 +26,16 @@ class Transcript:
         self._is_message_open = False
         self._calls = 0
         self._waiting: list[Part] = []
+        self._head_seq = 0
+
+    @property
+    def position(self) -> Position:
+        """The end of the branch that the next message continues."""
+        return Position(self._head_seq, tuple(self._waiting))
+
+    def go_to(self, position: Position) -> None:
+        """Continue at an earlier `position`."""
+        self._head_seq, self._waiting = position.seq, list(position.waiting)
 
     @property
     def waits_for_result(self) -> bool:
@@ -67,7 +84,9 @@ class Transcript:
             if role != "tool":
                 self._waiting.clear()
             metadata = {"metadata": self._message_metadata} if self._message_metadata else {}
-            self.messages.append({"role": role, "parts": [], **metadata})
+            parent = {} if self._head_seq == len(self.messages) else {"parent": self._head_seq}
+            self.messages.append({"role": role, "parts": [], **metadata, **parent})
+            self._head_seq = len(self.messages)
             self._is_message_open = True
         self.messages[-1]["parts"].append(part)
 

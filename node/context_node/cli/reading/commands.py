@@ -79,9 +79,21 @@ def list_command(
 @node_options
 @last
 @click.option("--all", "is_all", is_flag=True, help="Show the whole conversation.")
+@click.option(
+    "--through",
+    type=click.IntRange(min=1),
+    metavar="SEQ",
+    help="Show the newest branch with this message, instead of the active one.",
+)
 @unfolded
 def show_command(
-    context_id: str, url: str, key: str | None, last: int, is_all: bool, full: bool
+    context_id: str,
+    url: str,
+    key: str | None,
+    last: int,
+    is_all: bool,
+    through: int | None,
+    full: bool,
 ) -> None:
     """Show the newest messages of a conversation, and its usage by model.
 
@@ -97,17 +109,18 @@ def show_command(
     async def work(client: Any) -> None:
         path = context_path(context_id)
         first = f"/messages?after_seq=0&limit={PAGE}" if is_all else f"/tail?limit={max(1, last)}"
-        page = (await client.call("GET", path + first)).body
+        branch = "" if through is None else f"&through={through}"
+        page = (await client.call("GET", path + first + branch)).body
         if page["previous"]:
-            count = page["previous"] - 1
-            click.echo(f"{count:,} earlier messages: use --all.\n", err=True)
+            click.echo("There are earlier messages: use --all.\n", err=True)
         while True:
             for message in page["messages"]:
-                click.echo(message_text(message, full) + "\n")
+                siblings = page["siblings"].get(str(message["seq"]), ())
+                click.echo(message_text(message, full, siblings) + "\n")
             if page["next"] is None:
                 break
             after = f"/messages?after_seq={page['next']}&limit={PAGE}"
-            page = (await client.call("GET", path + after)).body
+            page = (await client.call("GET", path + after + branch)).body
         for model, usage in (await client.call("GET", path)).body["usage"].items():
             click.echo(f"Total for {usage_text(model, usage)}")
 
@@ -133,10 +146,12 @@ def tail_command(context_id: str, url: str, key: str | None, last: int, full: bo
 
     async def work(client: Any) -> None:
         path = context_path(context_id)
-        found = await client.call("GET", f"{path}/tail?limit=1", missing_ok=True)
-        seq = 0 if found.body is None else found.body["last_seq"]
+        found = await client.call("GET", f"{path}/tail?limit=1&offset={last}", missing_ok=True)
+        before = [] if found.body is None else found.body["messages"]
         printer = Printer(full)
-        async for message in follow(client, path, max(0, seq - last)):
+        async for message in follow(
+            client, path, before[0]["seq"] if before else 0, printer.switch
+        ):
             printer.show(message)
 
     run(url, key, work)

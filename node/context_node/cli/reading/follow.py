@@ -1,6 +1,6 @@
 """A conversation, printed while it grows."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import aiohttp
@@ -15,10 +15,12 @@ FAILURES_MAX = 8
 """Number of attempts to open a lost stream again."""
 
 
-async def follow(client: Client, path: str, cursor: int) -> AsyncIterator[dict[str, Any]]:
+async def follow(
+    client: Client, path: str, cursor: int, on_branch: Callable[[int], None]
+) -> AsyncIterator[dict[str, Any]]:
     """The messages after `cursor`, then each new one. A message that grows comes again. Lost
     connections are opened again. Raises `ResponseError`, or `RetriesExhausted` if the node stays
-    unreachable."""
+    unreachable. When another branch becomes active, `on_branch` gets the last seq that stays."""
     failures = 0
     message: dict[str, Any] = {}
     while True:
@@ -34,6 +36,9 @@ async def follow(client: Client, path: str, cursor: int) -> AsyncIterator[dict[s
                         for change in msgspec.json.decode(data)["changes"]:
                             message = _changed(message, change["path"], change)
                         yield message
+                    elif event == "branch":
+                        cursor = msgspec.json.decode(data)["keep_seq"]
+                        on_branch(cursor)
                     elif event == "purged":
                         return
         except RetriesExhausted:
@@ -84,6 +89,12 @@ class Printer:
         self._is_unfolded = is_unfolded
         self._seq = 0
         self._shown = ""
+
+    def switch(self, keep_seq: int) -> None:
+        """Say that the next messages follow an earlier one."""
+        text = "── another branch, " + (f"after #{keep_seq}" if keep_seq else "from the beginning")
+        click.echo(("\n\n" if self._shown else "") + click.style(text, dim=True), nl=False)
+        self._seq, self._shown = 0, text
 
     def show(self, message: dict[str, Any]) -> None:
         text = message_text(message, self._is_unfolded)

@@ -5,7 +5,7 @@ Messages are untrusted, so their control characters are shown and never reach th
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Any
 
@@ -29,6 +29,7 @@ STATES = {
     "replaced": "replaced",
     "blank": "nothing in it for a model",
     "unknown": "left out before a restore",
+    "other_branch": "on another branch",
 }
 REASONS = {
     "trigger": "the window was full",
@@ -41,6 +42,7 @@ REASONS = {
     "pin": "a pinned message needed the room",
     "append": "a newer message took the place",
     "configuration": "the settings changed",
+    "branch": "the branch had to fit again",
     "read": "the budget of this request is smaller",
 }
 TOO_LARGE = {
@@ -82,8 +84,9 @@ def context_lines(contexts: list[dict[str, Any]]) -> Iterator[str]:
         ).rstrip()
 
 
-def message_text(message: dict[str, Any], is_unfolded: bool) -> str:
-    """A message with its title line. A summary in a window has no seq."""
+def message_text(message: dict[str, Any], is_unfolded: bool, siblings: Sequence[int] = ()) -> str:
+    """A message with its title line. A summary in a window has no seq. `siblings` are the seqs of
+    the message and its alternatives."""
     role = safe(message["role"])
     title = click.style(role, fg=COLOURS.get(role, "magenta"), bold=True)
     if message["seq"] is not None:
@@ -94,6 +97,9 @@ def message_text(message: dict[str, Any], is_unfolded: bool) -> str:
         details = f"summary of #{covers[0]} to #{covers[1]}"
     else:
         details = "added by the store"
+    if siblings:
+        names = ", ".join(f"#{seq}" for seq in siblings)
+        details += f"  {siblings.index(message['seq']) + 1} of {len(siblings)} ({names})"
     if message.get("pinned"):
         details += "  pinned"
     if usage := message.get("usage"):

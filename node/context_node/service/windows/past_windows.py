@@ -145,7 +145,7 @@ async def read_window_at_message(
         await replica.stored()
     (row,) = await _read(histories, replica, context, [(newest, newest)])
     version = max(version, info_decoder.decode(row.info).version)
-    base_version, rewrite = await _last_rewrite_on(replica, context, branch, version)
+    base_version, rewrite = await _last_rewrite_on(histories, replica, context, branch, version)
     extents: list[Extent] = []
     if rewrite is None:
         later = branch.ranges
@@ -217,7 +217,7 @@ async def _read(
 
 
 async def _last_rewrite_on(
-    replica: Replica, context: Context, branch: Branch, version: int
+    histories: HistoryReader, replica: Replica, context: Context, branch: Branch, version: int
 ) -> tuple[int, RewriteRecord | None]:
     """The last rewrite up to `version` whose window is for a beginning of the branch, or that of a
     restore, with its version."""
@@ -226,7 +226,13 @@ async def _last_rewrite_on(
         if found is None:
             break
         rewrite = read_rewrite(found.record)
-        if rewrite.head_seq <= 0 or rewrite.head_seq in branch:
+        head = rewrite.head_seq
+        is_usable = head <= 0 or head in branch
+        if is_usable and 0 < head == rewrite.last_seq <= context.meta.grown_seq:
+            # It may have an earlier form of its head, whose last one came in a batch.
+            (row,) = await _read(histories, replica, context, [(head, head)])
+            is_usable = info_decoder.decode(row.info).version <= found.version
+        if is_usable:
             return found.version, rewrite
         version = found.version - 1
         if number % REWRITES_PER_SLICE == 0:
