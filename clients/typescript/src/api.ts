@@ -42,6 +42,7 @@ export interface components {
             /** @description Version of the window. */
             version: number;
             last_seq: number;
+            head_seq: number;
             /** @description Maximum size of the window in tokens. */
             token_budget: number;
             used_tokens: number;
@@ -170,6 +171,7 @@ export interface components {
             /** @description Version of the window. */
             version: number;
             last_seq: number;
+            head_seq: number;
             /** @description Maximum size of the window in tokens. */
             token_budget: number;
             used_tokens: number;
