@@ -9,12 +9,14 @@ from context_node.archive import files
 from context_node.contexts.api.requests import Fork
 from context_node.replication.shards import shard_for
 from support.archive.archive_calls import query
+from support.media import png
 from support.nodes.archived_nodes import archived_node
 from support.nodes.contextstore_process import run_command
 from support.nodes.http_api import http_api
 from support.nodes.running_nodes import life, run
 from support.nodes.stored_files import attach, content, readable, stored_bytes
 
+PHOTO = png(64, 64, 200_000)
 SIZE = "SELECT coalesce(sum(octet_length(data)), 0) FROM contextstore.file_chunks"
 DAMAGE = "UPDATE contextstore.file_chunks SET data = 'x' WHERE number = 1"
 
@@ -49,11 +51,20 @@ async def archive_and_restore(tmp_path: Path, dsn: str) -> None:
         await old.service.purge_context("a")
         await old.archived()
         assert await asyncio.to_thread(query, dsn, SIZE) == [(len(shared + final),)]
+        async with http_api(old.service) as api:
+            image = {"type": "image_url", "image_url": {"url": f"data:image/png;base64,{PHOTO}"}}
+            message = {"role": "user", "content": [image]}
+            await api.call("POST", "/v1/contexts/photo/messages?create=true", {"message": message})
+            await old.archived()
+            code, said = await command(dsn, api.server.url, "verify-archive")
+        assert code == 0, said
 
         new = await life(tmp_path / "new", shards=2).start()
         async with http_api(new.service) as api:
             code, said = await command(dsn, api.server.url, "restore", "--from-postgres")
-        assert code == 0, said
+            assert code == 0, said
+            assert PHOTO.encode() in (await api.get("/v1/contexts/photo/context")).body
+        await new.service.purge_context("photo")
         assert await stored_bytes(new) == len(shared + final)
         assert await readable(new.service, fork, *contents) == [shared]
         assert await readable(new.service, "open", *contents) == [final]

@@ -86,8 +86,11 @@ class FileCopier:
                 context = self._replica.context(key[0])
                 if context is None or digest not in context.files:
                     return False
-                fields = {"event": "archive_file_missing", "context_id": key[0]}
-                logger.error("the content of the file %s is missing", digest.hex(), extra=fields)
+                logger.error(
+                    "the content of the file %s is missing",
+                    digest.hex(),
+                    extra={"event": "archive_file_missing", "context_id": key[0]},
+                )
         return True
 
     async def finish(self) -> None:

@@ -57,6 +57,7 @@ MIGRATIONS: Final = (
     COMMENT ON TABLE {schema}.patched_metadata IS
         'The members of a message''s metadata that were patched after its append, with their'
         ' present values. A removed member is null.';
+
     CREATE TABLE {schema}.files (
         context_id text NOT NULL,
         incarnation bigint NOT NULL,

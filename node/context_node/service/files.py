@@ -29,7 +29,7 @@ from context_node.service.file_contents import read_content
 from context_node.service.operations import Operations, ServiceParts
 from context_node.service.routing import On, read, write
 
-UPLOAD_BYTES_PER_S = 12 << 20
+UPLOAD_BYTES_PER_S = 8 << 20
 """Rate at which a node proposes chunks, for all uploads and shards together."""
 
 UNSTORED_BYTES_MAX = 4 << 20

@@ -12,9 +12,14 @@ import msgspec
 
 from context_node.archive.reader import ArchiveReader, MessageRow
 from context_node.cli.remote.client import Client, RetriesExhausted, context_path
+from context_node.file_stubs import file_keys, split_at_stubs, written
+from context_node.formats.file_members import for_clients
 from context_node.service.patched_metadata import patched_body
 
 T = TypeVar("T")
+
+EXPORT = "/export?media=reference"
+"""A reference has the hash of its file, so contents need not be downloaded."""
 
 PAGE_BYTES = 1 << 20
 ATTEMPTS_MAX = 4
@@ -36,7 +41,7 @@ async def digest_of_export(client: Client, context_id: str) -> HistoryDigest:
 
     async def once() -> HistoryDigest:
         digest, count, size, end = blake2b(digest_size=32), 0, 0, b"\n"
-        async with client.stream(context_path(context_id) + "/export") as content:
+        async with client.stream(context_path(context_id) + EXPORT) as content:
             async for chunk in content.iter_any():
                 digest.update(chunk)
                 count += chunk.count(b"\n")
@@ -74,6 +79,7 @@ async def digest_of_rows(
             if message.seq != count + 1:
                 return HistoryDigest(count, size, digest.digest())
             body = _as_read(message.seq, message.raw, patched)
+            body = await _with_references(archive, context_id, incarnation, body)
             digest.update(body)
             digest.update(b"\n")
             count += 1
@@ -94,6 +100,22 @@ def _as_read(seq: int, raw: bytes, patched: Mapping[int, bytes]) -> bytes:
 def _differs_in_metadata_only(body: bytes, line: bytes) -> bool:
     rest = {"metadata": None, "source": None}
     return bool(body) and msgspec.json.decode(body) | rest == msgspec.json.decode(line) | rest
+
+
+async def _with_references(
+    archive: ArchiveReader, context_id: str, incarnation: int, body: bytes
+) -> bytes:
+    """A message as `EXPORT` has it. Files for which a format has no reference are inline."""
+    if not (keys := file_keys([body])):
+        return body
+    pieces: list[bytes] = []
+    for piece in split_at_stubs(for_clients(body, keys, context_id), keys):
+        if isinstance(piece, bytes):
+            pieces.append(piece)
+        else:
+            content = await archive.file(context_id, incarnation, piece.digest)
+            pieces += written([content or b""], piece.spelling)
+    return b"".join(pieces)
 
 
 async def retried(client: Client, work: Callable[[], Awaitable[T]]) -> T:
@@ -157,7 +179,7 @@ async def compare_messages(
         if not upto:
             return result
         patched = await _patched(archive, context_id, incarnation)
-        async with client.stream(context_path(context_id) + "/export") as content:
+        async with client.stream(context_path(context_id) + EXPORT) as content:
             rows = archived_bodies(archive, context_id, incarnation, upto)
             async for line in lines(content.iter_any()):
                 if result.messages == upto:
@@ -167,7 +189,11 @@ async def compare_messages(
                 body = await anext(rows, None)
                 if body is None:
                     result.missing.add(result.messages, result.messages)
-                elif _as_read(result.messages, body, patched) != line:
+                    continue
+                body = await _with_references(
+                    archive, context_id, incarnation, _as_read(result.messages, body, patched)
+                )
+                if body != line:
                     is_patched = _differs_in_metadata_only(body, line)
                     (result.patched if is_patched else result.differing).add(
                         result.messages, result.messages
@@ -202,10 +228,12 @@ async def archived_bodies(
 async def lines(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     """Split `chunks` into lines without their newlines. Raises `RetriesExhausted` for an incomplete
     last line."""
-    rest = b""
+    rest = bytearray()
     async for chunk in chunks:
-        *whole, rest = (rest + chunk).split(b"\n")
-        for line in whole:
-            yield line
+        *ends, beginning = chunk.split(b"\n")
+        for end in ends:
+            yield bytes(rest + end)
+            rest.clear()
+        rest += beginning
     if rest:
         raise RetriesExhausted("the response ended in the middle of a message")
