@@ -2,8 +2,10 @@
 
 import itertools
 import json
+from base64 import b64decode
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from hashlib import sha256
 from typing import Any
 
 import pytest
@@ -15,6 +17,7 @@ from context_node.http.tenants import confine
 from context_node.replication.shards import shard_for
 from context_node.security.key_format import Identity, Scope
 from support.machine.waiting import wait_until
+from support.media import png
 from support.nodes.tenant_cluster import Caller, TenantCluster
 
 pytestmark = pytest.mark.slow
@@ -23,6 +26,8 @@ PREFIXES = "acme_", "acme2_"
 """For SQL's LIKE the first one matches the second one."""
 SHARDS = 4
 QUESTION = {"role": "user", "content": "Hello"}
+PHOTO = png(8, 8, 13_000)
+IMAGE = {"type": "image_url", "image_url": {"url": f"data:image/png;base64,{PHOTO}"}}
 OPEN = {"id": "open", "role": "assistant", "content": "It is", "open": True}
 REWRITE = {"covers": [1, 2], "replacement": [QUESTION]}
 CHAT = "/v1/contexts/<chat>"
@@ -59,6 +64,7 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
     "exportContext": [(CHAT + "/export", None)],
     "patchMessageMetadata": [(CHAT + "/messages/1/metadata", {"metadata": {"rating": 1}})],
     "patchMessageMetadataById": [(CHAT + "/messages/by-id/open/metadata", {"metadata": {"a": 1}})],
+    "getFile": [(f"{CHAT}/files/{sha256(b64decode(PHOTO)).hexdigest()}", None)],
     "pinMessage": [(CHAT + "/messages/1/pin", None)],
     "unpinMessage": [(CHAT + "/messages/1/pin", None)],
     "getWindow": [
@@ -138,11 +144,12 @@ def plant(tenant: Caller) -> None:
         tenant.send("DELETE", f"{one}?purge=true")
     settings = {"policy": {"ref": "worker"}, "token_budget": 1125, "instructions": text}
     tenant.call("PUT", path, {**settings, "metadata": {"title": text, "kind": "chat"}})
-    turns = [
+    turns: list[Any] = [
         {"role": role, "content": f"{text} {'word ' * 20}"}
         for _ in range(16)
         for role in ("user", "assistant")
     ]
+    turns[0] = {"role": "user", "content": [{"type": "text", "text": text}, IMAGE]}
     tenant.call("POST", f"{path}/messages", {"messages": [*turns, QUESTION, OPEN]})
 
 
