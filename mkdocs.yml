@@ -53,6 +53,7 @@ nav:
       - Kubernetes: operating/kubernetes.md
       - Keys on Kubernetes: operating/kubernetes-keys.md
       - Sizing: operating/sizing.md
+      - Files: operating/files.md
       - Backups: operating/backups.md
       - Archive: operating/archive.md
       - Monitoring: operating/monitoring.md
@@ -77,6 +78,7 @@ nav:
           - Consensus: design/consensus.md
           - Cluster: design/cluster.md
           - Storage: design/storage.md
+          - Files: design/files.md
           - Corruption: design/corruption.md
           - Requests: design/requests.md
           - Windows: design/windows.md
