@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from context_node.file_stubs import HEAD_CHARS, KEY_CHARS, Measures, Spelling, Stub
 from context_node.formats import FORMATS, ProviderWindow, write_window
 from support.formats.stored_messages import stored
 
@@ -113,3 +114,16 @@ def test_a_screenshot_is_a_picture_for_every_model(format: str) -> None:
         assert body["input"][1:] == said[1:]
     assert '\\"' not in json.dumps(body).partition("iVBORw0KGgo=")[2][:3]
     assert json.dumps(body).count("iVBORw0KGgo=") == 1
+
+
+def test_old_generated_images_give_way_at_the_limit_of_a_request() -> None:
+    stub = Stub("A" * HEAD_CHARS, "0" * KEY_CHARS, bytes(32), 15 << 20, Spelling(), Measures()).text
+    ask = {"role": "user", "parts": [{"text": "Draw."}]}
+    call = {"type": "image_generation_call", "id": "ig", "status": "completed", "result": stub}
+    drawn = {"inlineData": {"mimeType": "image/png", "data": stub}, "thoughtSignature": stub}
+
+    items = window("openai-responses", None, *[ask, call] * 3).body["input"][1::2]
+    contents = window("gemini", None, *[ask, {"role": "model", "parts": [drawn]}] * 3).body
+
+    assert [item["result"] for item in items] == [None, None, stub]
+    assert [drawn in each["parts"] for each in contents["contents"][1::2]] == [False, False, True]

@@ -18,12 +18,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from context_node.file_stubs import base64_chars
 from context_node.formats.arrangement import Target
 from context_node.formats.citations import Citations
 from context_node.formats.dialects.anthropic import input_object
 from context_node.formats.media import Media, is_media, relabelled, text_in
 from context_node.formats.media_rules import Load, MediaRules
-from context_node.formats.messages import Message, Part, object_or_empty
+from context_node.formats.messages import Message, Part, object_or_empty, string_or_empty
 from context_node.formats.outputs import may_hold_media
 from context_node.formats.pieces import CALL, OTHER, RESULT, Piece, contents, to_pieces
 from context_node.formats.seams import ChangesWindow
@@ -31,6 +32,8 @@ from context_node.formats.turns import Omissions, is_hosted, left_out
 
 Measure = Callable[[Media], int]
 """The longer side of an inline image in pixels, or the pages of an inline PDF; 0 if unknown."""
+
+_GENERATED = "image_generation_call"
 
 
 class _Place(NamedTuple):
@@ -128,6 +131,8 @@ class Intake:
             self._send_as_text(place, text)
         elif piece.kind == OTHER and is_media(part["type"]) and self._rules.is_lost(piece):
             self._leave_out(place, piece, "a file that the model's provider cannot load")
+        elif part["type"] == _GENERATED and self._format == "openai-responses":
+            self._count(place, Load(file_bytes=base64_chars(string_or_empty(part.get("result")))))
         else:
             self._check_citations(place)
         self._citations.add_sources(self._part_at(place))
@@ -167,6 +172,12 @@ class Intake:
             return
         if media.is_mislabelled:
             self._replace(place, relabelled(piece.part, media), f"the file is {media.mime}")
+        if self._format == "gemini" and (signature := piece.part.get("thoughtSignature")):
+            # That of a generated image is as large as the image.
+            load = load.plus(Load(file_bytes=base64_chars(string_or_empty(signature))))
+        self._count(place, load)
+
+    def _count(self, place: _Place, load: Load) -> None:
         self._files.append((place, load))
         self._load = self._load.plus(load)
 
@@ -207,6 +218,10 @@ class Intake:
         self._replace(place, _text(text), why)
 
     def _leave_out(self, place: _Place, piece: Piece, why: str) -> None:
+        if piece.part["type"] == _GENERATED:
+            # The item stays, as OpenAI refuses reasoning without the item that it led to.
+            self._replace(place, {**piece.part, "result": None}, why)
+            return
         self._citations.lose(piece)
         self._replace(place, _text(left_out([piece])), why)
 
