@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from support.machine.waiting import wait_until
+from support.media import png
 from support.nodes.contextstore_process import (
     COMMAND,
     RunningNode,
@@ -458,3 +459,15 @@ def test_branches_survive_an_export_and_an_import(node: RunningNode) -> None:
     assert page["head_seq"] == 3
     shown = run_command("show", "ba", "--through", "2", "--url", node.url).stdout.decode()
     assert "1 of 2 (#2, #3)" in shown and "More" in shown and "Two" not in shown
+
+
+@pytest.mark.slow
+def test_a_large_photo_survives_an_import_and_an_export(node: RunningNode, tmp_path: Path) -> None:
+    url = f"data:image/png;base64,{png(800, 600, padding=1_200_000)}"
+    message = {"role": "user", "content": [{"type": "image_url", "image_url": {"url": url}}]}
+    imported(node, write_lines(tmp_path / "chats.jsonl", [{"id": "c", "messages": [message]}]))
+
+    exported = run_command("export", "--url", node.url)
+    imported(node, "-", "--prefix", "copy-", stdin=exported.stdout)
+
+    assert get(node, "/v1/contexts/copy-c/messages?format=openai")["messages"] == [message]

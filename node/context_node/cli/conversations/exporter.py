@@ -125,10 +125,13 @@ class Exporter:
             name = fields.pop("policy")["ref"]
             fields |= await self._policies.fields(name)
         spool.write(msgspec.json.encode(fields)[:-1] + b',"messages":[')
-        count, rest = 0, b""
+        count, rest = 0, bytearray()
         async with self._client.stream(context_path(view["id"]) + "/export") as content:
             async for chunk in content.iter_any():
-                *lines, rest = (rest + chunk).split(b"\n")
+                rest += chunk
+                if b"\n" not in chunk:  # A line with a file has thousands of chunks.
+                    continue
+                *lines, rest = rest.split(b"\n")
                 for line in lines:
                     if line:
                         spool.write(b"," + line if count else line)

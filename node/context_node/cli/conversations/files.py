@@ -26,9 +26,9 @@ from context_node.cli.conversations.records import Conversation, InvalidRecord, 
 from context_node.http.schema.json_body import without_lone_surrogates
 from context_node.server.exits import CannotStart
 
-LINE_BYTES_MAX = 256 << 20
-"""Maximum length of a line, enough for some hundred thousand messages. Longer lines are reported
-and skipped."""
+LINE_BYTES_MAX = 2 << 30
+"""Maximum length of a line, enough for a conversation with hundreds of photos. Longer lines are
+reported and skipped."""
 
 DOCUMENT_BYTES_MAX = 2 << 30
 """Maximum size of a file that is one JSON value, after decompression."""

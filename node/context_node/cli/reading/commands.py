@@ -109,8 +109,8 @@ def show_command(
     async def work(client: Any) -> None:
         path = context_path(context_id)
         first = f"/messages?after_seq=0&limit={PAGE}" if is_all else f"/tail?limit={max(1, last)}"
-        branch = "" if through is None else f"&through={through}"
-        page = (await client.call("GET", path + first + branch)).body
+        options = "&media=reference" + ("" if through is None else f"&through={through}")
+        page = (await client.call("GET", path + first + options)).body
         if page["previous"]:
             click.echo("There are earlier messages: use --all.\n", err=True)
         while True:
@@ -120,7 +120,7 @@ def show_command(
             if page["next"] is None:
                 break
             after = f"/messages?after_seq={page['next']}&limit={PAGE}"
-            page = (await client.call("GET", path + after + branch)).body
+            page = (await client.call("GET", path + after + options)).body
         for model, usage in (await client.call("GET", path)).body["usage"].items():
             click.echo(f"Total for {usage_text(model, usage)}")
 
@@ -146,7 +146,8 @@ def tail_command(context_id: str, url: str, key: str | None, last: int, full: bo
 
     async def work(client: Any) -> None:
         path = context_path(context_id)
-        found = await client.call("GET", f"{path}/tail?limit=1&offset={last}", missing_ok=True)
+        query = f"limit=1&offset={last}&media=reference"
+        found = await client.call("GET", f"{path}/tail?{query}", missing_ok=True)
         before = [] if found.body is None else found.body["messages"]
         printer = Printer(full)
         async for message in follow(
@@ -186,7 +187,7 @@ def window_command(
     query = {"explain": "true" if explain else "false"} | ({} if at is None else {"at_version": at})
 
     async def work(client: Any) -> None:
-        path = f"{context_path(context_id)}/context?{urlencode(query)}"
+        path = f"{context_path(context_id)}/context?{urlencode(query)}&media=reference"
         window = (await client.call("GET", path)).body
         click.echo(click.style(f"{window_title(window)}\n", bold=True))
         for warning in window.get("warnings", ()):

@@ -25,7 +25,8 @@ async def follow(
     message: dict[str, Any] = {}
     while True:
         try:
-            async with client.stream(f"{path}/stream?cursor={cursor}", EVENT_STREAM) as content:
+            url = f"{path}/stream?cursor={cursor}&media=reference"
+            async with client.stream(url, EVENT_STREAM) as content:
                 failures = 0
                 async for event, data in events(content):
                     if event == "message":
