@@ -3,7 +3,7 @@
 from typing import Any
 
 from pydantic_ai import Agent, DeferredToolRequests, DeferredToolResults
-from pydantic_ai.messages import ModelMessage, ModelResponse, TextPart, ToolCallPart
+from pydantic_ai.messages import BinaryContent, ModelMessage, ModelResponse, TextPart, ToolCallPart
 from pydantic_ai.models.function import AgentInfo, FunctionModel
 
 from contextstore import AsyncStore
@@ -73,3 +73,28 @@ async def test_a_long_conversation_fits_the_budget(async_store: AsyncStore, chat
         question = f"Is {number} a number? " * 4
         await agent.run(question, message_history=await history.load(), capabilities=[history])
     assert 2 <= len(await history.load()) < 20
+
+
+async def test_large_photos_come_back_until_the_policy_clears_them(
+    async_store: AsyncStore, chat_id: str
+) -> None:
+    seen: list[Any] = []
+
+    def answer(messages: list[ModelMessage], info: AgentInfo) -> ModelResponse:
+        seen[:] = [each.parts[0].content for each in messages[::2]]  # type: ignore[union-attr]
+        return ModelResponse([TextPart("A cat.")])
+
+    photo = BinaryContent(b"\xff\xd8\xff" + bytes(range(256)) * 4000, media_type="image/jpeg")
+    policy: Any = {"strategy": "clear_media", "config": {"keep_last": 2}}
+    await async_store.context(chat_id, budget=2000, policy=policy).window("parts")
+    agent: Agent[Any, str] = Agent(FunctionModel(answer))
+    for _ in range(3):
+        history = ContextStoreHistory(chat_id, async_store)
+        loaded = await history.load()
+        await agent.run([photo, "What is this?"], message_history=loaded, capabilities=[history])
+
+    assert [text for _, text in seen] == ["What is this?"] * 3
+    assert [getattr(file, "data", file) for file, _ in seen] == [
+        "[old image cleared]",
+        *[photo.data] * 2,
+    ]

@@ -39,6 +39,8 @@ HOLE = "$part"
 """The member of a hole in an outline, with the name of the part that fills it."""
 _CUT = re.compile(r" of message seq \d+ omitted \.\.\.]")
 """The end of the marker in a text that the window has shortened."""
+_NOTE = re.compile(r"\[old (image|audio|video|file) cleared(: .*)?]", re.DOTALL)
+"""The text that the window has in place of an old file."""
 _ROLES = {"system-prompt": "system", "user-prompt": "user"}
 _CALLS = ("tool-call", "tool-search-call", "capability-load-call")
 _RESULTS = ("tool-return", "tool-search-return", "capability-load-return")
@@ -174,8 +176,9 @@ class _Run(AbstractCapability[Any]):
             keys = _keys(replace(message, parts=originals))
             for part, key in zip(originals, keys, strict=False):
                 if key in kept or key not in self._known:
-                    # The policy may have cleared the result or the arguments of a call.
-                    parts.append(kept.get(key, part) if hasattr(part, "tool_call_id") else part)
+                    # The policy may have cleared a file, or the result or the arguments of a call.
+                    is_changed = hasattr(part, "tool_call_id") or _has_note(kept.get(key))
+                    parts.append(kept.get(key, part) if is_changed else part)
                     fitted += summaries.pop(key, ())
             if parts:
                 fitted.append(replace(message, parts=parts))
@@ -185,6 +188,12 @@ class _Run(AbstractCapability[Any]):
 def _is_shortened(content: Any) -> bool:
     texts = content if isinstance(content, list) else [content]
     return any(isinstance(text, str) and _CUT.search(text) for text in texts)
+
+
+def _has_note(part: Any) -> bool:
+    content = getattr(part, "content", None)
+    texts = content if isinstance(content, list) else ()
+    return any(isinstance(text, str) and _NOTE.fullmatch(text) for text in texts)
 
 
 def _beginning(message: ModelMessage, part: Any) -> object:
@@ -350,8 +359,11 @@ def _restored(message: JsonObject) -> JsonObject:
         texts = [{"part_kind": kind, "content": part["text"]} for part in message["parts"]]
         return {"kind": "response" if kind == "text" else "request", "parts": texts}
     parts: defaultdict[str, deque[JsonObject]] = defaultdict(deque)
+    missing = json.dumps(outline).count(json.dumps({HOLE: "file"}))
+    missing -= sum(part["type"] == "file" for part in message["parts"])
     for part in message["parts"]:
-        parts[_name_in_outline(part)].append(part)
+        is_note = missing > 0 and part["type"] == "text" and _NOTE.fullmatch(part["text"])
+        parts["file" if is_note else _name_in_outline(part)].append(part)
 
     def is_hole(value: Any) -> bool:
         return isinstance(value, dict) and HOLE in value
@@ -372,6 +384,12 @@ def _restored(message: JsonObject) -> JsonObject:
             own.append({**part, name: list(filled(part[name]))})
         else:
             own += [{**part, name: value} for value in filled([part[name]])]
+    own = [
+        {"part_kind": "text", "content": part["content"]}
+        if part["part_kind"] == "file" and isinstance(part["content"], str)
+        else part
+        for part in own
+    ]
     for part in own if message.get("shortened") else ():
         if part["part_kind"] in ("text", "thinking") and _is_shortened(part["content"]):
             part.update(id=None, signature=None, provider_details=None)  # they are for the whole
