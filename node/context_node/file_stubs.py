@@ -205,36 +205,47 @@ def without_keys(json: bytes, keys: Container[str]) -> bytes:
     )
 
 
-def written(content: Iterable[bytes], spelling: Spelling) -> Iterator[bytes]:
-    """A content, given in pieces, as the inside of a JSON string, in slices."""
-    if spelling.is_text:
-        decoder = getincrementaldecoder("utf-8")("replace")
-        for piece in _slices(content, SLICE_BYTES):
-            yield msgspec.json.encode(decoder.decode(piece))[1:-1]
-        return
-    line = spelling.line_chars
-    line_break = rb"\r\n" if spelling.has_returns else rb"\n"
-    size = SLICE_BYTES - SLICE_BYTES % (line // 4 * 3 or 3)
-    for number, piece in enumerate(_slices(content, size)):
-        text = b2a_base64(piece, newline=False)
-        if spelling.is_url_safe:
+class Speller:
+    """Writes a content as the inside of a JSON string, in slices, while its pieces arrive."""
+
+    def __init__(self, spelling: Spelling) -> None:
+        self._spelling = spelling
+        self._size = SLICE_BYTES - SLICE_BYTES % (spelling.line_chars // 4 * 3 or 3)
+        self._rest = b""
+        self._has_begun = False
+        self._decoder = getincrementaldecoder("utf-8")("replace")
+
+    def add(self, piece: bytes) -> Iterator[bytes]:
+        """The slices that this piece completes."""
+        start = self._size - len(self._rest)
+        self._rest += piece[:start]
+        while len(self._rest) == self._size:
+            yield self._written(self._rest)
+            self._rest, start = piece[start : start + self._size], start + self._size
+
+    def end(self) -> bytes:
+        """The last slice; it may be empty."""
+        return self._written(self._rest) if self._rest else b""
+
+    def _written(self, content: bytes) -> bytes:
+        is_url_safe, is_padded, line_chars, has_returns, is_text = self._spelling
+        if is_text:
+            return msgspec.json.encode(self._decoder.decode(content))[1:-1]
+        text = b2a_base64(content, newline=False)
+        if is_url_safe:
             text = text.translate(_TO_URL_SAFE)
-        if not spelling.is_padded:
+        if not is_padded:
             text = text.rstrip(b"=")
-        if line:
-            lines = [text[at : at + line] for at in range(0, len(text), line)]
-            text = line_break.join([b"", *lines] if number else lines)
-        yield text
+        if line_chars:
+            lines = [text[at : at + line_chars] for at in range(0, len(text), line_chars)]
+            text = (rb"\r\n" if has_returns else rb"\n").join([b""] * self._has_begun + lines)
+            self._has_begun = True
+        return text
 
 
-def _slices(pieces: Iterable[bytes], size: int) -> Iterator[bytes]:
-    """The same bytes in slices of this size; the last may be shorter."""
-    rest = b""
-    for piece in pieces:
-        start = size - len(rest)
-        rest += piece[:start]
-        while len(rest) == size:
-            yield rest
-            rest, start = piece[start : start + size], start + size
-    if rest:
-        yield rest
+def written(content: Iterable[bytes], spelling: Spelling) -> Iterator[bytes]:
+    """The slices of a `Speller` for all pieces of a content."""
+    speller = Speller(spelling)
+    for piece in content:
+        yield from speller.add(piece)
+    yield speller.end()

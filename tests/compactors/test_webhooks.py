@@ -11,6 +11,7 @@ from context_node.compactors.errors import RunError
 from context_node.compactors.webhooks import decode_secret, signature
 from support.compactors.compacting_node import compacting_node
 from support.compactors.endpoints import endpoint, json_responder
+from support.media import png
 
 REPLACEMENT = json_responder({"replacement": [{"role": "user", "content": "Before: words."}]})
 
@@ -59,3 +60,17 @@ def test_the_signature_equals_the_published_example() -> None:
 def test_a_key_that_is_no_base64_is_explained() -> None:
     with pytest.raises(RunError, match="openssl rand -base64 32"):
         decode_secret("my password")
+
+
+async def test_a_webhook_gets_the_files_of_its_range(tmp_path: Path) -> None:
+    parts = [{"type": "image", "data": png(8, 8, padding=20_000)}]
+    async with endpoint(REPLACEMENT) as hook, compacting_node(tmp_path) as node:
+        await node.policy("webhook", {"url": hook.url})
+        await node.context("c")
+        message = {"role": "user", "parts": parts, "token_count": 10}
+        await node.api.call("POST", "/v1/contexts/c/messages", {"message": message})
+        await node.talk("c", 16)
+        await node.summarised("c")
+
+    first = hook.asked[0].body["data"]["messages"][0]
+    assert first["parts"] == parts and "file_key" not in first

@@ -10,6 +10,7 @@ from context_node.compactors import leases
 from context_node.contexts.api.requests import TakeRanges
 from context_node.contexts.api.views import TakenRange
 from support.compactors.compacting_node import CompactingNode, compacting_node
+from support.media import png
 
 
 async def take(node: CompactingNode, query: str = "") -> list[dict[str, Any]]:
@@ -201,3 +202,18 @@ async def test_strategies_that_run_outside_need_a_named_policy(tmp_path: Path) -
                 "invalid_policy",
                 "policy.strategy",
             )
+
+
+async def test_a_worker_gets_the_files_of_its_range(tmp_path: Path) -> None:
+    url = f"data:image/png;base64,{png(8, 8, padding=20_000)}"
+    message = {"role": "user", "content": [{"type": "image_url", "image_url": {"url": url}}]}
+    async with compacting_node(tmp_path) as node:
+        await node.policy("worker", {})
+        await node.context("c")
+        body = {"message": {**message, "token_count": 10}}
+        await node.api.call("POST", "/v1/contexts/c/messages", body)
+        await node.talk("c", 16)
+
+        (task,) = await take(node, "?wait_s=20&format=openai")
+
+    assert task["messages"][0] == message

@@ -155,6 +155,7 @@ async def test_the_files_of_every_sdk_are_counted_and_sent_as_if_they_were_inlin
                 assert window["omitted"] == expected.omitted, (name, target)
 
 
+@pytest.mark.slow
 async def test_an_export_with_contents_or_references_is_appended_again_without_loss(
     tmp_path: Path,
 ) -> None:
@@ -363,6 +364,7 @@ async def test_a_summary_keeps_a_large_file_only_of_the_messages_that_it_replace
         assert URL in msgspec.json.encode(window["messages"][0]).decode()
 
 
+@pytest.mark.slow
 async def test_clear_media_leaves_the_text_and_a_note_in_every_format(tmp_path: Path) -> None:
     policy = {"strategy": "clear_media", "config": {"keep_last": 0}}
     async with node_api(tmp_path, shards=1) as api:
@@ -418,3 +420,13 @@ async def test_the_oldest_files_leave_a_window_that_has_too_many_bytes_before_it
     assert [URL in json.dumps(one) for one in window["messages"][::2]] == [0, 0, 0, 1, 1]
     assert window["messages"][0]["content"][0]["text"] == "What is this?"
     assert window["explanation"][0]["reason"] == "bytes"
+
+
+async def test_a_preview_counts_and_shows_files_that_are_not_stored(tmp_path: Path) -> None:
+    async with node_api(tmp_path, shards=1) as api:
+        body = {"messages": [asked(URL)], "include_window": True}
+        preview = (await api.call("POST", "/v1/policies/preview", body)).json["after"]
+        appended = await append(api, asked(URL))
+
+    assert preview["used_tokens"] == appended.json["token_estimate"]
+    assert preview["window"]["messages"][0]["parts"] == asked(URL)["content"]

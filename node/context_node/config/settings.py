@@ -214,7 +214,8 @@ class Settings:
     )
     message_bytes_max: int = setting(
         MIB, group=LIMITS, unit="bytes", low=KIB, high=16 * MIB,
-        reason="maximum size of a message; larger messages take longer to count and replicate",
+        reason="maximum size of a message without its files; larger messages take longer to count "
+        "and replicate",
     )
     file_bytes_max: int = setting(
         32 * MIB, group=LIMITS, unit="bytes", low=KIB, high=128 * MIB,

@@ -3,7 +3,7 @@
     async for piece in await service.inline_files([(context_id, json)], keys):
         ...
 
-Only a few files are in memory at a time, and only a slice of their base64. Nothing keeps it.
+Only a few pieces of files are in memory at a time, and one slice of base64. Nothing keeps it.
 """
 
 import asyncio
@@ -13,19 +13,18 @@ import msgspec
 
 from context_node.admission.scheduler import in_thread, next_slice
 from context_node.file_stubs import (
+    Speller,
     Stub,
     file_keys,
     inline_bytes,
     may_have_files,
     split_at_stubs,
-    written,
 )
 from context_node.formats.file_members import for_clients
-from context_node.service.files import Files
+from context_node.service.files import PIECE_BYTES, Files
 
-AHEAD_FILES_MAX = 8
-AHEAD_BYTES_MAX = 16 << 20
-"""Files are read together up to these limits, because object storage answers slowly."""
+AHEAD_FILES_MAX = 4
+"""The beginnings of so many files are read together, because object storage responds slowly."""
 
 RANGE_FILE_BYTES_MAX = 64 << 20
 """Size of the base64 of a range above which a webhook or a plugin gets references."""
@@ -50,7 +49,7 @@ class Inlining(Files):
             for each in split_at_stubs(piece, keys)
         )
         first = next(groups)
-        return self._written(first, await self._contents(first), groups)
+        return self._written(first, await self._beginnings(first), groups)
 
     async def with_files(self, context_id: str, messages: bytes) -> bytes:
         """A JSON array of stored messages as a client gets it. Raises as `inline_files`."""
@@ -63,42 +62,48 @@ class Inlining(Files):
         return await in_thread(b"".join, [piece async for piece in pieces])
 
     async def _written(
-        self, group: list[_Piece], contents: list[list[bytes]], later: Iterator[list[_Piece]]
+        self, group: list[_Piece], beginnings: list[bytes], later: Iterator[list[_Piece]]
     ) -> AsyncIterator[bytes]:
         while group:
             for piece in group:
                 if isinstance(piece, bytes):
                     yield piece
-                    continue
-                for text in written(contents.pop(0), piece[1].spelling):
-                    yield text
-                    await next_slice()
+                else:
+                    async for text in self._file(*piece, beginnings.pop(0)):
+                        yield text
             group = next(later, [])
-            contents = await self._contents(group)
+            beginnings = await self._beginnings(group)
 
-    async def _contents(self, group: Sequence[_Piece]) -> list[list[bytes]]:
-        reads = [self._content(*piece) for piece in group if not isinstance(piece, bytes)]
-        contents = []
-        for content in await asyncio.gather(*reads, return_exceptions=True):
-            if isinstance(content, BaseException):
-                raise content
-            contents.append(content)
-        return contents
+    async def _file(self, context_id: str, stub: Stub, content: bytes) -> AsyncIterator[bytes]:
+        speller = Speller(stub.spelling)
+        pieces = self.file_pieces(context_id, stub.digest, len(content), stub.size_bytes)
+        while content:
+            for text in speller.add(content):
+                yield text
+                await next_slice()
+            content = await anext(pieces, b"")
+        yield speller.end()
 
-    async def _content(self, context_id: str, stub: Stub) -> list[bytes]:
-        pieces = self.file_pieces(context_id, stub.digest, 0, stub.size_bytes)
-        return [piece async for piece in pieces]
+    async def _beginnings(self, group: Sequence[_Piece]) -> list[bytes]:
+        """The first piece of each file."""
+        files = [piece for piece in group if not isinstance(piece, bytes)]
+        reads = [self.file_piece(name, stub.digest, 0, PIECE_BYTES) for name, stub in files]
+        beginnings = []
+        for result in await asyncio.gather(*reads, return_exceptions=True):
+            if isinstance(result, BaseException):
+                raise result
+            beginnings.append(result)
+        return beginnings
 
 
 def _groups(pieces: Iterable[_Piece]) -> Iterator[list[_Piece]]:
-    """The pieces in groups whose files are read together. There is at least one."""
+    """The pieces in groups of at most `AHEAD_FILES_MAX` files. There is at least one."""
     group: list[_Piece] = []
-    count = size = 0
+    count = 0
     for piece in pieces:
-        if not isinstance(piece, bytes):
-            count, size = count + 1, size + piece[1].size_bytes
-            if count > AHEAD_FILES_MAX or (count > 1 and size > AHEAD_BYTES_MAX):
-                yield group
-                group, count, size = [], 1, piece[1].size_bytes
+        count += not isinstance(piece, bytes)
+        if count > AHEAD_FILES_MAX:
+            yield group
+            group, count = [], 1
         group.append(piece)
     yield group

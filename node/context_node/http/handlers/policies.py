@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 import msgspec
 from aiohttp import web
 
-from context_node.admission.scheduler import in_slices
+from context_node.admission.scheduler import in_slices, in_thread
 from context_node.contexts.api import views
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.api.requests import PreviewPolicy, PutContext, PutPolicy
@@ -20,6 +20,7 @@ from context_node.http.handlers.contexts import check_ratios, policy_choice, tim
 from context_node.http.handlers.media import media_response, window_keys
 from context_node.http.handlers.new_messages import new_messages
 from context_node.http.handlers.preambles import instructions_json, shown, tools_json
+from context_node.http.handlers.uploads import read_upload
 from context_node.http.requests import (
     IDENTITY,
     check_content_type,
@@ -108,7 +109,8 @@ async def preview(request: web.Request) -> web.Response:
     limits = environment.limits
     read_query(request, NoQuery)
     check_content_type(request, ("application/json",))
-    data = await read_body(request, limits.batch_bytes_max)
+    upload = await read_upload(request, None)
+    data, read = upload.json, upload.read_message
     body = json_body.decode(data, _PREVIEW, limits.json_depth_max)
     if (body.context is None) == (body.messages is None):
         raise InvalidRequest("Give either a context or messages.", field="context")
@@ -123,13 +125,17 @@ async def preview(request: web.Request) -> web.Response:
             policy=None if body.policy is None else policy_choice(body.policy, request[IDENTITY]),
             model=body.model,
         ),
-        await in_slices(new_messages(body.messages or (), None, "messages", len(data), limits)),
+        await in_slices(
+            new_messages(body.messages or (), None, "messages", len(data), limits, read)
+        ),
         body.include_window is True,
     )
     preview = await environment.service.preview_policy(body.context or "", operation)
     result = PolicyPreviewResponse(
         preview.from_seq, preview.last_seq, _trial(preview.before), _trial(preview.after)
     )
+    if upload.contents:
+        return json_response(200, await in_thread(upload.with_contents, _ENCODE(result)))
     keys = window_keys(preview.before.window) | window_keys(preview.after.window)
     return await media_response(request, body.context or "", _ENCODE(result), keys)
 

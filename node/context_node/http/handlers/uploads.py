@@ -28,6 +28,7 @@ from context_node.file_stubs import (
     Stub,
     find_stubs,
     split_at_stubs,
+    without_keys,
     written,
 )
 from context_node.formats import FormatError
@@ -130,6 +131,10 @@ class Upload:
             put_stub(member, stubs[digest], held[digest].media_type)
         self.json = _encode(body)
 
+    def with_contents(self, json: bytes) -> bytes:
+        """JSON with messages of this upload as a client gets it, although nothing was stored."""
+        return self._with_contents(without_keys(json, {self._key}), set(self._found))
+
     def _add(self, pieces: list[bytes], head: str, spelling: Spelling) -> Stub:
         content = b"".join(pieces)
         digest = sha256(content).digest()
@@ -164,15 +169,16 @@ class Upload:
 
 
 async def read_upload(
-    request: web.Request, context_id: str, is_replacement: bool = False
+    request: web.Request, context_id: str | None, is_replacement: bool = False
 ) -> Upload:
-    """Read the body of an append, or of a replacement. Raises an `ApiError`."""
+    """Read the body of an append, or of a replacement. Without a context, references stay as they
+    are. Raises an `ApiError`."""
     environment = request.app[ENVIRONMENT]
     limits = environment.limits
     upload = Upload(await read_append_body(request, limits), is_replacement)
     if len(upload.json) > min(MEDIA_CHARS_MIN, limits.batch_bytes_max):
         await upload.take_files(limits)
-    if b"/files" in upload.json and b"/v1" in upload.json:
+    if context_id is not None and b"/files" in upload.json and b"/v1" in upload.json:
         await upload.resolve_references(environment.service, context_id, limits)
     return upload
 
