@@ -413,6 +413,10 @@ spec:
                       required: [name]
                       properties:
                         name: {type: string, minLength: 1, maxLength: 253}
+                retention:
+                  description: Time without a write after which a context is purged, such as 90d, unless it or its policy has a retention. It also applies to existing contexts. By default they stay. A change restarts the nodes one by one.
+                  type: string
+                  pattern: '^(forever|([1-9][0-9]{0,8}[smhdw]){1,5})$'
                 limits:
                   description: Limits for requests. A change restarts the nodes one by one.
                   type: object

@@ -16,6 +16,7 @@ from context_node.archive.rows import ArchivedContext, ArchivedMessage
 from context_node.backoff import Backoff
 from context_node.contexts.shard.shard_state import Event
 from context_node.replication.shard_directory import ShardDirectory
+from context_node.storage.state.audit import NumberedEvent
 from support.machine.waiting import until
 
 
@@ -52,6 +53,12 @@ class UnreliableArchive:
         self, _shard: int, _term: int, _policies: list[tuple[str, int, bytes]]
     ) -> None:
         raise AssertionError("no policies to write")
+
+    async def last_erasure(self, _shard: int) -> int:
+        return 0
+
+    async def write_erasures(self, _shard: int, _term: int, _events: list[NumberedEvent]) -> None:
+        raise AssertionError("nothing was erased")
 
     async def erase(self, _shard: int, _term: int, _contexts: list[tuple[str, int]]) -> None:
         raise AssertionError("nothing to erase")

@@ -82,7 +82,7 @@ def test_a_backup_knows_every_table_and_column_of_the_state() -> None:
     # The state outside the tables belongs to the cluster, not to its users.
     assert set(MachineRecord.__struct_fields__) == {
         *("next_ordinal", "cluster", "erasures", "restore", "uploads"),
-        *("archive_id", "archive_epoch", "has_trimmed"),
+        *("archive_id", "archive_epoch", "has_trimmed", "retention", "keys_since_ms"),
     }
     assert set(vars(ClusterState())) == {
         *("epoch", "factor", "level", "last_backup", "_nodes", "_next_number")

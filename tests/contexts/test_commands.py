@@ -62,6 +62,7 @@ from context_node.contexts.shard.commands import (
 from context_node.contexts.shard.file_state import EndUpload, MoveFile, StoreChunk
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
 from context_node.contexts.shard.restore_state import BeginRestore, EndRestore, RestoreRows
+from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
 from context_node.contexts.window.extents import Unchanged
 from context_node.contexts.window.items import Info, info_decoder, info_encoder
 from context_node.contexts.window.parts import CALL, TEXT, Mark
@@ -107,9 +108,9 @@ GOLDEN: list[tuple[Command, str]] = [
             KEY,
         ),
         (
-            "dc0010a57075742f31a16301940102030498cd2000c0c0aa6f3230306b5f62617365c0a0a00005cb3fe0"
+            "dc0011a57075742f31a16301940102030498cd2000c0c0aa6f3230306b5f62617365c0a0a00005cb3fe0"
             "000000000000cb3fd000000000000093a66c6173745f6ec4027b7dc0a174c4027b7d9195000191029090"
-            "92a16bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6bc2c0c0"
+            "92a16bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6bc2c0c0c0"
         ),
     ),
     (
@@ -135,15 +136,17 @@ GOLDEN: list[tuple[Command, str]] = [
         "97a6637574732f31a1630194010203040203919c00a47465787405a0a0c2c200c2009000",
     ),
     (Tombstone("c", 1, RULES), ("94ab746f6d6273746f6e652f31a163019401020304")),
-    (Purge("c", 1, RULES), ("96a770757267652f31a16301940102030495a0a0a0a0a772657175657374c0")),
+    (Purge("c", 1, RULES), ("97a770757267652f31a16301940102030495a0a0a0a0a772657175657374c0c2")),
     (
         PurgeEverywhere("c", 1, RULES),
-        ("96af70757267652d617263686976652f31a16301940102030495a0a0a0a0a772657175657374c0"),
+        ("97af70757267652d617263686976652f31a16301940102030495a0a0a0a0a772657175657374c0c2"),
     ),
     (
         NoteCall(1, AuditEvent(2, "a", Actor("i", "n", "p", "r"), "s", "t", "o", 3, 4, 5, 6)),
         "93a761756469742f31019a02a16195a169a16ea170a172a772657175657374a173a174a16f03040506",
     ),
+    (WatchRetention(1, "2d", True), "94ab726574656e74696f6e2f3101a23264c3"),
+    (ForgetKeys(1, 2, 3, 4), "95ad666f726765742d6b6579732f3101020304"),
     (UseArchive(1, "a"), ("93a9617263686976652f3101a161")),
     (
         NoteArchived(1, (Archived("c", 2, 3, 4, 1),), (("d", 4),)),
@@ -210,16 +213,16 @@ GOLDEN: list[tuple[Command, str]] = [
     (
         PutPolicyCommand(1, RECORD),
         (
-            "93ac706f6c6963792d7075742f31019da17003a66c6173745f6ec4027b7d05cb3fe0000000000000cb3f"
-            "d0000000000000aa6f3230306b5f62617365c30607c393c400c400920000"
+            "93ac706f6c6963792d7075742f31019ea17003a66c6173745f6ec4027b7d05cb3fe0000000000000cb3f"
+            "d0000000000000aa6f3230306b5f62617365c30607c393c400c400920000a0"
         ),
     ),
     (DeletePolicyCommand(1, "p"), ("93af706f6c6963792d64656c6574652f3101a170")),
     (
         CopyPolicy(1, RECORD, {"t": Sizes(1, 2)}),
         (
-            "94ad706f6c6963792d636f70792f31019da17003a66c6173745f6ec4027b7d05cb3fe0000000000000cb"
-            "3fd0000000000000aa6f3230306b5f62617365c30607c393c400c40092000081a174920102"
+            "94ad706f6c6963792d636f70792f31019ea17003a66c6173745f6ec4027b7d05cb3fe0000000000000cb"
+            "3fd0000000000000aa6f3230306b5f62617365c30607c393c400c400920000a081a174920102"
         ),
     ),
     (

@@ -19,7 +19,14 @@ from support.nodes.http_api import Api, http_api
 from support.nodes.running_nodes import life
 
 ROUTES = {route.name: route for route in all_routes()}
-BINARY = {"beginRestore", "readBackupPage", "restoreContext", "restorePart", "getFile"}
+BINARY = {
+    "beginRestore",
+    "readBackupPage",
+    "restoreContext",
+    "restorePart",
+    "repeatErasures",
+    "getFile",
+}
 """Only the commands of `contextstore` can write their bodies, and a file is too long."""
 LONG = {"getMetrics", "getOpenapi", "getDocs", "getConsole", "getRunbook"}
 NOW_MS = 1_777_800_600_000

@@ -17,6 +17,7 @@ from context_node.archive.errors import ArchiveError, Fenced, MessagesMissing
 from context_node.archive.rows import ArchivedContext, ArchivedMessage, message_data
 from context_node.contexts.shard.commands import NoteArchived, StoredMessage
 from context_node.contexts.shard.shard_state import ShardState
+from context_node.storage.state.audit import NumberedEvent
 from simulation.loop import Process, SimulatedLoop
 from simulation.validator import Validator
 
@@ -246,6 +247,13 @@ class SimulatedArchive:
         raise AssertionError("simulated messages have no files")
 
     put_chunks = keep_files = add_files
+
+    async def last_erasure(self, shard: int) -> int:
+        return 0
+
+    async def write_erasures(self, shard: int, term: int, events: list[NumberedEvent]) -> None:
+        async with self._transaction(shard, term):
+            pass
 
     async def erase(self, shard: int, term: int, contexts: list[Key]) -> None:
         async with self._transaction(shard, term):

@@ -98,6 +98,13 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
             *("forked_from=<chat>", "descends_from=<chat>"),
         )
     ],
+    "eraseContexts": [
+        ("/v1/erasures", {"prefix": "<chat>"}),
+        ("/v1/erasures", {"metadata": {"kind": "chat"}, "dry_run": True}),
+        ("/v1/erasures", {"metadata": {"kind": "chat"}}),
+    ],
+    "exportContexts": [("/v1/export?prefix=<chat>", None), ("/v1/export?metadata.kind=chat", None)],
+    "getAudit": [("/v1/audit", None), ("/v1/audit?context_id=<chat>", None)],
     "listPolicies": [("/v1/policies", None)],
     "getKey": [("/v1/key", None)],
     "getShardMap": [("/v1/shards", None)],
@@ -176,7 +183,7 @@ def operations(cluster: TenantCluster) -> Iterator[tuple[str, str, dict[str, Any
 def attacks(cluster: TenantCluster) -> Iterator[tuple[str, tuple[str, Any]]]:
     """Method and request for every route without the scope `admin`."""
     for method, path, operation in operations(cluster):
-        if operation.get("x-scope") != "admin":
+        if operation.get("x-tenant-scope", operation.get("x-scope")) != "admin":
             name = operation["operationId"]
             assert name in REQUESTS, f"add requests for {method} {path} to this test"
             yield from ((method, request) for request in REQUESTS[name])
@@ -214,7 +221,7 @@ def test_s6_on_no_route_a_tenant_sees_or_changes_anything_of_another(
             absent = sender.send(method, *filled(request, sender.prefix, "absent_"))
             assert (absent.status_code, absent.content) == (403, response.content), request
     for method, path, operation in operations(cluster):
-        if operation.get("x-scope") == "admin":
+        if operation.get("x-tenant-scope", operation.get("x-scope")) == "admin":
             path = path.replace("{id}", id_in_shard(f"{victim.prefix}chat", 0))
             path = path.replace("{name}", f"{victim.prefix}policy")
             assert sender.send(method, path, {}).status_code == 403, path

@@ -25,6 +25,7 @@ from contextstore.core.errors import (
     Unavailable,
     WindowNotRead,
 )
+from contextstore.core.privacy import AuditEvent, Receipt
 from contextstore.core.responses import (
     Appended,
     ContextInfo,
@@ -46,6 +47,7 @@ __all__ = [
     "AsyncContext",
     "AsyncStore",
     "AsyncTurn",
+    "AuditEvent",
     "Conflict",
     "Context",
     "ContextInfo",
@@ -61,6 +63,7 @@ __all__ = [
     "Policy",
     "PolicyPreview",
     "RateLimited",
+    "Receipt",
     "ServerError",
     "StorageLimitExceeded",
     "Store",

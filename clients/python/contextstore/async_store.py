@@ -31,6 +31,14 @@ from contextstore.core.options import (
     shared,
     timeout_for,
 )
+from contextstore.core.privacy import (
+    AuditEvent,
+    Export,
+    Receipt,
+    audit_page,
+    check_selector,
+    erasure,
+)
 from contextstore.core.responses import (
     Appended,
     ContextInfo,
@@ -120,6 +128,7 @@ class AsyncStore:
         model: str | None = None,
         instructions: Instructions | EllipsisType | None = ...,
         tools: Tools | EllipsisType | None = ...,
+        retention: str | EllipsisType | None = ...,
     ) -> "AsyncContext":
         """One conversation. This sends nothing: the context begins with its first message.
 
@@ -140,12 +149,22 @@ class AsyncStore:
             instructions: The system prompt. It counts against the budget, and each window has it.
                 None removes it, so that the policy's applies.
             tools: The same for the definitions of tools, in the shape of any SDK.
+            retention: Time without a write after which it is purged, such as `30d`, or `forever`.
+                None removes it, so that the policy's or the cluster's applies.
 
         Raises:
             ValueError: The id is empty or no text.
         """
         settings = build_settings(
-            model, budget, trigger, policy, metadata, instructions, tools, family=model_family
+            model,
+            budget,
+            trigger,
+            policy,
+            metadata,
+            instructions,
+            tools,
+            family=model_family,
+            retention=retention,
         )
         return AsyncContext(self, id, settings, model)
 
@@ -214,6 +233,79 @@ class AsyncStore:
             cursor=cursor,
         )
         return await self._run(steps)
+
+    async def erase(
+        self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None, dry_run: bool = False
+    ) -> Receipt:
+        """Purge all contexts of a user, also deleted ones and all forks (`POST /erasures`).
+
+            receipt = await store.erase(metadata={"user": "42"})
+
+        When it returns, all are gone. After an error some may be left: call it again.
+
+        Args:
+            prefix: Contexts whose ids begin with it.
+            metadata: Contexts whose metadata has all these values.
+            dry_run: Only report what would be erased.
+
+        Raises:
+            ValueError: Both are empty, or a value of `metadata` is.
+        """
+        common = self._shared
+        return await self._run(erasure(common.exchange, common.prefix, prefix, metadata, dry_run))
+
+    async def export(
+        self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None
+    ) -> AsyncGenerator[dict[str, Any], None]:
+        """The contexts that `erase` would erase, each with all its `messages` (`GET /export`).
+
+        As lines of JSON, `contextstore import` reads them. So their ids keep the store's prefix.
+
+        Raises:
+            ValueError: As for `erase`.
+        """
+        check_selector(prefix, metadata)
+        export = Export(self._shared.exchange, self._shared.prefix + prefix, metadata)
+        while True:
+            step = export.request()
+            outcome: Response | Lost
+            try:
+                async with self._http.stream(
+                    step.method, step.url, headers=step.headers, timeout=self._shared.stream_timeout
+                ) as response:
+                    if response.status_code == 200:
+                        async for chunk in response.aiter_bytes():
+                            for context in export.contexts(chunk):
+                                yield context
+                        return
+                    body = await response.aread()
+                    outcome = Response(response.status_code, response.headers, body)
+            except self._transport_error as error:
+                outcome = Lost(str(error) or type(error).__name__)
+            await asyncio.sleep(export.pause_s(outcome))
+
+    async def audit(
+        self,
+        *,
+        action: str | None = None,
+        key_name: str | None = None,
+        request_id: str | None = None,
+        context_id: str | None = None,
+        since: str | None = None,
+    ) -> AsyncGenerator[AuditEvent, None]:
+        """Erasures and administrative calls, the newest first, read page by page (`GET /audit`).
+
+        The key needs the scope `admin`. One with a prefix gets the events of its own keys. Each
+        argument selects events; `since` is a time in RFC 3339.
+        """
+        query = {"action": action, "key_name": key_name, "request_id": request_id, "since": since}
+        query["context_id"] = context_id and self._shared.prefix + context_id
+        while True:
+            events, query["cursor"] = await self._run(audit_page(self._shared.exchange, query))
+            for event in events:
+                yield event
+            if query["cursor"] is None:
+                return
 
     async def key(self) -> KeyInfo:
         """The prefix, limits and usage of the API key (`GET /key`)."""
@@ -651,6 +743,7 @@ class AsyncContext:
         model: str | None = None,
         instructions: Instructions | EllipsisType | None = ...,
         tools: Tools | EllipsisType | None = ...,
+        retention: str | EllipsisType | None = ...,
     ) -> ContextInfo:
         """Create the context, change its settings, or restore it (`PUT /contexts/{id}`).
 
@@ -659,7 +752,15 @@ class AsyncContext:
         The arguments are those of `AsyncStore.context`. In `metadata`, None removes a field.
         """
         settings = build_settings(
-            model, budget, trigger, policy, metadata, instructions, tools, family=model_family
+            model,
+            budget,
+            trigger,
+            policy,
+            metadata,
+            instructions,
+            tools,
+            family=model_family,
+            retention=retention,
         )
         return await self._store._run(self._calls.update(settings))
 

@@ -9,9 +9,11 @@ import openapiTS, { astToString } from "openapi-typescript";
 /** The types that the client uses. Those that they refer to are added. */
 const ROOTS = [
   "AppendResponse",
+  "AuditResponse",
   "ContextResponse",
   "ContextsResponse",
   "DryRunResponse",
+  "ErasureResponse",
   "FormattedWindow",
   "Message",
   "MessageMetadataResponse",

@@ -259,6 +259,38 @@ export interface components {
             details: Record<string, unknown>;
         };
         /**
+         * AuditResponse
+         * @description A page of events, the newest first. `next_cursor` is null on the last page.
+         */
+        AuditResponse: {
+            events: components["schemas"]["AuditEventResponse"][];
+            next_cursor: string | null;
+        };
+        /**
+         * AuditEventResponse
+         * @description An erasure or an administrative call. `subject` is the first half of the SHA-256 of a
+         *         context's id, or of a selector. `outcome` is `ok`, or the code of an error.
+         */
+        AuditEventResponse: {
+            /**
+             * Format: date-time
+             * @description RFC 3339, UTC, with milliseconds.
+             */
+            at: string;
+            action: string;
+            /** @enum {string} */
+            cause: "request" | "restore" | "retention" | "selector";
+            outcome: string;
+            key_id?: string;
+            key_name?: string;
+            request_id?: string;
+            subject?: string;
+            target?: string;
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            seq?: number;
+            count?: number;
+        };
+        /**
          * ContextResponse
          * @description A context. `used_tokens` is the size of its window, counted by `tokenizer`, with the
          *         `instructions_tokens` and `tools_tokens` of its own settings or its policy's. Only GET, PUT and
@@ -323,6 +355,16 @@ export interface components {
             tools?: Record<string, unknown>[] | {
                 [key: string]: Record<string, unknown> | Record<string, unknown>[];
             };
+            /**
+             * @description Time without a write after which a context is purged, such as `12h` or `30d`, or `forever`.
+             * @example 30d
+             */
+            retention?: string;
+            /**
+             * Format: date-time
+             * @description RFC 3339, UTC, with milliseconds.
+             */
+            expires_at?: string;
         };
         /**
          * PolicyResponse
@@ -406,6 +448,21 @@ export interface components {
                 number
             ][];
             window?: components["schemas"]["WindowResponse"];
+        };
+        /**
+         * ErasureResponse
+         * @description The receipt of one request. `contexts` includes the `forks` that do not match themselves.
+         *         Unless it is `complete`, send the request again with `next_cursor`.
+         */
+        ErasureResponse: {
+            request_id: string;
+            dry_run: boolean;
+            complete: boolean;
+            contexts: number;
+            forks: number;
+            messages: number;
+            ids: string[];
+            next_cursor: string | null;
         };
         /**
          * Message
@@ -591,6 +648,8 @@ export type FormattedWindow = components['schemas']['FormattedWindow'];
 export type Omission = components['schemas']['Omission'];
 export type WaitingCall = components['schemas']['WaitingCall'];
 export type Problem = components['schemas']['Problem'];
+export type AuditResponse = components['schemas']['AuditResponse'];
+export type AuditEventResponse = components['schemas']['AuditEventResponse'];
 export type ContextResponse = components['schemas']['ContextResponse'];
 export type PolicyResponse = components['schemas']['PolicyResponse'];
 export type UsageSum = components['schemas']['UsageSum'];
@@ -598,6 +657,7 @@ export type ForkedFrom = components['schemas']['ForkedFrom'];
 export type CompactionResponse = components['schemas']['CompactionResponse'];
 export type ContextsResponse = components['schemas']['ContextsResponse'];
 export type DryRunResponse = components['schemas']['DryRunResponse'];
+export type ErasureResponse = components['schemas']['ErasureResponse'];
 export type Message = components['schemas']['Message'];
 export type MessageMetadataResponse = components['schemas']['MessageMetadataResponse'];
 export type MessagesResponse = components['schemas']['MessagesResponse'];

@@ -11,6 +11,7 @@
 
 export type {
   AppendResponse,
+  AuditEventResponse,
   ContextResponse,
   ContextsResponse,
   DryRunResponse,
@@ -31,6 +32,7 @@ export type {
 export type { Change, Delta } from "./deltas.js";
 export * from "./errors.js";
 export type * from "./policies.js";
+export type { AuditFilter, Receipt, Selector } from "./privacy.js";
 export type { Settings } from "./settings.js";
 export { createClient, type ListOptions, Store, type StoreOptions } from "./store.js";
 export type { Tools } from "./tools.js";

@@ -30,6 +30,11 @@ export interface Settings {
   instructions?: string | readonly object[] | null;
   /** The same for the definitions of tools, in the shape of any SDK. */
   tools?: Tools | null;
+  /**
+   * Time without a write after which the context is purged, such as `30d`, or `forever`. Null
+   * removes it, so that the policy's or the cluster's applies.
+   */
+  retention?: string | null;
 }
 
 /** The settings by their names in the API. */
@@ -44,6 +49,7 @@ export function toApiFields(settings: Settings): Record<string, unknown> {
     metadata,
     instructions,
     tools: tools && toolsAsJson(tools),
+    retention: settings.retention,
   };
   return Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== undefined));
 }

@@ -1,10 +1,12 @@
 /** The client of a Context Store. */
 
-import type { ContextResponse, ContextsResponse, KeyResponse } from "./api.js";
+import type { AuditEventResponse, ContextResponse, ContextsResponse, KeyResponse } from "./api.js";
 import { fetchTrusting } from "./authority.js";
 import { WindowCache } from "./cache.js";
 import { Context, buildQuery } from "./context.js";
 import { Exchange, read, type Runtime } from "./exchange.js";
+import { audit, erase, exportContexts } from "./privacy.js";
+import type { AuditFilter, Receipt, Selector } from "./privacy.js";
 import type { Settings } from "./settings.js";
 import { Shared } from "./shared.js";
 
@@ -159,6 +161,38 @@ export class Store {
     const path = `/v1/contexts${buildQuery(query)}`;
     const page: ContextsResponse = read(await shared.exchange.send({ method: "GET", path }));
     return { ...page, contexts: page.contexts.map((each) => shared.withoutPrefix(each)) };
+  }
+
+  /**
+   * Purge all contexts of a user, also deleted ones and all forks (`POST /erasures`).
+   *
+   *     const receipt = await store.erase({ metadata: { user: "42" } });
+   *
+   * When it returns, all are gone. After an error some may be left: call it again.
+   *
+   * @throws `TypeError` if the selector is empty, or one of its values.
+   */
+  erase(options: Selector & { /** Only report it. */ dryRun?: boolean }): Promise<Receipt> {
+    return erase(this.shared, options);
+  }
+
+  /**
+   * The contexts that `erase` would erase, each a line of JSON with all its `messages`
+   * (`GET /export`). A route can return the response as it is. `contextstore import` reads it, so
+   * the ids keep the store's prefix. Reading the body throws if the export breaks off.
+   *
+   * @throws `TypeError` as `erase` does.
+   */
+  export(selector: Selector): Promise<Response> {
+    return exportContexts(this.shared, selector);
+  }
+
+  /**
+   * Erasures and administrative calls, the newest first, read page by page (`GET /audit`). The key
+   * needs the scope `admin`. One with a prefix gets the events of its own keys.
+   */
+  audit(filter: AuditFilter = {}): AsyncGenerator<AuditEventResponse, void, undefined> {
+    return audit(this.shared, filter);
   }
 
   /** The prefix, limits and usage of the API key (`GET /key`). */

@@ -139,6 +139,10 @@ spec:
                   description: Tokenizer of contexts without their own.
                   type: string
                   enum: [o200k_base, cl100k_base, mistral, deepseek, qwen, qwen3.5, gemma3, claude-3-estimate, claude-4.7-estimate, other-estimate]
+                retention:
+                  description: Time without a write after which contexts without their own retention are purged, such as 30d, or forever. A change reaches existing contexts. The default is that of the cluster.
+                  type: string
+                  pattern: '^(forever|([1-9][0-9]{0,8}[smhdw]){1,5})$'
                 instructions:
                   description: System prompt of contexts without their own. A change reaches existing contexts.
                   type: string

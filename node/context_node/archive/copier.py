@@ -23,6 +23,7 @@ from context_node.contexts.shard.context import Context, archived_upto
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.storage.errors import StorageError
+from context_node.storage.state.audit import NEWEST, NumberedEvent, oldest_first, read_events
 
 logger = logging.getLogger("contextstore.archive")
 
@@ -53,6 +54,8 @@ class ArchiveWriter(FileWriter, Protocol):
     async def write_policies(
         self, shard: int, term: int, policies: list[tuple[str, int, bytes]]
     ) -> None: ...
+    async def last_erasure(self, shard: int) -> int: ...
+    async def write_erasures(self, shard: int, term: int, events: list[NumberedEvent]) -> None: ...
     async def erase(self, shard: int, term: int, contexts: list[tuple[str, int]]) -> None: ...
 
 
@@ -106,6 +109,8 @@ class LedShard:
     """See `FileCopier`."""
     missed_ms: int = 0
     """Time of the last check that found such messages missing (Unix milliseconds)."""
+    last_erasure: int | None = None
+    """The number of the newest record of an erasure in the archive; None until it was asked."""
 
     @property
     def reported_backlog(self) -> Backlog:
@@ -162,6 +167,7 @@ class Copier:
                 return await self._copy_policies(replica, led)
             if replica.machine.restore.is_running:
                 return TurnResult()
+            recorded = await self._copy_erasures(replica, led)
             copied = await self._copy(replica, led)
             has_erased = await self._erase(replica, led)
         except Fenced as error:
@@ -182,7 +188,10 @@ class Copier:
                 extra={"event": "archive_shard_delayed"},
             )
             return TurnResult()
-        return TurnResult(copied.has_written or has_erased, copied.has_more)
+        return TurnResult(
+            recorded.has_written or copied.has_written or has_erased,
+            recorded.has_more or copied.has_more,
+        )
 
     def _note_fenced(self, replica: Replica, led: LedShard) -> int:
         """Count a fencing. Returns how often it happened in this term."""
@@ -295,6 +304,20 @@ class Copier:
             accepted(await replica.propose(NoteArchived(self._now_ms(), erased=tuple(purged))))
             self.counters.erased += len(purged)
         return bool(purged)
+
+    async def _copy_erasures(self, replica: Replica, led: LedShard) -> TurnResult:
+        """Copy the next records of erasures, which restores repeat."""
+        if replica.machine.changes.audit:
+            await replica.stored()
+        if replica.store.query(NEWEST)[0][0] == (led.last_erasure or 0):
+            return TurnResult()
+        if led.last_erasure is None:
+            led.last_erasure = await self._archive.last_erasure(replica.shard)
+        query = oldest_first(led.last_erasure + 1, self._limits.messages)
+        if events := read_events(replica.store.query(*query)):
+            await self._archive.write_erasures(replica.shard, led.term, events)
+            led.last_erasure = events[-1].number
+        return TurnResult(bool(events), len(events) == self._limits.messages)
 
     async def _copy_policies(self, system: Replica, led: LedShard) -> TurnResult:
         """Copy all named policies if one has changed: there are few."""

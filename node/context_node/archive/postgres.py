@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]
+import msgspec
 
 from context_node.archive import schema as sql
 from context_node.archive.connections import Connector, nothing_to_reset
@@ -30,6 +31,7 @@ from context_node.archive.rows import (
 )
 from context_node.archive.uris import uri_errors, usable
 from context_node.contexts.shard.commands import StoredMessage
+from context_node.storage.state.audit import NumberedEvent
 
 CLOSE_S = 2.0
 
@@ -42,6 +44,8 @@ between two statements."""
 
 ADVISORY_LOCK = 0x636F6E74
 """Key of `pg_advisory_xact_lock`. Of several nodes that start together, one migrates at a time."""
+
+_encode = msgspec.msgpack.Encoder().encode
 
 
 @dataclass(frozen=True, slots=True)
@@ -275,6 +279,24 @@ class Postgres:
         async with self._fenced(shard, term) as (connection, _):
             rows = [(name, number, with_digest(data, name)) for name, number, data in policies]
             await connection.executemany(sql.PUT_POLICY.format(schema=self._schema), rows)
+
+    async def last_erasure(self, shard: int) -> int:
+        """The number of the shard's newest record of an erasure; 0 without one. Raises
+        `ArchiveError`."""
+        with archive_errors():
+            async with self._statement() as connection:
+                statement = sql.LAST_ERASURE.format(schema=self._schema)
+                return int(await connection.fetchval(statement, shard))
+
+    async def write_erasures(self, shard: int, term: int, events: Sequence[NumberedEvent]) -> None:
+        """Copy records of erasures. Raises `Fenced`, `ArchiveError`."""
+        rows = [
+            (number, one.at_ms, one.subject, one.seq, with_digest(_encode(one), one.subject))
+            for number, one in events
+        ]
+        async with self._fenced(shard, term) as (connection, _):
+            statement = sql.PUT_ERASURES.format(schema=self._schema)
+            await connection.execute(statement, shard, *zip(*rows, strict=True))
 
     async def erase(self, shard: int, term: int, contexts: Sequence[tuple[str, int]]) -> None:
         """Erase contexts, given as (id, incarnation). Raises `Fenced`, `ArchiveError`."""

@@ -19,6 +19,7 @@ from context_node.archive.errors import ArchiveError, archive_errors
 from context_node.archive.postgres import PostgresOptions
 from context_node.archive.rows import message_data, verified
 from context_node.archive.uris import uri_errors, usable
+from context_node.contexts.shard.audit import AuditEvent
 from context_node.contexts.shard.commands import PolicyRecord
 from context_node.contexts.shard.context import IdRow
 from context_node.contexts.shard.patched_metadata import PatchedRow
@@ -32,6 +33,7 @@ AHEAD_MAX: Final = 100_000
 """Maximum number of messages that are examined beyond a context's archived position. They are the
 rest of one batch."""
 
+_event = msgspec.msgpack.Decoder(AuditEvent).decode
 _policy = msgspec.msgpack.Decoder(PolicyRecord).decode
 
 
@@ -143,6 +145,16 @@ class ArchiveReader:
             ]
         except msgspec.MsgspecError as error:
             raise ArchiveError("damaged", f"a named policy cannot be read: {error}") from error
+
+    async def erasures(self) -> list[AuditEvent]:
+        """The records of all erasures."""
+        try:
+            return [
+                _event(verified(data, subject) or b"")
+                for subject, data in await self._rows(sql.ERASURES)
+            ]
+        except msgspec.MsgspecError as error:
+            raise ArchiveError("damaged", "a row of the table erasures is damaged") from error
 
     async def contexts(self, prefix: str = "") -> AsyncGenerator[ArchivedContextRow, None]:
         """All contexts; of the same id the newest incarnation first. If you stop early, close the

@@ -82,6 +82,15 @@ MIGRATIONS: Final = (
         generation bigint NOT NULL,
         node_data bytea NOT NULL
     );
+    CREATE TABLE {schema}.erasures (
+        shard integer NOT NULL,
+        number bigint NOT NULL,
+        erased_at timestamptz NOT NULL,
+        subject text NOT NULL,
+        seq bigint,
+        node_data bytea NOT NULL,
+        PRIMARY KEY (shard, number)
+    );
     CREATE TABLE {schema}.fences (shard integer PRIMARY KEY, term bigint NOT NULL);
 
     -- ANALYZE reads 300 rows for each unit of the largest target, by default 30,000 pages whenever
@@ -344,6 +353,15 @@ FILE_CHUNKS: Final = """
     WHERE context_id = $1 AND incarnation = $2 AND sha256 = $3 ORDER BY number
 """
 
+LAST_ERASURE: Final = "SELECT coalesce(max(number), 0) FROM {schema}.erasures WHERE shard = $1"
+PUT_ERASURES: Final = """
+    INSERT INTO {schema}.erasures
+    SELECT $1, number, timestamptz 'epoch' + at_ms * interval '1 ms', subject, nullif(seq, 0), data
+    FROM unnest($2::bigint[], $3::bigint[], $4::text[], $5::bigint[], $6::bytea[])
+        AS given(number, at_ms, subject, seq, data)
+    ON CONFLICT DO NOTHING
+"""
+
 PUT_POLICY: Final = """
     INSERT INTO {schema}.policies AS held VALUES ($1, $2, $3)
     ON CONFLICT (name) DO UPDATE SET
@@ -374,6 +392,7 @@ TOTALS: Final = """
     SELECT count(*), coalesce(sum(archived_seq), 0)::bigint FROM {schema}.contexts
     WHERE starts_with(context_id, $1)
 """
+ERASURES: Final = "SELECT subject, node_data FROM {schema}.erasures"
 POLICIES: Final = "SELECT name, node_data FROM {schema}.policies ORDER BY name"
 CONTEXTS: Final = """
     SELECT

@@ -20,6 +20,7 @@ from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.context import RESTORING, ContextMeta, read_meta
 from context_node.contexts.shard.file_state import CHUNK_BYTES
 from context_node.contexts.shard.patched_metadata import PatchedRow, row_bytes
+from context_node.storage.state.audit import oldest_first, read_events
 from context_node.storage.state.files import HELD, decode_held
 from context_node.storage.state.mapping import machine_record
 from context_node.storage.state.packing import CHECKSUM_BYTES
@@ -101,7 +102,13 @@ class FileQuery(msgspec.Struct, frozen=True, tag="file"):
     start: Number
 
 
-Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery | FileQuery
+class ErasuresQuery(msgspec.Struct, frozen=True, tag="erasures"):
+    """Asks for the first records of erasures from this number on, as a list of `NumberedEvent`."""
+
+    first: Annotated[int, msgspec.Meta(ge=0, le=2**62)]
+
+
+Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery | FileQuery | ErasuresQuery
 
 PageRequest = tuple[Number, Query, Annotated[int, msgspec.Meta(ge=0)] | None]
 """The arguments of `Source.ask`, as a node receives them."""
@@ -143,6 +150,8 @@ def read_page(connection: apsw.Connection, query: Query) -> bytes:
                 result = _listing(connection, query)
             case RowsQuery():
                 result = _Page(connection).read(query.wants)
+            case ErasuresQuery():
+                result = read_events(connection.execute(*oldest_first(query.first, LISTED_MAX)))
             case ArchivedQuery():
                 result = []
             case FileQuery():

@@ -30,6 +30,7 @@ COPIED_COLUMNS: Final = {
 
 DERIVED_TABLES: Final = (
     "meta",
+    "audit",
     "graves",
     "shares",
     "totals",
@@ -38,7 +39,7 @@ DERIVED_TABLES: Final = (
     "file_graves",
 )
 """These belong to the cluster, or follow from the contexts: `shares` from the `sources` of
-forks."""
+forks. `erasures.py` keeps the erasures of `audit` beside the backups."""
 
 PackedMessage = tuple[int, bytes]
 """(seq, the message as `packing.pack` returns it)."""

@@ -17,6 +17,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from context_node.backup.destination import Destination
+from context_node.backup.erasures import KnownErasures
 from context_node.backup.errors import BackupRefused
 from context_node.backup.manifest import Manifest, ShardBackup
 from context_node.backup.parts import Header, Part
@@ -65,6 +66,8 @@ class RestorePlan:
     sources: list[_Sources] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
     """Contexts that the backup has only in part: a restore from an archive was creating them."""
+    erasures: dict[int, list[tuple[str, int]]] = field(default_factory=dict)
+    """By new shard: (id, seq) of what was erased since the backup; seq 0 is the whole context."""
     copied_messages: int = 0
     """The number of messages that `parts` has given to a further shard, for forks."""
     read_messages: int = 0
@@ -123,8 +126,10 @@ async def plan_restore(
     manifest: Manifest,
     shards: int,
     on_progress: Callable[[int], None] = lambda _messages: None,
+    known: KnownErasures | None = None,
 ) -> RestorePlan:
-    """Read a whole backup, with all its hashes, and find the forks. Raises `BackupError`."""
+    """Read a whole backup, with all its hashes, and find the forks and what `known` erases. Raises
+    `BackupError`."""
     plan = RestorePlan(destination, manifest, shards, await _newest_policies(destination, manifest))
     messages = 0
     for old in manifest.shards:
@@ -138,6 +143,9 @@ async def plan_restore(
             meta, first = read_meta(row.record), 1
             if meta.status == RESTORING:
                 plan.left_out.append(row.id)
+            elif known is not None:
+                for seq in known.of(row.id, meta, manifest.cluster_id, manifest.started_at_ms):
+                    plan.erasures.setdefault(shard_for(row.id, shards), []).append((row.id, seq))
             for source in meta.sources:
                 by_shard = sources.setdefault(source.ordinal, {})
                 shared = by_shard.setdefault(shard_for(row.id, shards), _Shared(first, 0, 0))

@@ -7,6 +7,7 @@ import msgspec
 from context_node.backup.manifest import Versions
 from context_node.backup.pages import (
     ArchivedQuery,
+    ErasuresQuery,
     FileQuery,
     Listing,
     ListQuery,
@@ -18,6 +19,7 @@ from context_node.backup.pages import (
     Want,
 )
 from context_node.backup.parts import PackedMessage
+from context_node.storage.state.audit import NumberedEvent
 
 
 class Origin(msgspec.Struct, frozen=True):
@@ -41,6 +43,7 @@ class Source(Protocol):
 _STATE: Final = msgspec.msgpack.Decoder(tuple[int, ShardState])
 _LISTING: Final = msgspec.msgpack.Decoder(tuple[int, Listing])
 _ROWS: Final = msgspec.msgpack.Decoder(tuple[int, list[RowsResponse]])
+_ERASURES: Final = msgspec.msgpack.Decoder(tuple[int, list[NumberedEvent]])
 _ARCHIVED: Final = msgspec.msgpack.Decoder(tuple[int, list[PackedMessage] | None])
 _FILE: Final = msgspec.msgpack.Decoder(tuple[int, bytes | None])
 
@@ -76,6 +79,10 @@ class ShardReader:
     async def file(self, ordinal: int, digest: bytes, start: int) -> bytes | None:
         found: bytes | None = await self._ask(FileQuery(ordinal, digest, start), _FILE)
         return found
+
+    async def erasures(self, first: int) -> list[NumberedEvent]:
+        events: list[NumberedEvent] = await self._ask(ErasuresQuery(first), _ERASURES)
+        return events
 
     async def _ask(self, query: Query, decoder: "msgspec.msgpack.Decoder[tuple[int, Any]]") -> Any:
         self._index, result = decoder.decode(

@@ -16,6 +16,7 @@ from context_node.cli.backup.commands import backup
 from context_node.cli.cluster.commands import cluster
 from context_node.cli.command_group import CommandGroup
 from context_node.cli.keys import keys
+from context_node.cli.privacy import audit_command, erase_command, selector_options
 from context_node.cli.reading.commands import (
     list_command,
     show_command,
@@ -197,9 +198,7 @@ def import_command(
 @main.command("export")
 @click.argument("file", metavar="FILE", default="-")
 @node_options
-@click.option(
-    "--prefix", default="", metavar="TEXT", help="Export only contexts whose id starts with this."
-)
+@selector_options
 @click.option(
     "--resume",
     is_flag=True,
@@ -214,7 +213,14 @@ def import_command(
 )
 @click.option("--quiet", is_flag=True, help="Show no progress.")
 def export_command(
-    file: str, url: str, key: str | None, prefix: str, resume: bool, concurrency: int, quiet: bool
+    file: str,
+    url: str,
+    key: str | None,
+    prefix: str,
+    metadata: dict[str, str],
+    resume: bool,
+    concurrency: int,
+    quiet: bool,
 ) -> None:
     """Export contexts with their whole histories as JSON Lines, ordered by id. Without FILE, or
     with `-`, the output is standard output.
@@ -222,8 +228,11 @@ def export_command(
     Each line has the id, configuration, metadata, named policy and all messages of one context, in
     the format of `import`. Each line is a consistent snapshot of its context.
 
-    An export is no backup: after an import, pins, summaries, past windows, times and deleted
-    contexts are gone. `contextstore backup` keeps them.
+    --prefix and --where select all of one user, as `erase` does: also deleted contexts and forks.
+    Without them, the export has all active contexts.
+
+    An export is no backup: after an import, pins, summaries, past windows and times are gone.
+    `contextstore backup` keeps them.
 
     Examples:
 
@@ -235,14 +244,17 @@ def export_command(
     """
     from context_node.cli.conversations.transfers import run_export
 
+    selector = {"prefix": prefix} if prefix else {}
+    selector |= {f"metadata.{name}": value for name, value in metadata.items()}
     interruptible(
         lambda: run_export(
-            file, url, key, prefix=prefix, resume=resume, concurrency=concurrency, quiet=quiet
+            file, url, key, selector=selector, resume=resume, concurrency=concurrency, quiet=quiet
         ),
         "Stopped." if file == "-" else "Stopped. Run the same command with --resume to continue.",
     )
 
 
+main.add_command(erase_command)
 main.add_command(list_command)
 main.add_command(show_command)
 main.add_command(tail_command)
@@ -250,6 +262,7 @@ main.add_command(window_command)
 main.add_command(backup)
 main.add_command(restore_command)
 main.add_command(verify_command)
+main.add_command(audit_command)
 main.add_command(keys)
 main.add_command(strategy)
 main.add_command(cluster)

@@ -308,6 +308,11 @@ class Settings:
         10_000, group=CONTEXTS, unit="items", low=10, high=100_000,
         reason="maximum number of items in a window; it keeps rewrites fast if messages are tiny",
     )
+    retention: str | None = setting(
+        None, group=CONTEXTS, pattern="forever|([1-9][0-9]{0,8}[smhdw]){1,5}", advanced=False,
+        reason="time without a write after which a context is purged, such as `90d`, unless it or "
+        "its policy has a retention. It also applies to existing contexts. If not set, they stay",
+    )
     idempotency_ttl_s: float = setting(
         86_400.0, group=CONTEXTS, unit="s", low=60, high=2_592_000,
         reason="time after which an idempotency key is forgotten; one day exceeds the retry period "

@@ -55,6 +55,7 @@ class Access:
         *,
         is_stream: bool = False,
         ticket_key: str | None = None,
+        tenant_scope: Scope | None = None,
     ) -> Identity:
         """Identify the sender of a request to a route that needs `scope` (None: no key).
 
@@ -75,7 +76,7 @@ class Access:
                 identity = self._verify_subprotocol(request)
         if identity is None:
             raise Unauthenticated("Send a valid API key as `Authorization: Bearer cs_…`.")
-        require(identity, scope)
+        require(identity, tenant_scope if tenant_scope and identity.prefix else scope)
         return identity
 
     def still_allows(self, identity: Identity, scope: Scope | None) -> bool:

@@ -133,6 +133,8 @@ class Environment:
     """None for a standalone node."""
     overview: ClusterAdmin | StandaloneStatus | None = None
     """None only in tests."""
+    recorded_calls: dict[tuple[str, ...], float] = field(default_factory=dict, init=False)
+    """When repeated calls last made an audit event, by `clock`."""
     is_draining: bool = field(default=False, init=False)
 
     def drain(self) -> None:

@@ -98,7 +98,11 @@ class Middlewares:
         if ticket is not None:
             request[TICKET], ticket_key = ticket, ticket.key_id
         request[IDENTITY] = identity = environment.access.identify(
-            request, route.scope, is_stream=route.is_stream, ticket_key=ticket_key
+            request,
+            route.scope,
+            is_stream=route.is_stream,
+            ticket_key=ticket_key,
+            tenant_scope=route.tenant_scope,
         )
         connection = request.transport
         if not isinstance(connection, ClientConnection):  # The client has disconnected.
@@ -254,7 +258,7 @@ def _body_bytes(request: web.Request, limits: HttpLimits) -> int:
 
 
 def _may_add_data(route: Route) -> bool:
-    return route.is_write and route.method != "DELETE"
+    return route.is_write and route.method != "DELETE" and not route.makes_room
 
 
 def _flow(request: web.Request, identity: Identity, route: Route, body_bytes: int) -> FlowId:

@@ -14,6 +14,7 @@ import msgspec
 from context_node.http.routing import Route
 from context_node.http.schema import bodies, examples, fields, queries, responses
 from context_node.http.schema.examples import Example
+from context_node.http.schema.privacy import UserExportQuery
 
 REF = "#/components/schemas/{name}"
 PROBLEM = {"$ref": REF.format(name="Problem")}
@@ -22,6 +23,7 @@ STATUS_TEXT = {
     101: "Switching to WebSocket",
     200: "Success",
     201: "Created",
+    202: "Done in part; send it again with `next_cursor`",
     204: "Success; no body",
     206: "The requested range",
     304: "Not modified",
@@ -43,6 +45,7 @@ TAG_TEXT = {
     "Window": "The part of a conversation that a model gets, because it has a token limit.",
     "Streams": "A conversation live, while it grows.",
     "Policies": "How windows are kept below their limit.",
+    "Privacy": "Erase or export all contexts of a user, and read the audit trail.",
     "Keys": "What API keys may use, and how much they have used.",
     "Cluster": "Nodes and shards, for administrators.",
     "Node": "Health, metrics and documentation. No key is needed.",
@@ -157,6 +160,8 @@ def _operation(route: Route) -> dict[str, Any]:
         if route.query is queries.StreamQuery:
             operation["security"].append({"ticket": []})
         operation["x-scope"] = route.scope.value
+        if route.tenant_scope is not None:
+            operation["x-tenant-scope"] = route.tenant_scope.value
     else:
         operation["security"] = []
     parameters = [*_path_parameters(route), *_query_parameters(route), *_header_parameters(route)]
@@ -204,7 +209,7 @@ def _query_parameters(route: Route) -> list[dict[str, Any]]:
                 "schema": schema,
             }
         )
-    if route.query is queries.ListQuery:
+    if route.query in (queries.ListQuery, UserExportQuery):
         found.append(dict(METADATA_FILTERS))
     return found
 

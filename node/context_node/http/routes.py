@@ -7,6 +7,7 @@ from context_node.backup.sources import Origin
 from context_node.cluster.shard_map import ShardMap
 from context_node.contexts.api.backup_parts import ClusterRestore
 from context_node.health.cluster_view import ClusterView, SelfView, ShardComparison
+from context_node.http.audit import audited
 from context_node.http.handlers import (
     backups,
     branches,
@@ -24,6 +25,7 @@ from context_node.http.handlers import (
     streams,
     window,
 )
+from context_node.http.privacy_routes import privacy_routes
 from context_node.http.routing import Confinement, Route
 from context_node.http.schema import bodies, cluster_bodies, queries, responses
 from context_node.http.schema.compactions import CompactionsQuery, CompactionsResponse
@@ -38,17 +40,21 @@ PATH, HANDLER, SHARED = Confinement.PATH, Confinement.HANDLER, Confinement.SHARE
 
 def all_routes() -> tuple[Route, ...]:
     """Every route, in the order of the documentation."""
-    return (
+    routes = (
         *context_routes(),
         *message_routes(),
         *window_routes(),
         *stream_routes(),
         *policy_routes(),
+        *privacy_routes(),
         *key_routes(),
         *(replace(route, is_exempt=True) for route in cluster_routes()),
         *backup_routes(),
         *restore_routes(),
         *health_routes(),
+    )
+    return tuple(
+        audited(one) if one.scope is Scope.ADMIN and one.is_write else one for one in routes
     )
 
 
@@ -130,7 +136,7 @@ def context_routes() -> tuple[Route, ...]:
         ),
         Route(
             method="POST", path=CONTEXT + "/restore", name="restoreContext", tag="Contexts",
-            scope=Scope.ADMIN, is_write=True,
+            scope=Scope.ADMIN, is_write=True, is_repeated=True,
             summary="Restore part of an archived context (only for `contextstore restore`)",
             description="The binary format of the body changes with the command. Parts may be "
             "repeated. The context accepts no other writes until it is complete.",
@@ -308,7 +314,7 @@ def policy_routes() -> tuple[Route, ...]:
     return (
         Route(
             method="PUT", path=one, name="putPolicy", tag="Policies", scope=Scope.ADMIN,
-            is_write=True,
+            is_write=True, is_repeated=True,
             summary="Create or replace a policy", handler=policies.put,
             body=bodies.NamedPolicyBody,
             responses={200: responses.NamedPolicyResponse},
@@ -519,9 +525,14 @@ def restore_routes() -> tuple[Route, ...]:
             handler=restores.begin, responses={200: ClusterRestore}, **restore, **step,
         ),
         Route(
-            method="POST", name="restorePart",
+            method="POST", name="restorePart", is_repeated=True,
             summary="Restore part of a backup (only for `contextstore backup restore`)",
             handler=restores.add_part, responses={204: None}, **restore, **step,
+        ),
+        Route(
+            method="PATCH", name="repeatErasures", is_repeated=True,
+            summary="Repeat erasures in a restored backup (only for `contextstore backup restore`)",
+            handler=restores.repeat_erasures, responses={204: None}, **restore, **step,
         ),
     )  # fmt: skip
 

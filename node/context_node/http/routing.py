@@ -38,6 +38,8 @@ class Route:
     handler: Handler
     scope: Scope | None
     """The scope that the API key needs. None: no key is needed."""
+    tenant_scope: Scope | None = None
+    """The scope that a key with a prefix needs, if that is another one."""
     confinement: Confinement = Confinement.CLOSED
     query: type | None = None
     body: type | None = None
@@ -53,6 +55,11 @@ class Route:
     """Whether the request changes state, so that its outcome is unknown after a timeout."""
     is_keyed: bool = False
     """Whether the route accepts an `Idempotency-Key`."""
+    makes_room: bool = False
+    """Whether a write only removes data, so that no storage limit refuses it. Any DELETE does."""
+    is_repeated: bool = False
+    """Whether programs send an administrative call again and again, so that equal calls share one
+    audit event."""
     is_stream: bool = False
     """Whether the request timeout does not apply."""
     has_ranges: bool = False

@@ -2,12 +2,17 @@
 
 import logging
 from collections import Counter
+from typing import get_args
 
-from context_node.contexts.shard.audit import AuditEvent
+from prometheus_client.core import CounterMetricFamily, Metric
+
+from context_node.contexts.shard.audit import ERASE_MESSAGE, PURGE, AuditEvent, Cause
 
 logger = logging.getLogger("contextstore.audit")
 
-ERASURES: Counter[tuple[str, str]] = Counter()
+_ERASURES = Counter(
+    {(PURGE, cause): 0 for cause in get_args(Cause)} | {(ERASE_MESSAGE, "request"): 0}
+)
 """The erasures that this process has proposed, by action and cause."""
 
 
@@ -33,5 +38,17 @@ def log_event(event: AuditEvent, context_id: str = "") -> None:
 
 def log_erasure(event: AuditEvent, context_id: str) -> None:
     """Log and count an erasure."""
-    ERASURES[event.action, event.actor.cause] += 1
+    _ERASURES[event.action, event.actor.cause] += 1
     log_event(event, context_id)
+
+
+def erasure_counts() -> Metric:
+    """The metric of the erasures. Only the leader counts one, so the nodes' values add up."""
+    counts = CounterMetricFamily(
+        "contextstore_erasures",
+        "Purged contexts and erased messages. The cause `retention` counts expired contexts.",
+        labels=["action", "cause"],
+    )
+    for labels, count in sorted(_ERASURES.items()):
+        counts.add_metric(labels, count)
+    return counts

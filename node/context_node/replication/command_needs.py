@@ -30,6 +30,7 @@ from context_node.contexts.shard.context import Context, IdRow
 from context_node.contexts.shard.file_state import EndUpload, FileCommand, MoveFile, StoreChunk
 from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found, find_form, known_rows
 from context_node.contexts.shard.restore_state import RestoreCommand
+from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
 from context_node.contexts.shard.shard_state import ShardState
 from context_node.storage.state.mapping import key_row
 from context_node.storage.state.state_store import StateStore
@@ -43,6 +44,8 @@ MakesRoom = (
     | ClusterCommand
     | Compare
     | NoteCall
+    | WatchRetention
+    | ForgetKeys
     | CountCuts
     | EndUpload
     | MoveFile
@@ -50,7 +53,15 @@ MakesRoom = (
 """Commands that a full disk still takes: they let data go, or need almost no space."""
 
 WithoutContext = (
-    PolicyCommand | ClusterCommand | RestoreCommand | FileCommand | Compare | UseArchive | NoteCall
+    PolicyCommand
+    | ClusterCommand
+    | RestoreCommand
+    | FileCommand
+    | Compare
+    | UseArchive
+    | NoteCall
+    | WatchRetention
+    | ForgetKeys
 )
 """Commands that name no context."""
 

@@ -32,7 +32,7 @@ from context_node.contexts.shard.commands import (
     encode_command,
 )
 from context_node.contexts.shard.context import BodyInfoRow, Context, Rows, RowsGone, read_context
-from context_node.contexts.shard.restore_state import EndRestore
+from context_node.contexts.shard.restore_state import RestoreRows
 from context_node.contexts.shard.shard_state import Event
 from context_node.contexts.shard.sources import Source
 from context_node.contexts.window.ranges import Range
@@ -332,7 +332,7 @@ class Replica:
         """Returns False, with nothing changed, if the command must wait."""
         is_own = proposal is not None and proposal.term == term
         command = proposal.command if proposal is not None and is_own else self._decode(data)
-        if type(command) is EndRestore and self.machine.changes.restored:
+        if self.machine.changes.restored and type(command) is not RestoreRows:
             if self.storing.locked():
                 return False
             self.flush()

@@ -12,6 +12,7 @@ from context_node.archive.archiver import Archiver
 from context_node.archive.cold import ColdReads
 from context_node.compactors.due import DueContexts
 from context_node.compactors.runner import Compactors
+from context_node.replication.audit_log import erasure_counts
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.server.node import Node
@@ -212,6 +213,7 @@ class HealthMetrics(Collector):
         for name, condition in sorted(set(node.conditions())):
             conditions.add_metric([name, condition], 1)
         yield conditions
+        yield erasure_counts()
         yield gauge(
             "nodes_unreachable",
             "Members of the cluster to which this node has no connection.",

@@ -84,6 +84,7 @@ class Node(NodeParts):
         self.tasks.spawn(self.idle_uploads.run(), "idle uploads")
         if self.file_mover is not None:
             self.tasks.spawn(self.file_mover.run(), "file mover")
+        self.tasks.spawn(self.expiry.run(), "expiry")
         if self.cluster is None:
             await self._policies.reconcile()
         else:

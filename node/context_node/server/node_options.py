@@ -23,6 +23,8 @@ class NodeOptions:
     """Number of shards of contexts. It never changes for a data directory."""
     rules: Rules = field(default_factory=Rules)
     defaults: Defaults = field(default_factory=Defaults)
+    retention: str = ""
+    """That of the cluster (`contexts/shard/retention.py`); empty without one."""
     maintenance: MaintenanceLimits = field(default_factory=MaintenanceLimits)
     admission: AdmissionLimits = field(default_factory=AdmissionLimits)
     scrub: ScrubOptions = field(default_factory=ScrubOptions)

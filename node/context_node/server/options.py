@@ -164,6 +164,7 @@ def node_options(
             metadata_bytes_max=settings.metadata_bytes_max,
         ),
         defaults=context_defaults(settings),
+        retention=settings.retention or "",
         maintenance=MaintenanceLimits(
             flush_age_s=settings.dirty_age_s_max,
             dirty_bytes_max=settings.dirty_bytes_max,

@@ -25,6 +25,7 @@ from context_node.server.health import HealthWatch
 from context_node.server.node_options import NodeOptions
 from context_node.server.recovery import Recovery
 from context_node.server.tasks import Tasks
+from context_node.service.expiry import Expiry
 from context_node.service.file_upkeep import FileMover, IdleUploads
 from context_node.service.history import Cold, HistoryReader
 from context_node.service.open_forms import OpenForms
@@ -83,6 +84,13 @@ class NodeParts:
         self.overview = self.admin or self._make_overview()
         self.histories = HistoryReader()
         self._policies = PolicyCopier(self.shards, now_ms)
+        self.expiry = Expiry(
+            self.shards,
+            options.rules,
+            options.retention,
+            has_archive=options.has_archive,
+            now_ms=now_ms,
+        )
         self.runs = Scheduler(self.store, options.rules, now_ms)
         """For the compactors, which the caller runs."""
         self.admission = Admission(options.admission)

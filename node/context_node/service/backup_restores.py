@@ -18,24 +18,26 @@ from context_node.contexts.apply.backup_restores import (
     is_next_part,
 )
 from context_node.contexts.apply.restore_checks import check_policy
+from context_node.contexts.shard.audit import Actor
 from context_node.contexts.shard.commands import PolicyRecord, RestorePolicies
 from context_node.contexts.shard.restore_state import BeginRestore, EndRestore, RestoreRows
 from context_node.contexts.window.preambles import NO_PREAMBLE
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.backup_checks import CheckedPart, PartChecker
-from context_node.service.operations import Operations
 from context_node.service.policies import PolicyCopier, check_numbers
 from context_node.service.preambles import count_policy
+from context_node.service.purges import purge_all
 from context_node.service.restores import check_countable
 from context_node.service.routing import On, read, write
+from context_node.service.writes import Writes
 
 SHARDS_AT_ONCE = 32
 
 Result = TypeVar("Result")
 
 
-class BackupRestores(Operations):
+class BackupRestores(Writes):
     """The operations of `/v1/cluster/restore`."""
 
     async def get_restore(self) -> ClusterRestore:
@@ -92,6 +94,22 @@ class BackupRestores(Operations):
         at_ms = max(self._now_ms(), checked.clock_ms)
         rows = RestoreRows(at_ms, part.backup, part.number, ordinal, checked.pieces)
         accepted(await replica.propose(rows))
+
+    @write(On.SHARD_LEADER)
+    async def repeat_erasures(
+        self, shard: int, backup: str, erasures: list[tuple[str, int]], actor: Actor
+    ) -> None:
+        """Erase restored data while the shard is still closed to clients: (id, seq) of messages, or
+        with seq 0 of contexts. All shards must have their rows. Raises `Unprocessable` if the
+        restore has not begun."""
+        replica = await self._stored(shard)
+        progress = replica.machine.restore
+        is_next_part(progress, backup, 0)
+        restored = progress.incarnation_base
+        purges = [
+            self._purge_command(replica, name, actor, restored) for name, seq in erasures if not seq
+        ]
+        await purge_all(replica, purges)
 
     @read(On.SHARD_REPLICA)
     async def shard_restore(self, shard: int) -> ShardRestore:

@@ -57,7 +57,8 @@ class Backups(Operations):
             await replica.stored()
             if replica.stored_index < (index_min or 0):
                 raise Unprocessable("The cluster has lost data since the backup began.")
-        replica.machine.check_serves()
+        if not isinstance(query, pages.ErasuresQuery):  # A restore reads them too.
+            replica.machine.check_serves()
         if isinstance(query, pages.ArchivedQuery):
             return await self._archived(replica, query)
         if isinstance(query, pages.FileQuery):

@@ -117,6 +117,8 @@ def context_view(
         last_message_at_ms=meta.last_message_at_ms,
         preview=meta.preview,
         forked_from=None if meta.lineage is None else (meta.lineage.source_id, meta.lineage.seq),
+        retention=config.retention,
+        expires_at_ms=state.expires_at_ms(meta),
     )
 
 

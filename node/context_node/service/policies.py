@@ -80,6 +80,7 @@ class NamedPolicies(Operations):
             0,
             0,
             preamble=preamble,
+            retention=request.retention,
         )
         system = self._shards.replica(SYSTEM_SHARD)
         accepted(await system.propose(PutPolicyCommand(self._now_ms(), record)))
@@ -220,6 +221,7 @@ def _view(record: PolicyRecord) -> NamedPolicyView:
         updated_at_ms=record.updated_at_ms,
         instructions=record.preamble.instructions,
         tools=record.preamble.tools,
+        retention=record.retention,
     )
 
 

@@ -2,6 +2,7 @@
 
 from context_node.cluster.shard_map import ShardMap
 from context_node.health.conditions import Readiness
+from context_node.service.audit import Audit
 from context_node.service.backup_restores import BackupRestores
 from context_node.service.backups import Backups
 from context_node.service.deltas import Deltas
@@ -14,6 +15,7 @@ from context_node.service.policies import NamedPolicies
 from context_node.service.previews import Previews
 from context_node.service.reads import Reads
 from context_node.service.restores import Restores
+from context_node.service.selections import Selections
 from context_node.service.steps import Steps
 from context_node.service.streams.streams import StreamReads
 from context_node.service.totals import TotalsReads
@@ -45,6 +47,7 @@ class Service(
     Steps,
     Deltas,
     Previews,
+    Selections,
     Forks,
     Inlining,
     MetadataPatches,
@@ -57,6 +60,7 @@ class Service(
     Workers,
     TotalsReads,
     Backups,
+    Audit,
 ):
     """The operations of all groups. `Previews` brings those of `Writes`, and `Steps` those of
     `Appends`, `Branches` and `WindowReads`. `Inlining` brings those of `Files`. In a cluster it

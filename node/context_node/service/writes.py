@@ -147,6 +147,7 @@ class Writes(Operations):
             key=key_use(request.key, encode_json(replace(request, key=None))),
             sets_model=request.model is not None,
             default_metadata=encode_json(defaults) if defaults else None,
+            retention=request.retention,
         )
 
     async def create_context(

@@ -66,6 +66,7 @@ def settings(cluster: Cluster) -> dict[str, str]:
         "default_target_ratio": spec.defaults.target_ratio,
         "default_tokenizer": spec.defaults.tokenizer,
         "default_model": spec.defaults.model,
+        "retention": spec.retention,
         "default_policy": spec.defaults.policy_ref.name
         if spec.defaults.policy_ref is not None
         else None,

@@ -236,6 +236,7 @@ class ClusterSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     auth: Auth = Auth()
     tls: TlsSpec = TlsSpec()
     defaults: DefaultsSpec = DefaultsSpec()
+    retention: str | None = None
     limits: Limits = Limits()
     config: dict[str, str] = {}
     rebalance: Rebalance = Rebalance()
@@ -353,6 +354,7 @@ class ContextPolicySpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     default: bool = False
     instructions: str | None = None
     tools: list[Object] | None = None
+    retention: str | None = None
 
     @property
     def secret_ref(self) -> SecretEntry | None:
@@ -377,6 +379,7 @@ class ContextPolicySpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
             "default": self.default,
             "instructions": self.instructions,
             "tools": self.tools,
+            "retention": self.retention,
         }
         return {name: value for name, value in fields.items() if value is not None}
 

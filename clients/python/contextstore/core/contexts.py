@@ -74,12 +74,13 @@ def build_settings(
     tools: Tools | EllipsisType | None = ...,
     *,
     family: str | None = None,
+    retention: str | EllipsisType | None = ...,
 ) -> dict[str, Any]:
-    """The settings that were given, by their names in the API. None removes instructions or
-    tools."""
-    preamble = {"instructions": instructions, "tools": tools}
+    """The settings that were given, by their names in the API. None removes instructions, tools
+    or the retention."""
+    removable = {"instructions": instructions, "tools": tools, "retention": retention}
     return {
-        name: json.loads(encode(value)) for name, value in preamble.items() if value is not ...
+        name: json.loads(encode(value)) for name, value in removable.items() if value is not ...
     } | _given(
         {
             "model": model,

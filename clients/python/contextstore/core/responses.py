@@ -80,6 +80,10 @@ class ContextInfo:
     preview: str | None = None
     """The start of the first user message with text, for a chat without a title."""
     forked_from: ForkedFrom | None = None
+    retention: str | None = None
+    """Its own, not that of its policy or the cluster."""
+    expires_at: str | None = None
+    """When it is purged unless it gets a write."""
 
 
 @dataclass(frozen=True)

@@ -29,6 +29,11 @@ def archive_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return file(schema(command))
 
 
+no_erasures_option = click.option(
+    "--no-erasures", is_flag=True, help="Also restore what was erased since, to undo a mistake."
+)
+
+
 @click.command("restore")
 @click.option(
     "--from-postgres",

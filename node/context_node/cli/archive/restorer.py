@@ -213,6 +213,7 @@ class Restorer:
             "target_ratio": record.target_ratio,
             "tokenizer": record.tokenizer,
             "default": record.default,
+            "retention": record.retention or None,
             "instructions": msgspec.json.decode(record.preamble.instructions or b"null"),
             "tools": msgspec.json.decode(record.preamble.tools or b"null"),
         }

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import click
 
-from context_node.cli.archive.commands import archive_options
+from context_node.cli.archive.commands import archive_options, no_erasures_option
 from context_node.cli.remote.options import interruptible, node_options
 
 SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
@@ -118,16 +118,29 @@ def create_command(
 @backup.command("restore")
 @destination_argument
 @click.option("--name", metavar="NAME", help="Name of the backup. Default: the newest.")
+@no_erasures_option
+@archive_options
 @node_options
 @json_option
 @quiet_option
 def restore_command(
-    destination: str, name: str | None, url: str, key: str | None, as_json: bool, quiet: bool
+    destination: str,
+    name: str | None,
+    no_erasures: bool,
+    archive_postgres_file: Path | None,
+    archive_schema: str,
+    url: str,
+    key: str | None,
+    as_json: bool,
+    quiet: bool,
 ) -> None:
     """Restore a backup into a running cluster without contexts. Needs a key with scope admin.
 
     The cluster may have any number of nodes and shards. The whole backup is verified before
     anything is written. Until the restore is complete, requests for contexts get 503.
+
+    What was erased after the backup is erased again before any client can read it. The records
+    come from DESTINATION, and from the old cluster's archive if you name it.
 
     After a failure, run the command again: it continues with the same backup. After a success, a
     repeat changes nothing.
@@ -141,9 +154,38 @@ def restore_command(
     from context_node.cli.backup.restorer import run_restore
 
     interruptible(
-        lambda: run_restore(destination, url, key, name=name, as_json=as_json, quiet=quiet),
+        lambda: run_restore(
+            destination,
+            url,
+            key,
+            name=name,
+            archive=(archive_postgres_file, archive_schema),
+            repeats_erasures=not no_erasures,
+            as_json=as_json,
+            quiet=quiet,
+        ),
         "Stopped. Run the same command to continue.",
     )
+
+
+@backup.command("erasures")
+@destination_argument
+@node_options
+@json_option
+def erasures_command(destination: str, url: str, key: str | None, as_json: bool) -> None:
+    """Save the cluster's new records of erasures, so that a restore of any backup repeats them.
+    Needs a key with scope admin.
+
+    Each backup does this too. This command reads no contexts, so it can run every minute.
+
+    Example:
+
+    \b
+        contextstore backup erasures s3://backups/chat
+    """
+    from context_node.cli.backup.erasures import run_save
+
+    interruptible(lambda: run_save(destination, url, key, as_json=as_json), "Stopped.")
 
 
 @backup.command("list")

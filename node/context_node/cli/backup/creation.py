@@ -9,6 +9,7 @@ import msgspec
 
 from context_node.backup.creation import SHARDS_AT_ONCE, Creation, NameTaken, Progress
 from context_node.backup.destination import Destination, open_destination
+from context_node.backup.erasures import save_erasures
 from context_node.backup.errors import BackupError, BackupFailed, BackupRefused
 from context_node.backup.manifest import Manifest
 from context_node.backup.pages import Query
@@ -125,7 +126,7 @@ async def create_backup(
     quiet: bool,
     warnings: Sequence[str] = (),
 ) -> Manifest:
-    """Run a `Creation` with a progress bar. Raises `BackupError`."""
+    """Save the records of erasures, and run a `Creation`. Raises `BackupError`."""
     with ProgressBar("backup", 100, unit="%", quiet=quiet) as bar:
 
         def show(done: Progress) -> None:
@@ -133,6 +134,7 @@ async def create_backup(
             text = f"{done.contexts:,} contexts, {done.messages:,} messages, {sent} sent"
             bar.reached(int(100 * done.share), text)
 
+        await save_erasures(destination, source, origin, bar.say)
         return await Creation(
             destination,
             source,

@@ -7,16 +7,19 @@ state, and a repeat continues.
 import asyncio
 import os
 from contextlib import aclosing, suppress
+from pathlib import Path
 
 import click
 import msgspec
 
 from context_node.backup.catalog import find_backup
 from context_node.backup.destination import Destination, open_destination
+from context_node.backup.erasures import KnownErasures
 from context_node.backup.errors import BackupDamaged, BackupRefused
 from context_node.backup.manifest import Manifest
 from context_node.backup.resharding import RestorePlan, backup_id_in, plan_restore, restore_id
 from context_node.backup.verification import check_backup
+from context_node.cli.backup import erasures
 from context_node.cli.backup.creation import MSGPACK, node_errors
 from context_node.cli.backup.results import contents, exit_codes, print_result, summary
 from context_node.cli.remote.client import Client, base_url, connected
@@ -28,15 +31,25 @@ from context_node.contexts.apply.backup_restores import check_takes
 PARTS_AT_ONCE = 8
 """Maximum number of parts on their way. Each shard gets one at a time."""
 
+ERASURES_AT_ONCE = 100
+
 _PATH = "/v1/cluster/restore"
 
 
 async def run_restore(
-    destination_url: str, url: str, key: str | None, *, name: str | None, as_json: bool, quiet: bool
+    destination_url: str,
+    url: str,
+    key: str | None,
+    *,
+    name: str | None,
+    archive: tuple[Path | None, str],
+    repeats_erasures: bool,
+    as_json: bool,
+    quiet: bool,
 ) -> None:
     """Restore the backup of this name, or find that the cluster has it. Without a name it is the
-    one that the cluster has begun to restore, or else the newest. Raises `WorkFailed` and
-    `CannotStart`."""
+    one that the cluster has begun to restore, or else the newest. `archive` is the file and the
+    schema of an archive with further records of erasures. Raises `WorkFailed` and `CannotStart`."""
     url = base_url(url)
     with exit_codes(), node_errors(url):
         destination = open_destination(destination_url, os.environ)
@@ -46,14 +59,24 @@ async def run_restore(
             backup = restore_id(manifest)
             is_done = all(one.backup == backup and not one.is_running for one in found.shards)
             if not is_done:
-                await _restore(client, destination, manifest, found, quiet)
+                known = KnownErasures()
+                if repeats_erasures:
+                    await erasures.add_from_destination(known, destination)
+                    await erasures.add_from_cluster(known, client)
+                    await erasures.add_from_archive(known, *archive)
+                await _restore(client, destination, manifest, found, known, quiet)
     state = "was restored before; nothing was changed" if is_done else "is restored"
     sentence = f"Backup {manifest.name} {state}: {contents(manifest)}."
     print_result(summary(manifest), sentence, as_json=as_json)
 
 
 async def _restore(
-    client: Client, destination: Destination, manifest: Manifest, found: ClusterRestore, quiet: bool
+    client: Client,
+    destination: Destination,
+    manifest: Manifest,
+    found: ClusterRestore,
+    known: KnownErasures,
+    quiet: bool,
 ) -> None:
     try:
         check_takes(found, restore_id(manifest))
@@ -61,7 +84,7 @@ async def _restore(
         raise BackupRefused(error.message) from None
     for warning in manifest.warnings:
         _say(f"Warning: {warning}")
-    plan = await _checked(destination, manifest, len(found.shards), quiet)
+    plan = await _checked(destination, manifest, len(found.shards), known, quiet)
     found = await _call(client, "PUT", (restore_id(manifest), plan.policies))
     for policy in found.kept_policies:
         _say(f"The cluster's policy {policy} differs from that of the backup, and stays.")
@@ -69,6 +92,11 @@ async def _restore(
         await _send_parts(client, plan, found, progress)
     for context_id in plan.left_out:
         _say(f"Left out {context_id}: it was being restored from an archive during the backup.")
+    if seqs := [seq for some in plan.erasures.values() for _, seq in some]:
+        _say(
+            f"Erased {seqs.count(0):,} contexts and {len(seqs) - seqs.count(0):,} messages again,"
+            " which were erased after the backup."
+        )
     if plan.copied_messages:
         _say(f"Copied {plan.copied_messages:,} messages for forks that are now in other shards.")
 
@@ -84,12 +112,12 @@ async def _choose(destination: Destination, name: str | None, found: ClusterRest
 
 
 async def _checked(
-    destination: Destination, manifest: Manifest, shards: int, quiet: bool
+    destination: Destination, manifest: Manifest, shards: int, known: KnownErasures, quiet: bool
 ) -> RestorePlan:
     with ProgressBar("verify", manifest.messages, unit=" messages", quiet=quiet) as progress:
         try:
             return await plan_restore(
-                destination, manifest, shards, lambda done: _show(progress, done)
+                destination, manifest, shards, lambda done: _show(progress, done), known
             )
         except BackupDamaged:
             await check_backup(destination, manifest)  # names all damaged objects, and notes them
@@ -114,6 +142,7 @@ async def _send_parts(
                     has_rows = False
                     while sending:  # No shard serves before all have their rows.
                         await wait_for_one()
+                    await _repeat_erasures(client, plan)
                 while shard in sending or len(sending) >= PARTS_AT_ONCE:
                     await wait_for_one()
                 if part.number > found.shards[shard].parts:
@@ -126,6 +155,13 @@ async def _send_parts(
         for task in sending.values():
             task.cancel()
         await asyncio.gather(*sending.values(), return_exceptions=True)
+
+
+async def _repeat_erasures(client: Client, plan: RestorePlan) -> None:
+    for shard, some in sorted(plan.erasures.items()):
+        for first in range(0, len(some), ERASURES_AT_ONCE):
+            body = shard, restore_id(plan.manifest), some[first : first + ERASURES_AT_ONCE]
+            await _request(client, "PATCH", body)
 
 
 async def _call(client: Client, method: str, body: object = None) -> ClusterRestore:

@@ -10,16 +10,18 @@ import os
 import shutil
 import tempfile
 from collections import deque
+from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any
+from urllib.parse import urlencode
 
 import msgspec
 
 from context_node.cli.conversations.named_policies import ExportedPolicies
-from context_node.cli.conversations.records import CONFIG_FIELDS, PREAMBLE_FIELDS
 from context_node.cli.remote.client import Client, ResponseError, RetriesExhausted, context_path
 from context_node.cli.remote.progress import ProgressBar
+from context_node.http.schema.exported import exported_fields
 from context_node.server.exits import CannotStart
 
 SPOOL_BYTES = 4 << 20
@@ -56,13 +58,14 @@ class Exporter:
         self._concurrency = concurrency
         self._policies = ExportedPolicies(client, progress.say)
 
-    async def run(self, prefix: str, after: str = "") -> ExportReport:
-        """Export all active contexts whose id starts with `prefix`, ordered by id.
+    async def run(self, selector: Mapping[str, str], after: str = "") -> ExportReport:
+        """Export contexts, ordered by id. `selector` is the query of `GET /v1/export`; an empty one
+        selects all active contexts.
 
         `after` is the last id that an earlier run wrote; contexts up to it are skipped."""
         waiting: deque[tuple[str, asyncio.Task[Exported]]] = deque()
         try:
-            async for view in self._client.contexts(prefix):
+            async for view in self._selected(selector) if selector else self._client.contexts(""):
                 if after and view["id"] <= after:
                     self.report.skipped += 1
                     continue
@@ -77,6 +80,22 @@ class Exporter:
             await asyncio.gather(*(task for _, task in waiting), return_exceptions=True)
         self._out.flush()
         return self.report
+
+    async def _selected(self, selector: Mapping[str, str]) -> AsyncIterator[dict[str, Any]]:
+        """Views that have only the id. Contexts are then read one by one, so that each can be
+        retried."""
+        path = f"/v1/export?{urlencode({**selector, 'ids_only': 'true'})}"
+        for attempt in range(1, ATTEMPTS_MAX + 1):
+            try:
+                async with self._client.stream(path) as content:
+                    ids = {msgspec.json.decode(line)["id"] async for line in content}
+                break
+            except RetriesExhausted:
+                if attempt == ATTEMPTS_MAX:
+                    raise
+                await self._client.pause(attempt)
+        for context_id in sorted(ids):
+            yield {"id": context_id}
 
     async def _write(self, context_id: str, task: "asyncio.Task[Exported]") -> None:
         try:
@@ -116,11 +135,10 @@ class Exporter:
 
     async def _fill(self, view: dict[str, Any], spool: IO[bytes]) -> int:
         # A list has neither instructions nor tools. Empty ones hide those of a named policy.
-        if view.keys() & {"instructions_tokens", "tools_tokens"} or "ref" in view["policy"]:
+        has_preamble = view.keys() & {"instructions_tokens", "tools_tokens"}
+        if "policy" not in view or has_preamble or "ref" in view["policy"]:
             view = (await self._client.call("GET", context_path(view["id"]))).body
-        fields = context_fields(view)
-        if view["head_seq"] != view["last_seq"]:
-            fields["head_seq"] = view["head_seq"]
+        fields = exported_fields(view)
         if "ref" in view["policy"]:
             name = fields.pop("policy")["ref"]
             fields |= await self._policies.fields(name)
@@ -140,21 +158,6 @@ class Exporter:
             raise RetriesExhausted("the response ended in the middle of a message")
         spool.write(b"]}\n")
         return count
-
-
-def context_fields(view: dict[str, Any]) -> dict[str, Any]:
-    """The id and configuration of a context, in the format of `import` and PUT."""
-    fields = {
-        "id": view["id"],
-        **{name: view[name] for name in (*CONFIG_FIELDS, *PREAMBLE_FIELDS) if name in view},
-    }
-    # Responses also have the generation of a named policy, which requests do not accept.
-    fields["policy"] = {
-        name: value
-        for name, value in view["policy"].items()
-        if name in ("strategy", "config", "ref")
-    }
-    return fields
 
 
 def copy(line: IO[bytes], out: IO[bytes]) -> None:

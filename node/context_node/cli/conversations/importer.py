@@ -142,6 +142,8 @@ class Importer:
         is_at_end = done < len(messages) or head_seq == done
         if is_at_end and conversation.head_seq not in (None, len(messages)):
             await self._switch(path, conversation.head_seq, len(messages))
+        if conversation.is_deleted:
+            await self._client.call("DELETE", path)
 
     async def _switch(self, path: str, head: int | None, count: int) -> None:
         """Make a branch active, unless the context has more than `count` messages."""
@@ -169,6 +171,8 @@ class Importer:
         if found.status == 404:
             found = await self._client.call("PUT", path, body=msgspec.json.encode(config))
         elif found.body["status"] != "active":
+            if conversation.is_deleted and found.body["last_seq"] == len(conversation.messages):
+                return len(conversation.messages), -1  # no branch to switch
             # A PUT would restore the deleted context.
             raise ImportFailed(
                 "The context was deleted. Purge it first (DELETE with ?purge=true), or use another"

@@ -19,12 +19,9 @@ from context_node.contexts.api.errors import InvalidRequest, TooLarge
 from context_node.http.handlers.new_messages import read_message
 from context_node.http.handlers.preambles import instructions_json, tools_json
 from context_node.http.limits import HttpLimits
+from context_node.http.schema.exported import CONFIG_FIELDS
 from context_node.http.schema.fields import Instructions, Tools
 
-CONFIG_FIELDS = (
-    *("model", "token_budget", "trigger_ratio", "target_ratio", "policy", "tokenizer"),
-    *("model_family", "metadata"),
-)
 PREAMBLE_FIELDS = {"instructions": instructions_json, "tools": tools_json}
 """Settings whose names other programs use too. A value that is no such setting becomes metadata."""
 ASSIGNED_FIELDS = frozenset({"seq", "revision", "inserted_at"})
@@ -55,6 +52,7 @@ class Conversation:
     """The settings of the policy that `config` refers to."""
     head_seq: int | None = None
     """The last message of the active branch, if the file names it."""
+    is_deleted: bool = False
 
 
 def parse_record(record: Any) -> Conversation:
@@ -122,11 +120,14 @@ def _from_messages(record: dict[str, Any]) -> Conversation:
             check(msgspec.convert(others[key], _PREAMBLE_TYPES[key]), _LIMITS)
             config[key] = others.pop(key)
     named = others.pop("named_policy") if isinstance(others.get("named_policy"), dict) else None
+    is_deleted = others.get("deleted") is True and others.pop("deleted")
     context_id = _context_id(given, record)
     if given is not None and context_id != str(given):
         others = {"id": given, **others}
     left_out = _keep_in_metadata(others, config)
-    return Conversation(context_id, messages, config, left_out, given is not None, named, head_seq)
+    return Conversation(
+        context_id, messages, config, left_out, given is not None, named, head_seq, is_deleted
+    )
 
 
 def _as_new(message: dict[str, Any], seq: int) -> dict[str, Any]:

@@ -61,7 +61,7 @@ async def run_export(
     url: str,
     key: str | None,
     *,
-    prefix: str,
+    selector: Mapping[str, str],
     resume: bool,
     concurrency: int,
     quiet: bool,
@@ -77,7 +77,7 @@ async def run_export(
         ):
             try:
                 report = await Exporter(client, out, progress, concurrency=concurrency).run(
-                    prefix, after
+                    selector, after
                 )
             except (ResponseError, RetriesExhausted) as error:
                 raise WorkFailed(

@@ -168,6 +168,8 @@ class PutContext(msgspec.Struct, frozen=True):
     tools: bytes | None = None
     default_metadata: Mapping[str, Any] | None = None
     """Fields that the metadata gets if it lacks them."""
+    retention: str | None = None
+    """An empty one removes it."""
 
 
 class PatchMetadata(msgspec.Struct, frozen=True):
@@ -276,6 +278,7 @@ class PutPolicy(msgspec.Struct, frozen=True):
     default: bool = False
     instructions: bytes = b""
     tools: bytes = b""
+    retention: str = ""
 
 
 class RestoredMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):

@@ -71,6 +71,9 @@ class ContextView(msgspec.Struct, frozen=True):
     preview: str = ""
     forked_from: tuple[str, int] | None = None
     """The id of the source, and the last message that the fork has from it."""
+    retention: str = ""
+    """Its own."""
+    expires_at_ms: int | None = None
 
 
 class StoredContext(NamedTuple):
@@ -124,6 +127,7 @@ class NamedPolicyView(msgspec.Struct, frozen=True):
     instructions: bytes = b""
     """As JSON, like `tools`; no bytes if there are none."""
     tools: bytes = b""
+    retention: str = ""
 
 
 @dataclass(frozen=True, slots=True)

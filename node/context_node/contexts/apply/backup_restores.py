@@ -1,7 +1,8 @@
 """Restores a backup: the policies into the system group, and rows into empty shards.
 
 Restored rows go to the database as they are; no context is loaded. A replica has them only after
-its next flush, so a shard applies no command for a context while its restore runs (W5).
+its next flush, so a shard applies no command for a context while its restore runs (W5). The
+exception are the erasures that the restore repeats, before which a replica flushes.
 
 Invariants: a part is applied once, and only after the one before; a refused command changes
 nothing.
@@ -22,6 +23,7 @@ from context_node.contexts.shard.restore_state import (
     RestoreProgress,
     RestoreRows,
 )
+from context_node.contexts.shard.retention import held
 from context_node.contexts.shard.shard_state import Event, ShardState
 from context_node.contexts.window.preambles import NO_PREAMBLE
 
@@ -74,6 +76,7 @@ def end_restore(state: ShardState, command: EndRestore) -> tuple[CommandResult, 
         return Done(), None
     backup = "" if command.is_cancelled else command.backup
     state.restore = replace(state.restore, backup=backup, is_running=False)
+    state.retention = held(state.retention, command.at_ms)
     # The rows of an incomplete context must not become those of the next one.
     state.next_ordinal += 1
     return Done(), Event("restored", "")

@@ -13,7 +13,11 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from context_node.contexts.api.errors import ApiError, to_result
+from context_node.contexts.api.errors import (
+    ApiError,
+    Unavailable,
+    to_result,
+)
 from context_node.contexts.api.results import CommandResult, Done, Put, Rewritten
 from context_node.contexts.apply import pins
 from context_node.contexts.apply.appends import append
@@ -24,7 +28,7 @@ from context_node.contexts.apply.backup_restores import (
     restore_policies,
     restore_rows,
 )
-from context_node.contexts.apply.checks import check_active, check_whole
+from context_node.contexts.apply.checks import check_active, check_whole, conflict
 from context_node.contexts.apply.compaction import (
     begin_run,
     fail_run,
@@ -99,6 +103,7 @@ from context_node.contexts.shard.file_state import EndUpload, MoveFile, StoreChu
 from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found
 from context_node.contexts.shard.policies import copy_policy, deleted_policy, numbered_policy
 from context_node.contexts.shard.restore_state import BeginRestore, EndRestore, RestoreRows
+from context_node.contexts.shard.retention import ForgetKeys, WatchRetention, watched
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
 from context_node.contexts.window.items import LIVE, SUMMARY, Item, edited, recounted_summary
 from context_node.contexts.window.preambles import NO_PREAMBLE, changed_preamble
@@ -122,7 +127,7 @@ class Machine(ShardState):
         if command.at_ms > self.clock_ms:
             self.clock_ms = command.at_ms
         try:
-            if self.restore.is_running and isinstance(command, ContextCommand | NoteArchived):
+            if self.restore.is_running and _needs_open_shard(command):
                 self.check_serves()
             if type(command) is AppendMessages:
                 return CommandOutcome(*append(self, index, command, found))
@@ -199,6 +204,14 @@ class Machine(ShardState):
                 | NoteBackup()
             ):
                 return self.cluster.apply(command), None
+            case WatchRetention():
+                self.retention = watched(self.retention, command)
+                return Done(), None
+            case ForgetKeys():
+                self.check_serves()
+                self.keys_since_ms = max(self.keys_since_ms, command.before_ms)
+                self.changes.expired_keys.append((command.first, command.last, command.before_ms))
+                return Done(), None
             case NoteCall():
                 self.changes.audit.append((replace(command.event, at_ms=self.clock_ms), ""))
                 return Done(), None
@@ -332,6 +345,11 @@ class Machine(ShardState):
         context = self.existing(command)
         if command.incarnation not in (None, context.meta.incarnation):
             raise not_found(context.id)
+        if command.if_expired:
+            if not self.retention.is_plausible(command.at_ms):
+                raise Unavailable("The clock has jumped.")
+            if not self.has_expired(context.meta, command.at_ms):
+                raise conflict(context, "The context has not expired.")
         self.record_erasure(context, command.actor)
         if type(command) is PurgeEverywhere:
             self.erasures[context.id, context.meta.incarnation] = None
@@ -380,6 +398,13 @@ class Machine(ShardState):
         )
         self.changes.policies.add(command.name)
         return Done()
+
+
+def _needs_open_shard(command: Command) -> bool:
+    """Whether a running restore refuses the command. It repeats erasures itself."""
+    if isinstance(command, Purge | PurgeEverywhere):
+        return command.actor.cause != "restore"
+    return isinstance(command, ContextCommand | NoteArchived)
 
 
 def _limits(config: Config) -> tuple[object, ...]:

@@ -26,6 +26,7 @@ from context_node.contexts.apply.restore_checks import (
     parse_record,
 )
 from context_node.contexts.compaction.plan import NOTHING
+from context_node.contexts.shard import retention
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import PolicySpec, RestoreContext, StoredMessage
@@ -92,6 +93,7 @@ def restore(
     if end is None or stored is None:
         return RestoredUpTo(context.meta.last_seq, False), None
     _finish(state, context, command, stored, end, items)
+    state.retention = retention.held(state.retention, command.at_ms)
     return RestoredUpTo(context.meta.last_seq, True), Event("configured", context.id)
 
 

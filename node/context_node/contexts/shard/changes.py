@@ -52,6 +52,8 @@ class Changes:
     """Ordinals of contexts with `messages` that came back from the archive for forks."""
     keys_below: dict[int, tuple[int, int]] = field(default_factory=dict)
     """By ordinal, the lowest key number and the earliest time (ms) to keep."""
+    expired_keys: list[tuple[int, int, int]] = field(default_factory=list)
+    """(first, last, time): the contexts with these ordinals lose their earlier keys."""
     purged: list[int] = field(default_factory=list)
     """Ordinals."""
     purged_ids: set[str] = field(default_factory=set)

@@ -22,6 +22,7 @@ from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.file_state import FileCommand
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.restore_state import RestoreCommand
+from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
 from context_node.contexts.shard.splices import Splice
 from context_node.contexts.window.extents import Extent
 from context_node.contexts.window.parts import Mark
@@ -202,6 +203,8 @@ class PutConfig(msgspec.Struct, frozen=True, array_like=True, tag="put/1"):
     preamble: PreambleChange | None = None
     default_metadata: bytes | None = None
     """Fields (a JSON object) that the metadata gets if it lacks them."""
+    retention: str | None = None
+    """An empty one removes it."""
 
 
 class PatchMetadataCommand(msgspec.Struct, frozen=True, array_like=True, tag="patch/1"):
@@ -255,6 +258,8 @@ class Purge(msgspec.Struct, frozen=True, array_like=True, tag="purge/1"):
     rules: Rules
     actor: Actor = Actor()
     incarnation: int | None = None
+    if_expired: bool = False
+    """Only if its retention has ended at `at_ms`."""
 
 
 class PurgeEverywhere(msgspec.Struct, frozen=True, array_like=True, tag="purge-archive/1"):
@@ -266,6 +271,7 @@ class PurgeEverywhere(msgspec.Struct, frozen=True, array_like=True, tag="purge-a
     rules: Rules
     actor: Actor = Actor()
     incarnation: int | None = None
+    if_expired: bool = False
 
 
 class Archived(msgspec.Struct, frozen=True, array_like=True):
@@ -428,6 +434,7 @@ class PolicyRecord(msgspec.Struct, frozen=True, array_like=True):
     updated_at_ms: int
     deleted: bool = False
     preamble: Preamble = NO_PREAMBLE
+    retention: str = ""
 
 
 class PutPolicyCommand(msgspec.Struct, frozen=True, array_like=True, tag="policy-put/1"):
@@ -500,6 +507,8 @@ Command = (
     | FileCommand
     | Compare
     | NoteCall
+    | WatchRetention
+    | ForgetKeys
     | NoteArchived
     | UseArchive
 )

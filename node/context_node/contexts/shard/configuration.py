@@ -40,6 +40,7 @@ def first_config(command: PutConfig, policies: dict[str, Policy]) -> Config:
         has_own_tokenizer=tokenizer is not None,
         alias=defaults.alias,
         opening_tokens=defaults.opening_tokens,
+        retention=command.retention or "",
     )
     return _checked(config, policies)
 
@@ -117,6 +118,7 @@ def changed_config(old: Config, command: PutConfig, policies: dict[str, Policy])
         has_own_tokenizer=old.has_own_tokenizer or command.tokenizer is not None,
         alias=defaults.alias if sets_model else old.alias,
         opening_tokens=defaults.opening_tokens if sets_model else old.opening_tokens,
+        retention=old.retention if command.retention is None else command.retention,
     )
     return _checked(config, policies)
 

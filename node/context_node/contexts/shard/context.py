@@ -65,6 +65,8 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
     `model_family`."""
     opening_tokens: int = 0
     """What the model's chat template adds to every prompt."""
+    retention: str = ""
+    """Its own; see `retention.py`."""
 
 
 class ContextMeta(msgspec.Struct, array_like=True):

@@ -47,18 +47,18 @@ def key_use(key: str | None, content: bytes) -> KeyUse | None:
 
 
 def known_key(
-    context: Context, use: KeyUse, rules: Rules, found: Found, clock_ms: int
+    context: Context, use: KeyUse, rules: Rules, found: Found, clock_ms: int, since_ms: int
 ) -> CommandResult | None:
     """The result of the first request with this key. None if the key is new, not among the newest
-    `rules.keys_max` of the context, or older than `rules.keys_ttl_ms`. Raises
-    `IdempotencyConflict`."""
+    `rules.keys_max` of the context, older than `rules.keys_ttl_ms`, or from before `since_ms`.
+    Raises `IdempotencyConflict`."""
     row = context.fresh_keys.get(use.key) or found.key
     if row is None:
         return None
     meta = context.meta
     if row.number < max(meta.keys_from, meta.key_number - rules.keys_max + 1):
         return None
-    if row.at_ms < max(meta.keys_since_ms, clock_ms - rules.keys_ttl_ms + 1):
+    if row.at_ms < max(since_ms, meta.keys_since_ms, clock_ms - rules.keys_ttl_ms + 1):
         return None
     if row.digest != use.digest:
         raise IdempotencyConflict(

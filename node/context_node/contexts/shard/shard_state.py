@@ -19,6 +19,7 @@ from context_node.contexts.shard.cluster_state import ClusterState
 from context_node.contexts.shard.commands import ContextCommand, KeyUse, Rules
 from context_node.contexts.shard.context import (
     ACTIVE,
+    RESTORING,
     Config,
     Context,
     ContextMeta,
@@ -30,6 +31,7 @@ from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.past_windows import rewrite_record
 from context_node.contexts.shard.policies import Policy, policy_preamble, strategy_for
 from context_node.contexts.shard.restore_state import RestoreProgress
+from context_node.contexts.shard.retention import RetentionState, retention_ms
 from context_node.contexts.window.items import timestamp
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, Sizes, check_room
 from context_node.contexts.window.window import Window
@@ -89,6 +91,9 @@ class ShardState:
         self.restore = RestoreProgress()
         self.uploads: dict[bytes, Upload] = {}
         """The uploads that have not ended, by name."""
+        self.retention = RetentionState()
+        self.keys_since_ms = 0
+        """Idempotency keys from before this time are forgotten in all contexts."""
         self.changes = Changes()
         self._stamp = (-1, b"")
 
@@ -115,7 +120,9 @@ class ShardState:
         return (
             None
             if use is None
-            else idempotency.known_key(context, use, rules, found, self.clock_ms)
+            else idempotency.known_key(
+                context, use, rules, found, self.clock_ms, self.keys_since_ms
+            )
         )
 
     def remember(
@@ -289,6 +296,21 @@ class ShardState:
         record = rewrite_record(context, why, base_version)
         context.meta.history_bytes += len(record)
         self.changes.rewrites.append((context.ordinal, context.meta.version, record))
+
+    def expires_at_ms(self, meta: ContextMeta) -> int | None:
+        """When a context is purged unless it gets a write; None if never."""
+        retention = meta.config.retention
+        if not retention and (policy := self.policies.get(meta.config.policy.ref or "")):
+            retention = policy.record.retention
+        duration_ms = retention_ms(retention or self.retention.default)
+        if duration_ms is None or meta.status == RESTORING:
+            return None
+        return max(meta.updated_at_ms + duration_ms, self.retention.held_until_ms(duration_ms))
+
+    def has_expired(self, meta: ContextMeta, now_ms: int) -> bool:
+        """Whether a context's retention has ended at the leader's time `now_ms`."""
+        expires_at_ms = self.expires_at_ms(meta)
+        return expires_at_ms is not None and expires_at_ms <= now_ms
 
     def record_erasure(self, context: Context, actor: Actor, seq: int = 0) -> None:
         """Record that a context is purged, or that it loses message `seq`. A restore repeats this

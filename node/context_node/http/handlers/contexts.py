@@ -1,5 +1,6 @@
 """Handlers for contexts and their metadata: create, change, show, list, delete, fork, restore."""
 
+import re
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -18,6 +19,7 @@ from context_node.contexts.api.requests import (
     Usage,
 )
 from context_node.contexts.api.views import CompactionView, ContextView
+from context_node.contexts.shard import retention
 from context_node.formats.messages import FormatError
 from context_node.formats.usage import input_tokens, is_summed
 from context_node.http import tenants
@@ -40,10 +42,11 @@ from context_node.http.schema import json_body
 from context_node.http.schema.bodies import ContextBody, ForkBody, PatchBody, PolicyBody, UsageBody
 from context_node.http.schema.queries import (
     DeleteQuery,
+    ListQuery,
     NoQuery,
     ReadQuery,
     local_version,
-    parse_list_query,
+    parse_with_metadata,
 )
 from context_node.http.schema.responses import (
     CompactionResponse,
@@ -130,7 +133,19 @@ async def _put_request(request: web.Request) -> PutContext:
         else instructions_json(body.instructions, environment.limits),
         tools=None if body.tools is msgspec.UNSET else tools_json(body.tools, environment.limits),
         key=read_idempotency_key(request),
+        retention=None if body.retention is msgspec.UNSET else valid_retention(body.retention),
     )
+
+
+def valid_retention(given: str | None) -> str:
+    """The retention of a request; empty for null. Raises `InvalidRequest`."""
+    if given is not None and not re.fullmatch(retention.PATTERN, given):
+        raise InvalidRequest(
+            'retention is a positive number with s, m, h, d or w, such as "12h" or "30d", or'
+            ' "forever". null removes it.',
+            field="retention",
+        )
+    return given or ""
 
 
 def check_ratios(trigger_ratio: float | None, target_ratio: float | None) -> None:
@@ -254,7 +269,7 @@ async def delete(request: web.Request) -> web.Response:
 async def list_contexts(request: web.Request) -> web.Response:
     """GET /v1/contexts"""
     environment = request.app[ENVIRONMENT]
-    query, metadata = parse_list_query(request.rel_url.raw_query_string)
+    query, metadata = parse_with_metadata(request.rel_url.raw_query_string, ListQuery)
     if query.limit > environment.limits.page_messages_max:
         raise InvalidRequest(
             f"limit is at most {environment.limits.page_messages_max}.", field="limit"
@@ -373,6 +388,8 @@ def context_response(view: ContextView, scopes: frozenset[Scope]) -> ContextResp
         tools_tokens=view.tools_tokens or msgspec.UNSET,
         instructions=shown(view.instructions if Scope.READ in scopes else b""),
         tools=shown(view.tools if Scope.READ in scopes else b""),
+        retention=view.retention or msgspec.UNSET,
+        expires_at=msgspec.UNSET if view.expires_at_ms is None else timestamp(view.expires_at_ms),
     )
 
 

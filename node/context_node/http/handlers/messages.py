@@ -277,19 +277,27 @@ async def _set_pin(request: web.Request, pinned: bool) -> web.Response:
 
 async def export(request: web.Request) -> web.StreamResponse:
     """GET /v1/contexts/{id}/export: stream the whole history as JSON Lines."""
-    environment = request.app[ENVIRONMENT]
     context_id = read_context_id(request)
     query = read_query(request, ExportQuery)
     check_format(query.format)
     has_all = query.format == "parts" if query.branch is None else query.branch == "all"
-    service = environment.service
+    service = request.app[ENVIRONMENT].service
     chunks = exported(
         service, context_id, service.export(context_id, has_all), query.format, query.media
     )
+    return await send_lines(request, chunks, context_id)
+
+
+async def send_lines(
+    request: web.Request, chunks: AsyncIterator[bytes], context_id: str = ""
+) -> web.StreamResponse:
+    """Stream an export: of one context, or of several."""
+    environment = request.app[ENVIRONMENT]
     # Read the first chunk before the response starts, so that an error can still set the status.
     first = await anext(chunks, None)
     response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson"})
-    response.headers["X-Context-Leader"] = environment.service.leader_name(context_id)
+    if context_id:
+        response.headers["X-Context-Leader"] = environment.service.leader_name(context_id)
     await response.prepare(request)
     try:
         await _write_all(request, response, first, chunks)

@@ -15,8 +15,14 @@ from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.api.requests import PreviewPolicy, PutContext, PutPolicy
 from context_node.contexts.api.views import NamedPolicyView
 from context_node.http import tenants
+from context_node.http.audit import DETAILS
 from context_node.http.environment import ENVIRONMENT
-from context_node.http.handlers.contexts import check_ratios, policy_choice, timestamp
+from context_node.http.handlers.contexts import (
+    check_ratios,
+    policy_choice,
+    timestamp,
+    valid_retention,
+)
 from context_node.http.handlers.media import media_response, window_keys
 from context_node.http.handlers.new_messages import new_messages
 from context_node.http.handlers.preambles import instructions_json, shown, tools_json
@@ -65,8 +71,10 @@ async def put(request: web.Request) -> web.Response:
         default=body.default is True,
         instructions=instructions_json(body.instructions, environment.limits),
         tools=tools_json(body.tools, environment.limits),
+        retention=valid_retention(body.retention),
     )
     view = await environment.service.put_policy(name, operation)
+    request[DETAILS].target += f" generation={view.generation}"
     return json_response(200, _ENCODE(_policy_response(view, request)))
 
 
@@ -171,6 +179,7 @@ def _policy_response(view: NamedPolicyView, request: web.Request) -> NamedPolicy
         target_ratio=view.target_ratio,
         tokenizer=view.tokenizer,
         default=view.default,
+        retention=view.retention or msgspec.UNSET,
         created_at=timestamp(view.created_at_ms),
         updated_at=timestamp(view.updated_at_ms),
         instructions=shown(view.instructions),

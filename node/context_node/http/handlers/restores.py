@@ -1,7 +1,7 @@
 """Handlers for `contextstore backup restore`. Their bodies are MessagePack, because they contain
 rows as a node stores them. The leader of each shard validates them."""
 
-from typing import TypeVar
+from typing import Annotated, TypeVar
 
 import msgspec
 from aiohttp import web
@@ -10,7 +10,13 @@ from context_node.contexts.api.backup_parts import BackupPart
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.shard.commands import PolicyRecord
 from context_node.http.environment import ENVIRONMENT
-from context_node.http.requests import check_content_type, read_body, read_query, valid_id
+from context_node.http.requests import (
+    check_content_type,
+    read_actor,
+    read_body,
+    read_query,
+    valid_id,
+)
 from context_node.http.responses import json_response
 from context_node.http.schema.queries import NoQuery
 
@@ -22,6 +28,9 @@ ID_BYTES_MAX = 4096
 T = TypeVar("T")
 _BEGIN = msgspec.msgpack.Decoder(tuple[str, list[PolicyRecord]])
 _PART = msgspec.msgpack.Decoder(tuple[int, BackupPart])
+_ERASURES = msgspec.msgpack.Decoder(
+    tuple[int, str, Annotated[list[tuple[str, int]], msgspec.Meta(max_length=1_000)]]
+)
 
 
 async def get(request: web.Request) -> web.Response:
@@ -52,6 +61,16 @@ async def add_part(request: web.Request) -> web.Response:
         if piece.end is not None and piece.end.id:
             valid_id(piece.end.id, ID_BYTES_MAX)
     await service.restore_part(shard, part)
+    return web.Response(status=204)
+
+
+async def repeat_erasures(request: web.Request) -> web.Response:
+    """PATCH /v1/cluster/restore"""
+    service = request.app[ENVIRONMENT].service
+    shard, backup, erasures = await read_msgpack(request, _ERASURES)
+    if not 0 <= shard < service.shard_map().shards:
+        raise InvalidRequest(f"The cluster has no shard {shard}.", field="body")
+    await service.repeat_erasures(shard, backup, erasures, read_actor(request, "restore"))
     return web.Response(status=204)
 
 

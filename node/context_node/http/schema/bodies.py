@@ -24,6 +24,7 @@ from context_node.http.schema.fields import (
     Parent,
     Parts,
     Ratio,
+    Retention,
     Role,
     Seq,
     Tokens,
@@ -221,6 +222,7 @@ class ContextBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     )
     instructions: Instructions | msgspec.UnsetType | None = msgspec.UNSET
     tools: Tools | msgspec.UnsetType | None = msgspec.UNSET
+    retention: Retention | msgspec.UnsetType | None = msgspec.UNSET
 
 
 class ForkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -351,6 +353,7 @@ class NamedPolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     default: bool | None = None
     instructions: Instructions | None = None
     tools: Tools | None = None
+    retention: Retention | None = None
 
 
 class PolicyPreviewBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -4,6 +4,8 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
+from context_node.contexts.shard import retention
+
 SEQ_MAX = 2**53 - 1
 """Largest integer that every JSON parser preserves. No seq or version gets close to it."""
 
@@ -130,3 +132,13 @@ ModelFamily = Annotated[
         description="The real name of `model` if that is an alias, such as `gemma-3-27b-it`.",
     ),
 ]
+Retention = Annotated[
+    str,
+    Meta(
+        description="Time without a write after which a context is purged, such as `12h` or `30d`,"
+        " or `forever`.",
+        examples=["30d"],
+        extra_json_schema={"pattern": retention.PATTERN},
+    ),
+]
+"""Checked by the handlers, so that the error has an example."""

@@ -280,16 +280,15 @@ def _remembered(text: str, query_type: Any) -> object:
     return typed(parse_fields(text), query_type) if text else query_type()
 
 
-def parse_list_query(text: str) -> tuple[ListQuery, dict[str, str]]:
-    """Parse the query of the list of contexts. Returns the `metadata.KEY=VALUE` filters
-    separately."""
+def parse_with_metadata(text: str, query_type: type[Q]) -> tuple[Q, dict[str, str]]:
+    """Parse a query that selects contexts. Returns the `metadata.KEY=VALUE` filters separately."""
     fields = parse_fields(text)
     metadata = {
         name[len(METADATA_PREFIX) :]: fields.pop(name)
         for name in list(fields)
         if name.startswith(METADATA_PREFIX)
     }
-    return typed(fields, ListQuery), metadata
+    return typed(fields, query_type), metadata
 
 
 def parse_fields(text: str) -> dict[str, str]:

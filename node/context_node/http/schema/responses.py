@@ -18,6 +18,7 @@ from context_node.http.schema.fields import (
     Parent,
     Parts,
     Ranges,
+    Retention,
     Revision,
     Seq,
     Siblings,
@@ -192,6 +193,8 @@ class ContextResponse(msgspec.Struct, frozen=True):
     tools_tokens: Count | msgspec.UnsetType = msgspec.UNSET
     instructions: Instructions | msgspec.UnsetType = msgspec.UNSET
     tools: Tools | msgspec.UnsetType = msgspec.UNSET
+    retention: Retention | msgspec.UnsetType = msgspec.UNSET
+    expires_at: Timestamp | msgspec.UnsetType = msgspec.UNSET
 
 
 class ContextsResponse(msgspec.Struct, frozen=True):
@@ -451,6 +454,7 @@ class NamedPolicyResponse(msgspec.Struct, frozen=True):
     updated_at: Timestamp
     instructions: Instructions | msgspec.UnsetType = msgspec.UNSET
     tools: Tools | msgspec.UnsetType = msgspec.UNSET
+    retention: Retention | msgspec.UnsetType = msgspec.UNSET
 
 
 class PoliciesResponse(msgspec.Struct, frozen=True):

@@ -13,6 +13,7 @@ from context_node.contexts.apply.machine import Machine
 from context_node.contexts.shard.changes import RestoredPiece, rowid
 from context_node.contexts.shard.cluster_state import ClusterState
 from context_node.contexts.shard.context import (
+    RESTORING,
     ContextMeta,
     KeyRow,
     context_size_bytes,
@@ -28,6 +29,7 @@ from context_node.contexts.shard.policies import (
     policy_encoder,
 )
 from context_node.contexts.shard.restore_state import RestoreProgress
+from context_node.contexts.shard.retention import RetentionState, retention_ms
 from context_node.contexts.window.preambles import (
     NO_PREAMBLE,
     Preamble,
@@ -54,6 +56,8 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
     has_trimmed: bool = False
     restore: RestoreProgress = RestoreProgress()
     uploads: dict[bytes, Upload] = {}
+    retention: RetentionState = RetentionState()
+    keys_since_ms: int = 0
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -77,6 +81,8 @@ def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Ap
         machine.has_trimmed,
         machine.restore,
         machine.uploads,
+        machine.retention,
+        machine.keys_since_ms,
     )
     return Applied(index, term, conf_state, machine.clock_ms, _encode(record))
 
@@ -102,6 +108,7 @@ def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) ->
         rewrites=[*changes.rewrites],
         shares=[*changes.shares],
         patched=[(at, *row) for at, rows in changes.patched.items() for row in rows.values()],
+        expired_keys=changes.expired_keys,
         audit=[event for event, _ in changes.audit],
         keys_below=[(ordinal, number, at) for ordinal, (number, at) in changes.keys_below.items()],
     )
@@ -145,8 +152,18 @@ def context_row(
         int(is_over_budget(meta)),
     )
     listed = meta.last_message_at_ms, msgspec.json.encode(sorted(terms)).decode()
+    own_ms = None if meta.status == RESTORING else retention_ms(meta.config.retention)
+    expires_at = None if own_ms is None else meta.updated_at_ms + own_ms
     return ContextRow(
-        ordinal, context_id, meta.status, *times, meta.metadata.decode(), record, *sizes, *listed
+        ordinal,
+        context_id,
+        meta.status,
+        *times,
+        meta.metadata.decode(),
+        record,
+        *sizes,
+        *listed,
+        expires_at,
     )
 
 
@@ -179,6 +196,7 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
     machine.archive_id, machine.archive_epoch = kept.archive_id, kept.archive_epoch
     machine.has_trimmed, machine.restore = kept.has_trimmed, kept.restore
     machine.uploads = kept.uploads
+    machine.retention, machine.keys_since_ms = kept.retention, kept.keys_since_ms
     for row in policies:
         stored = policy_decoder.decode(row.record)
         machine.policies[row.name] = parse_policy(stored.record, stored.users, stored.sizes)

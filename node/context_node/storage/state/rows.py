@@ -52,6 +52,8 @@ class ContextRow(NamedTuple):
     last_message_at: int
     terms: str
     """Its terms in the index of lists (`index_terms`), as a JSON array."""
+    expires_at: int | None = None
+    """When its own retention ends; None without one."""
 
 
 class ShardTotals(NamedTuple):
@@ -140,6 +142,8 @@ class StateChanges:
     """As `PolicyRow`."""
     preambles: list[tuple[int, bytes]] = field(default_factory=list)
     """(ordinal, record)."""
+    expired_keys: list[tuple[int, int, int]] = field(default_factory=list)
+    """(first, last, at): deletes keys with an earlier time, in the contexts [first, last]."""
     audit: list[AuditEvent] = field(default_factory=list)
     patched: list[tuple[int, int, int, bytes]] = field(default_factory=list)
     """(ordinal, and a `PatchedRow`)."""

@@ -528,6 +528,7 @@ class StateStore:
             (sql.PUT_MESSAGE_ID, _with_name_hashes(changes.message_ids)),
             (sql.PUT_KEY, _with_name_hashes(changes.keys)),
             (sql.DELETE_KEYS_BELOW, changes.keys_below),
+            (sql.DELETE_EXPIRED_KEYS, changes.expired_keys),
             (sql.PUT_REWRITE, changes.rewrites),
             (sql.PUT_PATCHED, changes.patched),
             (sql.PUT_SHARE, changes.shares),

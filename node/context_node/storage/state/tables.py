@@ -33,7 +33,7 @@ CREATE TABLE contexts(
     ordinal INTEGER PRIMARY KEY, id TEXT NOT NULL UNIQUE, status INTEGER NOT NULL,
     created_at INTEGER NOT NULL, updated_at INTEGER NOT NULL, messages INTEGER NOT NULL,
     size_bytes INTEGER NOT NULL, saved_tokens INTEGER NOT NULL, over_budget INTEGER NOT NULL,
-    last_message_at INTEGER NOT NULL, terms TEXT NOT NULL,
+    last_message_at INTEGER NOT NULL, terms TEXT NOT NULL, expires_at INTEGER,
     metadata TEXT NOT NULL, record BLOB NOT NULL);
 CREATE TABLE totals(contexts, messages, size_bytes, saved_tokens, over_budget);
 INSERT INTO totals VALUES(0, 0, 0, 0, 0);
@@ -49,6 +49,7 @@ CREATE TRIGGER context_changed AFTER UPDATE ON contexts BEGIN UPDATE totals SET
     saved_tokens=saved_tokens+new.saved_tokens-old.saved_tokens,
     over_budget=over_budget+new.over_budget-old.over_budget; END;
 CREATE INDEX contexts_by_update ON contexts(updated_at DESC, id, status);
+CREATE INDEX contexts_by_expiry ON contexts(expires_at) WHERE expires_at IS NOT NULL;
 CREATE TABLE listings(
     term INTEGER NOT NULL, status INTEGER NOT NULL, last_message_at INTEGER NOT NULL,
     id TEXT NOT NULL, PRIMARY KEY(term, status, last_message_at DESC, id)) WITHOUT ROWID;
@@ -117,7 +118,8 @@ PUT_CONTEXT: Final = (
     " DO UPDATE SET status=excluded.status, updated_at=excluded.updated_at, record=excluded.record,"
     " metadata=excluded.metadata, messages=excluded.messages, size_bytes=excluded.size_bytes,"
     " saved_tokens=excluded.saved_tokens, over_budget=excluded.over_budget,"
-    " last_message_at=excluded.last_message_at, terms=excluded.terms"
+    " last_message_at=excluded.last_message_at, terms=excluded.terms,"
+    " expires_at=excluded.expires_at"
 )
 PUT_MESSAGE: Final = "INSERT OR REPLACE INTO messages VALUES(?,?)"
 TRIM: Final = "DELETE FROM messages WHERE row_id BETWEEN ? AND ?"
@@ -125,6 +127,7 @@ PUT_MESSAGE_ID: Final = "INSERT OR REPLACE INTO message_ids VALUES(?,?,?,?,?,?)"
 PUT_KEY: Final = "INSERT OR REPLACE INTO keys VALUES(?,?,?,?,?,?)"
 # Reads all keys of the context, but seldom. An index would take more than half their space again.
 DELETE_KEYS_BELOW: Final = "DELETE FROM keys WHERE ordinal=? AND (number<? OR at<?)"
+DELETE_EXPIRED_KEYS: Final = "DELETE FROM keys WHERE ordinal BETWEEN ? AND ? AND at<?"
 PUT_REWRITE: Final = "INSERT OR REPLACE INTO rewrites VALUES(?,?,?)"
 PUT_PREAMBLE: Final = "INSERT OR REPLACE INTO preambles VALUES(?,?)"
 PATCHED: Final = (

@@ -1,0 +1,110 @@
+/** The calls that erase or export all contexts of a user, and read the audit trail. */
+
+import type { AuditEventResponse, AuditResponse, ErasureResponse } from "./api.js";
+import { buildQuery } from "./context.js";
+import { Unavailable } from "./errors.js";
+import { lost, read, responseError, retryAfterMs, RetryBudget } from "./exchange.js";
+import type { Shared } from "./shared.js";
+
+/** The contexts that match all that is given, and their forks. */
+export interface Selector {
+  /** The beginning of their ids. */
+  prefix?: string;
+  /** Values of their metadata. */
+  metadata?: Record<string, string | number | boolean>;
+}
+
+/**
+ * What an erasure has erased, or would erase. After a retry it can lack what the failed attempt
+ * erased; the audit trail has all, under `request_ids`.
+ */
+export type Receipt = Pick<
+  ErasureResponse,
+  "dry_run" | "contexts" | "forks" | "messages" | "ids"
+> & { request_ids: string[] };
+
+/** Each field selects events. */
+export interface AuditFilter {
+  /** Such as `purgeContext`, `eraseMessage` or `putPolicy`. */
+  action?: string;
+  keyName?: string;
+  requestId?: string;
+  contextId?: string;
+  /** A time in RFC 3339. */
+  since?: string;
+}
+
+export async function erase(
+  shared: Shared,
+  options: Selector & { dryRun?: boolean },
+): Promise<Receipt> {
+  const dry_run = !!options.dryRun;
+  const selector = { ...checked(shared, options), dry_run };
+  const sum: Receipt = { dry_run, contexts: 0, forks: 0, messages: 0, ids: [], request_ids: [] };
+  let part: ErasureResponse | undefined;
+  do {
+    const body: string = JSON.stringify({ ...selector, cursor: part?.next_cursor });
+    part = read<ErasureResponse>(
+      await shared.exchange.send({ method: "POST", path: "/v1/erasures", body }),
+    );
+    for (const name of ["contexts", "forks", "messages"] as const) sum[name] += part[name];
+    for (const id of part.ids) sum.ids.push(id.slice(shared.prefix.length));
+    sum.request_ids.push(part.request_id);
+  } while (!part.complete);
+  sum.ids.sort();
+  return sum;
+}
+
+export async function exportContexts(shared: Shared, selector: Selector): Promise<Response> {
+  const { prefix, metadata } = checked(shared, selector);
+  const query: Record<string, string> = { prefix };
+  for (const name in metadata) query[`metadata.${name}`] = `${metadata[name]}`;
+  const { exchange } = shared;
+  const retries = new RetryBudget(exchange);
+  for (;;) {
+    const node = exchange.current;
+    const url = exchange.urls[node]!;
+    const stop = new AbortController();
+    const timer = setTimeout(() => stop.abort(new Error("timeout")), exchange.timeoutMs);
+    let error;
+    let busyMs = 0;
+    try {
+      const init = { headers: exchange.headers, signal: stop.signal, cache: "no-store" } as const;
+      const response = await exchange.runtime.fetch(`${url}/v1/export${buildQuery(query)}`, init);
+      const headers = { "Content-Type": "application/x-ndjson" };
+      if (response.ok) return new Response(response.body, { headers });
+      error = responseError(response, await response.text());
+      busyMs = retryAfterMs(response);
+    } catch (reason) {
+      error = lost(url, reason);
+    } finally {
+      clearTimeout(timer);
+    }
+    if (!(error instanceof Unavailable)) throw error;
+    await exchange.runtime.sleep(retries.after(node, error, busyMs));
+  }
+}
+
+export async function* audit(
+  shared: Shared,
+  { action, keyName, requestId, contextId, since }: AuditFilter,
+): AsyncGenerator<AuditEventResponse, void, undefined> {
+  const context_id = contextId && shared.prefix + contextId;
+  const query = { action, key_name: keyName, request_id: requestId, context_id, since };
+  let cursor: string | undefined;
+  do {
+    const path = `/v1/audit${buildQuery({ ...query, cursor })}`;
+    const page = read<AuditResponse>(await shared.exchange.send({ method: "GET", path }));
+    yield* page.events;
+    cursor = page.next_cursor ?? undefined;
+  } while (cursor);
+}
+
+/** The selector with the store's prefix. JSON would drop an undefined value, and so select more. */
+function checked(shared: Shared, { prefix = "", metadata = {} }: Selector): Required<Selector> {
+  const values = Object.values(metadata);
+  if (!(prefix || values.length) || values.some((value) => (value ?? "") === "")) {
+    throw new TypeError("Give a prefix or metadata, without empty values.");
+  }
+  return { prefix: shared.prefix + prefix, metadata };
+}

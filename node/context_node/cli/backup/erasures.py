@@ -1,0 +1,50 @@
+"""Runs `contextstore backup erasures`, and collects the records that a restore repeats."""
+
+import os
+from pathlib import Path
+
+import click
+
+from context_node.backup.catalog import list_entries
+from context_node.backup.destination import Destination, open_destination
+from context_node.backup.erasures import KnownErasures, load_erasures, save_erasures, shard_erasures
+from context_node.cli.backup.creation import NodeSource, node_errors
+from context_node.cli.backup.results import exit_codes, print_result
+from context_node.cli.remote.client import Client, base_url, connected
+
+
+async def run_save(destination_url: str, url: str, key: str | None, *, as_json: bool) -> None:
+    """Save the cluster's new records. Raises `WorkFailed` and `CannotStart`."""
+    url = base_url(url)
+    with exit_codes(), node_errors(url):
+        async with connected(url, key, 1) as client:
+            source = NodeSource(client)
+            origin = await source.origin()
+            destination = open_destination(destination_url, os.environ, create=True)
+            count = await save_erasures(
+                destination, source, origin, lambda sentence: click.echo(sentence, err=True)
+            )
+    print_result({"erasures": count}, f"Saved {count:,} new records of erasures.", as_json=as_json)
+
+
+async def add_from_destination(known: KnownErasures, destination: Destination) -> None:
+    """Raises `BackupError`."""
+    manifests = [entry.manifest for entry in await list_entries(destination) if entry.manifest]
+    await load_erasures(destination, known, {manifest.cluster_id for manifest in manifests})
+
+
+async def add_from_cluster(known: KnownErasures, client: Client) -> None:
+    """The cluster that a restore fills may be the one that has erased. Raises `BackupError`."""
+    source = NodeSource(client)
+    origin = await source.origin()
+    for shard in range(origin.shards):
+        known.add(origin.cluster_id, [one.event async for one in shard_erasures(source, shard)])
+
+
+async def add_from_archive(known: KnownErasures, file: Path | None, schema: str) -> None:
+    """Does nothing unless an archive is named. Raises `WorkFailed` and `CannotStart`."""
+    from context_node.cli.archive.jobs import URI, open_archive  # That module imports this one.
+
+    if file is not None or os.environ.get(URI):
+        async with open_archive(file, schema, 1) as archive:
+            known.add(archive.cluster_id, await archive.erasures())

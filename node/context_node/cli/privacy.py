@@ -1,0 +1,138 @@
+"""The commands `erase` and `audit` with their options and help."""
+
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import urlencode
+
+import click
+import msgspec
+
+from context_node.cli.remote.options import interruptible, node_options
+
+AUDIT_PAGE = 1_000
+
+
+def selector_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add `--prefix` and `--where`, which select the contexts of a user."""
+    prefix = click.option(
+        "--prefix",
+        metavar="TEXT",
+        callback=_prefix,
+        help="Contexts whose id starts with this, and their forks.",
+    )
+    where = click.option(
+        "--where",
+        "--metadata",
+        "metadata",
+        multiple=True,
+        metavar="KEY=VALUE",
+        callback=_metadata,
+        help="Contexts with this metadata field, and their forks. May be repeated.",
+    )
+    return prefix(where(command))
+
+
+def _prefix(_context: click.Context, _option: click.Parameter, text: str | None) -> str:
+    if text == "":  # An unset variable must not widen the selection.
+        raise click.BadParameter("it is empty; give the beginning of ids, or omit the option.")
+    return text or ""
+
+
+def _metadata(
+    _context: click.Context, _option: click.Parameter, given: tuple[str, ...]
+) -> dict[str, str]:
+    fields = {name: value for name, _, value in (text.partition("=") for text in given)}
+    if len(fields) < len(given) or not all([*fields, *fields.values()]):
+        raise click.BadParameter("use KEY=VALUE, such as user=42, and each KEY once.")
+    return fields
+
+
+@click.command("erase")
+@selector_options
+@node_options
+@click.option("--dry-run", is_flag=True, help="Only show what would be erased.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--json", "as_json", is_flag=True, help="Print the receipt as JSON, with all ids.")
+@click.option("--quiet", is_flag=True, help="Show no progress.")
+def erase_command(
+    prefix: str,
+    metadata: dict[str, str],
+    url: str,
+    key: str | None,
+    dry_run: bool,
+    yes: bool,
+    as_json: bool,
+    quiet: bool,
+) -> None:
+    """Erase all contexts of a user for good, also deleted ones and all forks.
+
+    A context must match all options. The command shows what it has found, and asks before it
+    erases. After a failure, run it again. The key needs the scopes read and write.
+
+    Examples:
+
+    \b
+        contextstore erase --where user=42 --dry-run
+        contextstore erase --prefix user-42: --yes --json > receipt.json
+    """
+    if not prefix and not metadata:
+        raise click.UsageError("Give --prefix or --where.")
+    from context_node.cli.conversations.erasure import run_erase
+
+    selector = {"prefix": prefix, "metadata": metadata}
+    run_erase(url, key, selector, dry_run=dry_run, is_confirmed=yes, as_json=as_json, quiet=quiet)
+
+
+@click.command("audit")
+@node_options
+@click.option("--action", metavar="NAME", help="Only this action, such as purgeContext.")
+@click.option("--key-name", metavar="NAME", help="Only what this API key did.")
+@click.option("--request-id", metavar="ID", help="Only the events of this request.")
+@click.option("--context", "context_id", metavar="ID", help="Only events about this context.")
+@click.option("--since", metavar="TIME", help="Only events from this time on, such as 2026-05-03.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1),
+    default=50,
+    show_default=True,
+    metavar="N",
+    help="Maximum number of events.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print each event as a line of JSON.")
+def audit_command(
+    url: str, key: str | None, limit: int, as_json: bool, **filters: str | None
+) -> None:
+    """List erasures and administrative calls, the newest first. Needs a key with scope admin, or
+    one with a prefix for its own events.
+
+    Examples:
+
+    \b
+        contextstore audit --since 2026-05-03
+        contextstore audit --context chat-42 --json
+    """
+    from context_node.cli.remote.client import ResponseError, RetriesExhausted, connected
+    from context_node.server.exits import WorkFailed
+
+    async def work() -> None:
+        query, left = {name: text for name, text in filters.items() if text}, limit
+        async with connected(url, key, 1) as client:
+            while left:
+                path = f"/v1/audit?{urlencode({**query, 'limit': min(left, AUDIT_PAGE)})}"
+                try:
+                    page = (await client.call("GET", path)).body
+                except (ResponseError, RetriesExhausted) as error:
+                    raise WorkFailed(f"{error}.") from error
+                for event in page["events"]:
+                    click.echo(msgspec.json.encode(event).decode() if as_json else _line(event))
+                if page["next_cursor"] is None:
+                    return
+                query["cursor"], left = page["next_cursor"], left - len(page["events"])
+        click.echo("There are more: use --limit, or a filter.", err=True)
+
+    interruptible(work, "Stopped.")
+
+
+def _line(event: dict[str, Any]) -> str:
+    first = [event.pop(name) for name in ("at", "action", "outcome")]
+    return " ".join([*first, *(f"{name}={value}" for name, value in event.items())])

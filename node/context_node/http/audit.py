@@ -1,0 +1,102 @@
+"""Makes an audit event of each call of a route, whatever its outcome.
+
+The event is logged, and then stored in the system group before the response leaves. A call does not
+fail if its event cannot be stored: administrators must be able to repair a cluster without quorum.
+"""
+
+import asyncio
+import logging
+from dataclasses import dataclass, replace
+
+from aiohttp import web
+
+from context_node.contexts.api.errors import ApiError, OutcomeUnknown
+from context_node.contexts.shard.audit import AuditEvent, subject_hash
+from context_node.http.environment import ENVIRONMENT, Environment
+from context_node.http.requests import read_actor
+from context_node.http.responses import InternalError
+from context_node.http.routing import Route
+from context_node.replication.audit_log import log_event
+
+logger = logging.getLogger("contextstore.audit")
+
+STORE_TIMEOUT_S = 2.0
+TARGET_CHARACTERS_MAX = 256
+
+REPEAT_S = 86_400.0
+"""Time for which a node leaves out the repeats of a call; see `Route.is_repeated`."""
+
+REPEATS_MAX = 10_000
+
+
+@dataclass(slots=True)
+class CallDetails:
+    """What a handler may add to its event; see `AuditEvent`."""
+
+    subject: str = ""
+    target: str = ""
+    count: int | None = None
+    outcome: str = "ok"
+    is_recorded: bool = True
+
+
+DETAILS = web.RequestKey("audit", CallDetails)
+
+
+def audited(route: Route) -> Route:
+    """The route with a handler that records its calls."""
+
+    async def handler(request: web.Request) -> web.StreamResponse:
+        named = {**request.match_info}
+        context_id = named.pop("id", "")
+        details = request[DETAILS] = CallDetails(
+            subject_hash(context_id) if context_id and not route.is_repeated else "",
+            " ".join(f"{name}={ascii(value)[1:-1]}" for name, value in named.items()),
+        )
+        try:
+            return await route.handler(request)
+        except ApiError as error:
+            details.outcome = error.code
+            raise
+        except (asyncio.CancelledError, ConnectionError):
+            details.outcome = OutcomeUnknown.code
+            raise
+        except Exception:
+            details.outcome = InternalError.code
+            raise
+        finally:
+            if details.is_recorded:
+                await _record(request, route, details)
+
+    return replace(route, handler=handler)
+
+
+async def _record(request: web.Request, route: Route, details: CallDetails) -> None:
+    environment, actor = request.app[ENVIRONMENT], read_actor(request)
+    target = details.target[:TARGET_CHARACTERS_MAX]
+    event = AuditEvent(
+        0, route.name, actor, details.subject, target, details.outcome, details.count
+    )
+    call = actor.key_id, route.name, target, details.outcome
+    if route.is_repeated and _is_repeat(environment, call):
+        return
+    log_event(event)
+    try:
+        async with asyncio.timeout(STORE_TIMEOUT_S):
+            await environment.service.note_call(event)
+    except (ApiError, TimeoutError):
+        fields = {"action": route.name, "request_id": actor.request_id}
+        logger.warning(
+            "an audit event may be only in this log", extra={"event": "audit_not_stored", **fields}
+        )
+
+
+def _is_repeat(environment: Environment, call: tuple[str, ...]) -> bool:
+    """Whether the call was recorded lately. If not, it counts as recorded from now on."""
+    recorded, now_s = environment.recorded_calls, environment.clock()
+    if call in recorded and now_s - recorded[call] < REPEAT_S:
+        return True
+    if len(recorded) >= REPEATS_MAX:
+        recorded.clear()
+    recorded[call] = now_s
+    return False

@@ -1,0 +1,26 @@
+"""Proposes many purges in one shard."""
+
+import asyncio
+from collections.abc import Sequence
+
+from context_node.contexts.api.errors import ContextNotFound, VersionConflict, accepted
+from context_node.contexts.shard.commands import Purge, PurgeEverywhere
+from context_node.replication.replica import Replica
+
+
+async def purge_all(replica: Replica, commands: Sequence[Purge | PurgeEverywhere]) -> list[str]:
+    """Returns the ids that these commands have purged: a context may be gone already, or a
+    condition may fail. Raises an `ApiError` if any other may be left, after all have ended."""
+
+    async def purge(command: Purge | PurgeEverywhere) -> bool:
+        try:
+            accepted(await replica.propose(command))
+        except (ContextNotFound, VersionConflict):
+            return False
+        return True
+
+    results = await asyncio.gather(*map(purge, commands), return_exceptions=True)
+    for result in results:
+        if isinstance(result, BaseException):
+            raise result
+    return [one.context_id for one, is_purged in zip(commands, results, strict=True) if is_purged]

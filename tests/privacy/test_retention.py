@@ -1,0 +1,163 @@
+"""Idle contexts and old idempotency keys leave, and only those."""
+
+from pathlib import Path
+
+import pytest
+
+from context_node.contexts.api.errors import ContextNotFound
+from context_node.contexts.api.results import ErrorResult
+from context_node.contexts.shard.commands import Purge, Rules
+from context_node.contexts.shard.retention import HOLD_MS, WATCH_MS
+from context_node.http.handlers.contexts import timestamp
+from context_node.replication.audit_log import erasure_counts
+from context_node.service import expiry
+from support.nodes.running_nodes import append
+from support.nodes.served_nodes import Served, served
+
+HOUR_MS = 3_600_000
+POLICY = {"strategy": "last_n"}
+
+
+@pytest.fixture(autouse=True)
+def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(expiry, "CONTEXTS_PER_STEP", 2)
+    monkeypatch.setattr(expiry, "KEYS_PER_STEP", 2)
+    monkeypatch.setattr(expiry, "STEP_PAUSE_S", 0.0)
+    monkeypatch.setattr(expiry, "ROUND_S", 1e6)
+
+
+async def sweep(one: Served) -> set[str]:
+    """The contexts that are left when all that is due is done."""
+    await one.node.flush_all()
+    while await one.node.node.expiry.round():
+        pass
+    return await one.ids()
+
+
+async def wait(one: Served, duration_ms: int) -> set[str]:
+    """As `sweep`, after a time in which the node has run."""
+    for _ in range(duration_ms // (2 * WATCH_MS)):
+        await sweep(one)
+        one.clock.now_ms += 2 * WATCH_MS
+    return await sweep(one)
+
+
+def expired_count() -> float:
+    samples = erasure_counts().samples
+    return sum(sample.value for sample in samples if sample.labels["cause"] == "retention")
+
+
+async def test_without_a_retention_nothing_expires_and_nothing_is_logged(tmp_path: Path) -> None:
+    async with served(tmp_path, shards=1) as one:
+        await one.chat("chat", "Hello")
+        indexes = [replica.applied_index for replica in one.node.replicas]
+        one.clock.now_ms += 10_000 * HOLD_MS
+
+        assert await sweep(one) == {"chat"}
+        assert [replica.applied_index for replica in one.node.replicas] == indexes
+        assert "expires_at" not in await one.ask("GET", "/contexts/chat")
+
+
+async def test_the_most_specific_retention_counts_from_the_last_write(tmp_path: Path) -> None:
+    async with served(tmp_path, shards=1, retention="2h") as one:
+        await one.ask("PUT", "/policies/long", {**POLICY, "retention": "3h"})
+        await one.ask("PUT", "/policies/plain", POLICY)
+        await one.chat("own", policy={"ref": "long"}, retention="1h")
+        await one.chat("kept", policy={"ref": "long"}, retention="forever")
+        await one.chat("policy", policy={"ref": "long"})
+        await one.chat("cluster", policy={"ref": "plain"})
+        for name in ("written", "deleted", "reset"):
+            await one.chat(name, retention="1h" if name == "reset" else None)
+        await one.chat("reset", retention=None)
+        await one.ask("DELETE", "/contexts/deleted")
+        everything, counted = await one.ids(), expired_count()
+
+        assert everything - await wait(one, HOUR_MS) == {"own"}
+        await one.chat("written", "Hello")
+        view = await one.node.service.get_context("written")
+        shown = await one.ask("GET", "/contexts/written")
+        assert shown["expires_at"] == timestamp(view.updated_at_ms + 2 * HOUR_MS)
+        assert await wait(one, HOUR_MS) == {"kept", "policy", "written"}
+        assert await wait(one, HOUR_MS) == {"kept"}
+        assert expired_count() - counted == 6
+        assert (await one.ask("GET", "/audit?context_id=own"))["events"][0]["cause"] == "retention"
+
+
+async def test_a_changed_policy_reaches_contexts_that_were_passed_over(tmp_path: Path) -> None:
+    async with served(tmp_path, shards=1, retention="1h") as one:
+        await one.ask("PUT", "/policies/p", {**POLICY, "retention": "forever"})
+        await one.chat("chat", policy={"ref": "p"})
+        assert await wait(one, 2 * HOUR_MS) == {"chat"}
+
+        await one.ask("PUT", "/policies/p", POLICY)
+
+        assert not await sweep(one)
+
+
+async def test_an_append_before_the_expiry_in_the_log_keeps_the_context(tmp_path: Path) -> None:
+    async with served(tmp_path, shards=1) as one:
+        await one.chat("chat", "Hello", retention="10m")
+        await sweep(one)
+        one.clock.now_ms += WATCH_MS
+        purge = Purge("chat", one.clock(), Rules(), if_expired=True)
+
+        await append(one.node.service, "chat")
+        result = await one.node.node.shards.replica(0).propose(purge)
+
+        assert isinstance(result, ErrorResult) and await sweep(one) == {"chat"}
+
+
+async def test_a_jump_of_the_clock_erases_nothing_for_a_day(tmp_path: Path) -> None:
+    async with served(tmp_path, shards=1, retention="30d") as one:
+        await one.chat("cluster")
+        await one.chat("own", retention="2h")
+        await sweep(one)
+
+        one.clock.now_ms += 365 * HOLD_MS
+        assert await wait(one, HOUR_MS) == {"cluster", "own"}
+        one.clock.now_ms -= 365 * HOLD_MS
+
+        assert await wait(one, HOUR_MS) == {"cluster", "own"}
+        assert await wait(one, HOUR_MS) == {"cluster"}
+
+
+async def test_after_a_long_outage_contexts_expire_a_day_later(tmp_path: Path) -> None:
+    async with served(tmp_path, shards=1, retention="30d") as one:
+        await one.chat("chat")
+        await sweep(one)
+    one.clock.now_ms += 60 * HOLD_MS
+
+    async with served(tmp_path, one.clock, shards=1, retention="30d") as one:
+        assert await wait(one, HOLD_MS - HOUR_MS) == {"chat"}
+        await wait(one, HOUR_MS)
+        with pytest.raises(ContextNotFound):
+            await one.node.service.get_context("chat")
+
+
+async def test_an_invalid_retention_is_refused_with_an_example(tmp_path: Path) -> None:
+    async with served(tmp_path, shards=1) as one:
+        for retention in ("0d", "30", "30 days", "", "1d\n", "-1d"):
+            for path, body in (("contexts/c", {}), ("policies/p", POLICY)):
+                refused = await one.api.call("PUT", f"/v1/{path}", {**body, "retention": retention})
+                assert refused.field == "retention" and "30d" in refused.json["message"]
+
+
+async def test_expired_keys_leave_the_disk_without_a_further_write(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(expiry, "KEY_PASSES_PER_TTL", 1e12)
+    async with served(tmp_path, shards=1) as one:
+        service, store = one.node.service, one.node.node.shards.replica(0).store
+        for number in range(9):
+            await append(service, f"chat-{number % 4}", "Hello", key=f"old-{number}")
+        one.clock.now_ms += 23 * HOUR_MS
+        first = await append(service, "chat-1", "Hello", key="new")
+        one.clock.now_ms += 2 * HOUR_MS
+
+        await sweep(one)
+        await sweep(one)
+
+        assert store.query("SELECT count(*) FROM keys") == [(1,)]
+        assert await append(service, "chat-1", "Hello", key="new") == first
+        # A replica that still has a row must not know its key, whatever the leader's setting.
+        assert store.applied().clock_ms - 24 * HOUR_MS < one.node.replicas[0].machine.keys_since_ms

@@ -1,0 +1,166 @@
+"""All contexts of a user are erased or exported, and no others."""
+
+import asyncio
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner, Result
+
+from context_node.cli.commands import main
+from context_node.contexts.api.errors import Unavailable
+from context_node.contexts.shard.audit import Actor
+from context_node.service import selections
+from contextstore import AsyncStore
+from support.nodes.served_nodes import Served, served
+
+ANA = {"metadata": {"user": "ana"}}
+OTHER = {"metadata": {"user": "bob"}}
+
+
+@pytest.fixture(autouse=True)
+def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(selections, "PAGE_CONTEXTS", 2)
+
+
+async def fill(one: Served) -> tuple[set[str], set[str]]:
+    """The contexts of Ana, of which 4 are hers only as forks, and those of others."""
+    await one.chat("template", "Welcome")
+    others = {"template", await one.fork("template", **OTHER)}
+    for name in ("a-1", "a-2", "a-3"):
+        await one.chat(name, "secret\u2028", "more", **ANA)
+    await one.ask("DELETE", "/contexts/a-3")
+    own = await one.fork("template", **ANA)
+    matching = await one.fork("a-1")
+    middle = await one.fork(matching, **OTHER)
+    forks = {await one.fork(source, **OTHER) for source in (middle, own, "a-3", "a-1")}
+    await one.purge(middle)
+    return {"a-1", "a-2", "a-3", own, matching, *forks}, others
+
+
+async def command(one: Served, *words: str) -> Result:
+    return await asyncio.to_thread(CliRunner().invoke, main, [*words, "--url", one.url])
+
+
+async def test_an_erasure_takes_what_its_dry_run_names_with_forks_of_forks(tmp_path: Path) -> None:
+    async with served(tmp_path) as one, AsyncStore(one.url) as store:
+        own, others = await fill(one)
+
+        planned = await store.erase(**ANA, dry_run=True)  # type: ignore[arg-type]
+        assert await one.ids() == own | others
+        receipt = await store.erase(metadata={"user": "ana"})
+        again = await store.erase(metadata={"user": "ana"})
+
+        assert await one.ids() == others
+        for each in (planned, receipt):
+            assert (each.ids, each.contexts, each.forks, each.messages) == (sorted(own), 9, 4, 16)
+        assert len(receipt.request_ids) > 1 and again.contexts == 0
+
+
+async def test_forks_of_an_earlier_context_with_the_same_id_stay(tmp_path: Path) -> None:
+    async with served(tmp_path) as one:
+        await one.chat("chat", "Hello", **OTHER)
+        fork = await one.fork("chat")
+        await one.purge("chat")
+        await one.chat("chat", "Hello", **ANA)
+
+        assert (await one.ask("POST", "/erasures", ANA))["ids"] == ["chat"]
+        assert await one.ids() == {fork}
+
+
+@pytest.mark.parametrize("works", range(4))
+async def test_an_erasure_that_is_cut_says_so_and_a_repeat_finds_the_rest(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, works: int
+) -> None:
+    async with served(tmp_path, shards=2) as one:
+        own, others = await fill(one)
+        purge, calls = one.node.service.purge_in_shard, iter(range(works, -99, -1))
+
+        async def fail_once(shard: int, contexts: list[Any], actor: Actor) -> list[str]:
+            if next(calls) == 0:
+                raise Unavailable("The shard has no leader.")
+            return await purge(shard, contexts, actor)
+
+        monkeypatch.setattr(one.node.service, "purge_in_shard", fail_once)
+        body: dict[str, Any] = ANA
+        while (response := await one.api.call("POST", "/v1/erasures", body)).status == 202:
+            body = {**ANA, "cursor": response.json["next_cursor"]}
+        assert response.error == "outcome_unknown" and await one.ids() & own
+
+        async with AsyncStore(one.url) as store:
+            await store.erase(metadata={"user": "ana"})
+        assert await one.ids() == others
+
+
+async def test_a_fork_that_is_made_during_the_erasure_goes_too(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with served(tmp_path, shards=1) as one:
+        await one.chat("chat", "secret", **ANA)
+        purge = one.node.service.purge_in_shard
+
+        async def fork_first(shard: int, contexts: list[Any], actor: Actor) -> list[str]:
+            if contexts[0][0] == "chat":
+                await one.fork("chat", **OTHER)
+            return await purge(shard, contexts, actor)
+
+        monkeypatch.setattr(one.node.service, "purge_in_shard", fork_first)
+
+        assert (await one.ask("POST", "/erasures", ANA))["forks"] == 1
+        assert not await one.ids()
+
+
+async def test_a_selector_that_may_be_a_mistake_erases_nothing(tmp_path: Path) -> None:
+    async with served(tmp_path, shards=1) as one, AsyncStore(one.url, prefix="a-") as store:
+        own, others = await fill(one)
+        dry_cursor = (await one.ask("POST", "/erasures", {**ANA, "dry_run": True}))["next_cursor"]
+        bodies: list[dict[str, Any]] = [
+            {},
+            {"prefix": "", "metadata": {}},
+            {"prefix": "a*"},
+            {"prefix": "a", "metadata": {"user": None}},
+            {"prefix": "a", "metadata": {"user": ""}},
+            {"prefix": "a", "dryRun": True},
+            {**ANA, "cursor": dry_cursor},
+        ]
+
+        for body in bodies:
+            assert (await one.api.call("POST", "/v1/erasures", body)).status == 400, body
+        assert (await one.api.get("/v1/export")).status == 400
+        with pytest.raises(ValueError, match="prefix or metadata"):
+            await store.erase()
+        for words in (["--yes"], ["--prefix", "", "--where", "user=ana", "--yes"], ["--prefix=a"]):
+            assert (await command(one, "erase", *words)).exit_code == 2, words
+        assert await one.ids() == own | others
+
+
+async def test_the_export_of_a_user_comes_back_by_an_import(tmp_path: Path) -> None:
+    async with served(tmp_path / "data") as one, AsyncStore(one.url) as store:
+        own, others = await fill(one)
+        edit = {"message": {"role": "user", "content": "edited"}, "replaces": 2}
+        await one.ask("POST", "/contexts/a-2/messages", edit)
+        await one.chat("a-2", retention="30d")
+        file = tmp_path / "ana.jsonl"
+
+        async def exported() -> list[Any]:
+            lines = [line async for line in store.export(metadata={"user": "ana"})]
+            for message in (message for line in lines for message in line["messages"]):
+                del message["inserted_at"]
+            return sorted(lines, key=lambda line: line["id"])
+
+        before = await exported()
+        file.write_bytes((await one.api.get("/v1/export?metadata.user=ana")).body)
+        by_command = await command(one, "export", str(tmp_path / "b.jsonl"), "--where", "user=ana")
+        erased = await command(one, "erase", "--where", "user=ana", "--yes", "--json")
+        assert json.loads(erased.stdout)["ids"] == sorted(own) and await one.ids() == others
+        imports = [await command(one, "import", str(file)) for _ in range(2)]
+
+        assert [each.exit_code for each in (by_command, *imports)] == [0, 0, 0]
+        lines = (tmp_path / "b.jsonl").read_bytes().splitlines()
+        assert lines == sorted(file.read_bytes().splitlines())
+        assert [line["id"] for line in before] == sorted(own) and await one.ids() == own | others
+        by_id = {line["id"]: line for line in await exported()}
+        assert [line for line in before if line["metadata"] == ANA["metadata"]] == [*by_id.values()]
+        assert by_id["a-3"]["deleted"] and by_id["a-2"]["retention"] == "30d"
+        assert by_id["a-2"]["messages"][2]["parent"] == 1
