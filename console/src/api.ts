@@ -3,6 +3,7 @@
 import type {
   components,
   ContextResponse,
+  ContextsResponse,
   DryRunResponse,
   Message,
   MessagesResponse,
@@ -75,31 +76,37 @@ export const getPage = (id: string, query: Query) =>
     ? call<MessagesResponse>("GET", `${pathOf(id)}/messages`, { query })
     : call<MessagesResponse>("GET", `${pathOf(id)}/tail`, { query });
 
-export const getWindow = (id: string, version: number | null, explain = true) =>
+/** Where to go from a version that is gone, as most of those of a streamed answer are. */
+export type Side = "earlier" | "later";
+
+export const getWindow = (id: string, version: number | null, side: Side, explain = true) =>
   call<WindowResponse>("GET", `${pathOf(id)}/context`, {
-    query: { at_version: version, explain },
+    query: { at_version: version, nearest: version === null ? null : side, explain },
   });
 
 export const getRequest = (id: string, format: string, version: number | null) =>
   call<Record<string, unknown>>("GET", `${pathOf(id)}/context`, {
-    query: { at_version: version, format },
+    query: { at_version: version, nearest: version === null ? null : "earlier", format },
   });
 
 /**
- * Contexts, the most recently changed first. Words like `user=42` select by metadata, any other word
+ * Contexts by their last message. Words like `user=42` select by metadata, any other word
  * by the beginning of the id.
  */
 export function listContexts(search: string, cursor?: string) {
-  const query: Query = { order: "-updated_at", limit: 50, cursor };
+  const query: Query = { order: "-last_message_at", limit: 50, cursor };
   for (const word of search.split(/\s+/)) {
     const [name, ...value] = word.split("=");
     if (value.length) query[`metadata.${name}`] = value.join("=");
     else query.prefix = word;
   }
-  return call<{ contexts: ContextResponse[]; next_cursor: string | null }>("GET", "/contexts", {
-    query,
-  });
+  return call<ContextsResponse>("GET", "/contexts", { query });
 }
+
+export const listForks = (id: string) =>
+  call<ContextsResponse>("GET", "/contexts", {
+    query: { forked_from: id, order: "-last_message_at", limit: 50 },
+  });
 
 /**
  * Follow the events of a context after a seq while the page is visible. A lost stream is opened
@@ -111,7 +118,7 @@ export function follow(
   on: {
     message: (message: Message) => void;
     window: () => void;
-    /** Messages were skipped, or the context is gone. */
+    /** Messages were skipped, another branch is active, or the context is gone. */
     gap: () => void;
     lost: (isLost: boolean) => void;
   },
@@ -163,6 +170,7 @@ export function follow(
     source.addEventListener("tombstoned", on.window);
     source.addEventListener("purged", on.gap);
     source.addEventListener("gap", on.gap);
+    source.addEventListener("branch", on.gap);
     source.onopen = () => on.lost(false);
     source.onerror = () => (source!.readyState === EventSource.CLOSED ? lose() : on.lost(true));
   };

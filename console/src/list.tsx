@@ -1,10 +1,11 @@
-/** The conversations of the node, the most recently changed first. */
+/** The conversations of the node, by their last message. */
 
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 
 import { type ContextResponse, listContexts } from "./api.ts";
-import { count, day } from "./words.ts";
+import { addressOf } from "./place.ts";
+import { count, day, nameOf } from "./words.ts";
 
 const REFRESH_MS = 3_000;
 
@@ -125,13 +126,15 @@ export function List({ chosen, onEmpty, children }: Props) {
 }
 
 function Entry({ context, isChosen }: { context: ContextResponse; isChosen: boolean }) {
-  const { id, last_seq, metadata, updated_at, used_tokens, token_budget } = context;
-  const title = typeof metadata.title === "string" ? metadata.title : undefined;
+  const { id, last_seq, used_tokens, token_budget } = context;
+  const name = nameOf(context);
+  const time = context.last_message_at ?? context.created_at;
   return (
-    <a href={`#/${encodeURIComponent(id)}`} aria-current={isChosen ? "page" : undefined}>
-      <b title={title ?? id}>{title || id}</b>
-      <time dateTime={updated_at}>{ago(updated_at)}</time>
-      <span class="quiet">
+    <a href={addressOf({ id })} aria-current={isChosen ? "page" : undefined}>
+      <b title={name}>{name}</b>
+      <time dateTime={time}>{ago(time)}</time>
+      {name !== id && <span title={id}>{id}</span>}
+      <span>
         {count(last_seq, "message")} · window {Math.ceil((100 * used_tokens) / token_budget)} %
       </span>
     </a>

@@ -7,6 +7,7 @@ import { key } from "./api.ts";
 import { ClusterLink, ClusterPage, useCluster } from "./cluster.tsx";
 import { KeyForm } from "./key.tsx";
 import { List } from "./list.tsx";
+import { addressOf, type Place, placeOf } from "./place.ts";
 import { Reader } from "./conversation/reader.tsx";
 import { Welcome } from "./welcome.tsx";
 
@@ -15,26 +16,14 @@ const CLUSTER = "#cluster";
 /** Versions that pass while someone moves the slider do not get into the address. */
 const PAUSE_MS = 300;
 
-/** The conversation that an address names, and the version of its window: `/#/chat-1?version=5`. */
-function placeOf(hash: string) {
-  const [path = "", query] = hash.replace(/^#[^/]*\/?/, "").split("?");
-  const version = Number(new URLSearchParams(query).get("version"));
-  let id = path;
-  try {
-    id = decodeURIComponent(path);
-  } catch {
-    // Someone has typed it. The node says what is wrong with it.
-  }
-  return { id, version: version > 0 ? version : null };
-}
-
 function Console() {
   const [hash, setHash] = useState(location.hash);
   const [isEmpty, setEmpty] = useState(false);
   const [isRefused, setRefused] = useState(false);
   const [session, setSession] = useState(0);
   const state = useCluster(session);
-  const { id, version } = placeOf(hash);
+  const place = placeOf(hash);
+  const { id } = place;
   const isCluster = hash === CLUSTER;
 
   useEffect(() => {
@@ -55,16 +44,12 @@ function Console() {
   useEffect(() => {
     const timer = setTimeout(() => {
       if (hash === location.hash) return;
-      const isFirst = placeOf(location.hash).version === null;
+      const isFirst = !location.hash.includes("?");
       history[isFirst ? "pushState" : "replaceState"](null, "", hash);
     }, PAUSE_MS);
     return () => clearTimeout(timer);
   }, [hash]);
-  const showVersion = useCallback(
-    (shown: number | null) =>
-      setHash(`#/${encodeURIComponent(id)}${shown === null ? "" : `?version=${shown}`}`),
-    [id],
-  );
+  const show = useCallback((shown: Partial<Place>) => setHash(addressOf({ ...shown, id })), [id]);
 
   if (isRefused) {
     const enter = (value: string) => {
@@ -82,7 +67,7 @@ function Console() {
       {isCluster ? (
         <ClusterPage {...state} />
       ) : id ? (
-        <Reader id={id} key={id} version={version} onVersion={showVersion} />
+        <Reader key={id} place={place} onPlace={show} />
       ) : (
         <Welcome isEmpty={isEmpty} />
       )}

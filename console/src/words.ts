@@ -1,4 +1,11 @@
-/** Numbers and times as people read them. */
+/** Names, numbers and times as people read them. */
+
+import type { ContextResponse } from "./api.ts";
+
+/** The title of a conversation, else its first question, else its id. */
+export function nameOf({ id, metadata: { title }, preview }: ContextResponse): string {
+  return (typeof title === "string" && title.trim()) || preview || id;
+}
 
 export const number = (value: number) => value.toLocaleString("en");
 

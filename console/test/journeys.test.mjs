@@ -135,7 +135,8 @@ test("one conversation is found among many", async () => {
   await node.call("PUT", "/contexts/order-123", { metadata: { user: "u123" } });
   await page.getByRole("button", { name: "Show more" }).waitFor();
   await find(page, "user=u123");
-  await page.getByRole("heading", { name: "order-123" }).waitFor();
+  await page.getByRole("heading", { name: "Hello!" }).waitFor();
+  await page.getByRole("main").getByText("order-123").waitFor();
   await page.keyboard.press("Escape");
   await page.locator(".list a:focus", { hasText: "order-123" }).waitFor();
   await picture(page, "found");
@@ -176,6 +177,112 @@ test("an answer grows in a second tab", async () => {
   await node.call("DELETE", "/contexts/live?purge=true");
   await missing.waitFor();
   assert.equal(await page.locator("article").count(), 0);
+});
+
+test("the slider and the chart of a streamed chat have only windows that are stored", async () => {
+  const path = "/contexts/streamed";
+  await node.call("PUT", path, { token_budget: 150 });
+  const stored = [];
+  for (const turn of [1, 2, 3, 4]) {
+    const question = text("user", `What is there to see on day ${turn}?`);
+    stored.push((await node.call("POST", `${path}/messages`, question)).version);
+    const id = `answer-${turn}`;
+    let saved = await node.call(
+      "POST",
+      `${path}/messages`,
+      text("assistant", "See", { id, open: true }),
+    );
+    for (let left = 15; left--;) {
+      const changes = [{ path: ["content"], text: " the river," }];
+      const delta = { id, base_version: saved.version, changes, open: left > 0 };
+      saved = await node.call("POST", `${path}/deltas`, delta);
+    }
+    stored.push(saved.version);
+  }
+  const page = await open(browser, `${node.url}/#/streamed`);
+  await page.getByRole("heading", { name: "What is there to see on day 1?" }).waitFor();
+  const points = (await page.locator(".chart polyline").getAttribute("points")).split(" ");
+  assert(points.length > 2, "the chart has the rewrite");
+  await picture(page, "streamed");
+  const slider = page.getByRole("slider");
+  const shows = async (version) => {
+    await page.getByLabel(`Window at version ${version}`, { exact: true }).waitFor();
+    await page.waitForFunction((at) => document.querySelector("#version").value == at, version);
+  };
+  for (const version of stored.slice(-4, -1).reverse()) {
+    await slider.press("ArrowLeft");
+    await shows(version);
+  }
+  for (const version of stored.slice(-3, -1)) {
+    await slider.press("ArrowRight");
+    await shows(version);
+  }
+  await slider.press("ArrowRight");
+  await page.getByLabel("Window over time").waitFor();
+  const { width } = await slider.boundingBox();
+  await slider.click({ position: { x: 0.4 * width, y: 8 } });
+  await shows(stored[2]);
+  await page.goto(`${node.url}/#/streamed?version=${stored[1] - 3}`);
+  await page.getByText("The model got the only message").waitFor();
+  await page.waitForURL(/version=1$/);
+  assert.deepEqual(page.problems, []);
+});
+
+test("other branches and forks are looked at, and the user's branch stays", async () => {
+  const path = "/contexts/edited";
+  const say = (role, content, more) =>
+    node.call("POST", `${path}/messages?create=true`, { ...text(role, content), ...more });
+  await say("user", "Name a city for a weekend.");
+  await say("assistant", "Porto.");
+  await say("user", "Why Porto?");
+  await say("assistant", "Ghent.", { replaces: 2 });
+  const fork = await node.call("POST", `${path}/fork`, { metadata: { title: "A shared copy" } });
+  const page = await open(browser, `${node.url}/#/edited`);
+  const answer = (words, position) =>
+    page.locator("article", { hasText: words }).getByText(position).waitFor();
+  await answer("Ghent.", "2 of 2");
+  await say("assistant", "Turin.", { replaces: 4 });
+  await answer("Turin.", "3 of 3");
+  await page.getByText("The model gets all 2 messages").waitFor();
+  const before = await node.call("GET", path);
+
+  await page.getByRole("button", { name: "Previous branch" }).click();
+  await answer("Ghent.", "2 of 3");
+  await page.getByRole("button", { name: "Previous branch" }).click();
+  await page.waitForURL(/branch=2$/);
+  await page.reload();
+  await page.getByText("You are looking at another branch.").waitFor();
+  await page.locator(".unseen", { hasText: "Why Porto?" }).waitFor();
+  await page.getByText("1 fork").click();
+  await picture(page, "branches");
+  assert.deepEqual(await barriers(page), []);
+  await page.getByRole("button", { name: "Show the active branch" }).click();
+  await answer("Turin.", "3 of 3");
+  // An earlier window comes with its own branch.
+  await page.goto(`${node.url}/#/edited?version=3`);
+  await page.locator(".seen", { hasText: "Why Porto?" }).waitFor();
+  assert.deepEqual(await node.call("GET", path), before);
+
+  await page.getByRole("main").getByRole("link", { name: "A shared copy" }).click();
+  await page.waitForURL(new RegExp(`${fork.id}$`));
+  await page.getByText("A fork of edited at message 4").getByRole("link").click();
+  await answer("Turin.", "3 of 3");
+  assert.deepEqual(page.problems, []);
+});
+
+test("the list goes by the last message, and a rename moves nothing", async () => {
+  const say = (id, words) =>
+    node.call("POST", `/contexts/${id}/messages?create=true`, text("user", words));
+  await say("bo:old", "Where is my order?");
+  await say("bo:new", "Plan a trip.");
+  await node.call("PATCH", "/contexts/bo:old/metadata", { metadata: { title: "My order" } });
+  const page = await open(browser, node.url);
+  await page.getByRole("searchbox").fill("bo:");
+  await page.locator(".list li:nth-child(2):last-child").waitFor();
+  assert.deepEqual(await page.locator(".list li b").allTextContents(), [
+    "Plan a trip.",
+    "My order",
+  ]);
 });
 
 /** Wait until the node has this number of open streams. */

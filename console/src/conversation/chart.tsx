@@ -2,7 +2,7 @@
 
 import { useEffect, useRef, useState } from "preact/hooks";
 
-import { type ContextResponse, getWindow, type WindowResponse } from "../api.ts";
+import { type ContextResponse, getWindow, type Side, type WindowResponse } from "../api.ts";
 import { count, number } from "../words.ts";
 
 interface Size {
@@ -16,24 +16,16 @@ const WIDTH = 240;
 const HEIGHT = 44;
 
 interface Props {
-  context: ContextResponse;
-  window: WindowResponse;
+  /** Ascending by version. */
+  sizes: Size[];
+  budget: number;
   /** The version that is shown, null for the present one. */
   version: number | null;
-  /** The oldest version that can be shown. */
-  oldest: number;
   onVersion: (version: number) => void;
 }
 
-export function Chart({ context, oldest, onVersion, version, window }: Props) {
-  const budget = context.token_budget;
-  const newest = useRef(window);
-  if (version === null) newest.current = window;
-  const { rewritten_version, used_tokens, version: last } = newest.current;
-  const past = usePast(context, rewritten_version, oldest);
-  if (!past || last < 2) return null;
-
-  const sizes = [...past, { version: last, tokens: used_tokens }];
+export function Chart({ budget, onVersion, sizes, version }: Props) {
+  const { version: last, tokens: used_tokens } = sizes.at(-1)!;
   const first = sizes[0]!.version;
   const top = Math.max(budget, ...sizes.map(({ tokens }) => tokens)) * 1.08;
   const x = (at: number) => ((at - first) / (last - first || 1)) * WIDTH;
@@ -65,40 +57,50 @@ export function Chart({ context, oldest, onVersion, version, window }: Props) {
 }
 
 /**
- * The sizes directly before and after each rewrite, because between them a window only grows. After
- * many rewrites: the sizes at some versions.
+ * The sizes from the oldest window that is stored to the present one. `present` is that window, if
+ * the page has it.
  */
-function usePast({ id, version }: ContextResponse, rewritten: number, oldest: number) {
-  const [sizes, setSizes] = useState<Size[]>();
+export function useSizes(context: ContextResponse, present?: WindowResponse): Size[] | undefined {
+  const { id, used_tokens, version } = context;
+  const [past, setPast] = useState<Size[]>();
+  const rewritten = useRef<number>(undefined);
+  if (present) rewritten.current = present.rewritten_version;
   useEffect(() => {
     let isOver = false;
-    const read = async () => {
-      let found: Size[] = [];
-      let at = rewritten;
-      while (at > oldest && found.length < SIZES_MAX) {
-        const pair = await Promise.all([sizeOf(id, at - 1), sizeOf(id, at)]);
-        if (isOver) return;
-        found.unshift(...pair);
-        at = pair[0].rewritten;
-      }
-      if (at > oldest) {
-        const step = (version - oldest) / SIZES_MAX;
-        const versions = Array.from({ length: SIZES_MAX }, (_, index) => oldest + index * step);
-        found = await Promise.all(versions.map((each) => sizeOf(id, Math.round(each))));
-      } else {
-        found.unshift(await sizeOf(id, oldest));
-      }
-      if (!isOver) setSizes(found);
-    };
-    read().catch(() => {}); // The page reports errors of the same requests already.
+    readSizes(id, () => isOver).then(
+      (sizes) => isOver || setPast(sizes),
+      () => {}, // The page reports errors of the same requests already.
+    );
     return () => {
       isOver = true;
     };
-  }, [id, rewritten, oldest]);
-  return sizes;
+  }, [id, rewritten.current]);
+  const earlier = past?.filter((size) => size.version < version);
+  return earlier && [...earlier, { version, tokens: used_tokens }];
 }
 
-async function sizeOf(id: string, at: number) {
-  const { rewritten_version, used_tokens } = await getWindow(id, at, false);
-  return { version: at, tokens: used_tokens, rewritten: rewritten_version };
+/**
+ * The sizes directly before and after each rewrite, because between them a window only grows. After
+ * many rewrites: the sizes at some versions.
+ */
+async function readSizes(id: string, isOver: () => boolean): Promise<Size[]> {
+  const [oldest, newest] = await Promise.all([sizeOf(id, 1, "later"), sizeOf(id, null)]);
+  let found: Size[] = [];
+  let at = newest.rewritten;
+  while (at > oldest.version && found.length < SIZES_MAX && !isOver()) {
+    const pair = await Promise.all([sizeOf(id, at - 1), sizeOf(id, at, "later")]);
+    found.unshift(...pair);
+    at = pair[0].rewritten;
+  }
+  if (at > oldest.version && !isOver()) {
+    const step = (newest.version - oldest.version) / SIZES_MAX;
+    const versions = Array.from({ length: SIZES_MAX }, (_, index) => oldest.version + index * step);
+    found = await Promise.all(versions.map((each) => sizeOf(id, Math.round(each))));
+  }
+  return [oldest, ...found];
+}
+
+async function sizeOf(id: string, at: number | null, side: Side = "earlier") {
+  const { rewritten_version, used_tokens, version } = await getWindow(id, at, side, false);
+  return { version, tokens: used_tokens, rewritten: rewritten_version };
 }

@@ -7,7 +7,6 @@ export interface Range {
   to: number;
   state: Explained["state"] | "later";
   messages: Message[];
-  title: string;
   why: string;
   /** The size of these messages in the window. */
   tokens: number;
@@ -28,6 +27,7 @@ const TITLES: Record<Range["state"], string> = {
   replaced: "The model does not get these",
   blank: "Nothing in it for a model",
   unknown: "The model does not get these",
+  other_branch: "Not on the branch of this window",
   later: "Not written yet",
 };
 
@@ -58,32 +58,29 @@ export function rangesOf(messages: Message[], window: WindowResponse, isNow: boo
     const found = states[index];
     const last = ranges.at(-1);
     const from = found?.from_seq ?? window.last_seq + 1;
-    if (last && (last.from === from || (isNow && !found && last.state === "here"))) {
+    // Messages of other branches divide the ranges of the explanation, but are not on the page.
+    const isAlike =
+      found &&
+      last?.state === found.state &&
+      last.version === found.version &&
+      last.why === whyOf(found);
+    if (last && (last.from === from || isAlike || (isNow && !found && last.state === "here"))) {
       last.messages.push(message);
+      last.to = Math.max(last.to, found?.to_seq ?? message.seq);
     } else {
-      const {
-        state,
-        version,
-        reason = "",
-      } = found ?? { state: isNow ? ("here" as const) : ("later" as const) };
+      const state = found?.state ?? (isNow ? "here" : "later");
       const to = found?.to_seq ?? messages.at(-1)!.seq;
       const summaries = window.messages.filter(
-        ({ seq, covers }) => seq === null && covers && covers[0]! <= to && covers[1]! >= from,
+        ({ seq, covers }) =>
+          state !== "other_branch" &&
+          seq === null &&
+          covers &&
+          covers[0]! <= to &&
+          covers[1]! >= from,
       );
-      const why =
-        state === "skipped" ? "The policy leaves out such parts." : (REASONS[reason] ?? "");
-      const title = from === to ? TITLES[state].replace("these", "this") : TITLES[state];
-      ranges.push({
-        from,
-        to,
-        state,
-        version,
-        title,
-        why,
-        summaries,
-        tokens: 0,
-        messages: [message],
-      });
+      const why = found ? whyOf(found) : "";
+      const { version } = found ?? {};
+      ranges.push({ from, to, state, version, why, summaries, tokens: 0, messages: [message] });
     }
   }
   for (const { seq, token_count } of window.messages) {
@@ -92,6 +89,19 @@ export function rangesOf(messages: Message[], window: WindowResponse, isNow: boo
     if (range) range.tokens += token_count;
   }
   return ranges;
+}
+
+function whyOf({ state, reason = "" }: Explained): string {
+  return state === "skipped" ? "The policy leaves out such parts." : (REASONS[reason] ?? "");
+}
+
+export const titleOf = ({ from, state, to }: Range) =>
+  from === to ? TITLES[state].replace("these", "this") : TITLES[state];
+
+/** The number of messages on the branch of a window. */
+export function branchLength({ explanation = [], last_seq }: WindowResponse): number {
+  const others = explanation.filter(({ state }) => state === "other_branch");
+  return others.reduce((left, { from_seq, to_seq }) => left - (to_seq - from_seq + 1), last_seq);
 }
 
 /** Whether the model gets at least a part of these messages. */

@@ -1,42 +1,51 @@
 /** A conversation, and in the margin what the model gets of it. */
 
 import type { RefObject, VNode } from "preact";
-import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+import { useCallback, useEffect, useLayoutEffect, useMemo, useRef } from "preact/hooks";
 
-import type { Message } from "../api.ts";
-import { count, day, number } from "../words.ts";
+import type { Message, Side } from "../api.ts";
+import type { Place } from "../place.ts";
+import { count, day, nameOf, number } from "../words.ts";
+import { Branches, Forks, Switcher } from "./branches.tsx";
 import { Parts, Waiting, waitingIn } from "./parts.tsx";
-import { isSeen, type Range, rangesOf } from "./ranges.ts";
+import { isSeen, type Range, rangesOf, titleOf } from "./ranges.ts";
 import type { Span } from "./span.ts";
-import { type Conversation, isPassing, useConversation } from "./state.ts";
+import { type Conversation, isMissing, isPassing, useConversation } from "./state.ts";
 import { TrialButton } from "./trial.tsx";
 import { Copy, WindowBar } from "./window_bar.tsx";
 
 interface Props {
-  id: string;
-  /** The version of the window to show, null for the present one. */
-  version: number | null;
-  onVersion: (version: number | null) => void;
+  place: Place;
+  onPlace: (place: Partial<Place>) => void;
 }
 
-export function Reader({ id, onVersion, version }: Props) {
-  const [oldest, setOldest] = useState(1);
-  const conversation = useConversation(id, version);
-  const { context, error, isLost, span, window } = conversation;
-  const { messages } = span;
-  const title = typeof context?.metadata.title === "string" ? context.metadata.title : "";
+export function Reader({ place, onPlace }: Props) {
+  const { id, version } = place;
+  const side = useRef<Side>("earlier");
+  const onVersion = useCallback(
+    (version: number | null, toward: Side = "earlier") => {
+      side.current = toward;
+      onPlace({ version });
+    },
+    [onPlace],
+  );
+  const conversation = useConversation(place, side.current);
+  const { context, error, isElsewhere, isLost, span, window } = conversation;
+  const { messages, siblings } = span;
+  const name = context ? nameOf(context) : id;
   const ranges = useMemo(
     () => (window ? rangesOf(messages, window, version === null) : []),
     [messages, window],
   );
-  // After a restore, earlier windows are gone.
-  const firstKept: number | undefined = error?.details.oldest_version;
+  const branches = useMemo(
+    () => ({ siblings, onBranch: (branch: number) => onPlace({ branch }) }),
+    [siblings, onPlace],
+  );
+  // The version of the address may be gone, and the window then has another one.
   useEffect(() => {
-    if (!firstKept) return;
-    setOldest(firstKept);
-    onVersion(firstKept);
-  }, [firstKept]);
-  const isMissing = error?.status === 404;
+    if (version === null || !window || window.version === version) return;
+    onVersion(window.version < context!.version ? window.version : null);
+  }, [window]);
 
   return (
     <main class="reader">
@@ -50,9 +59,9 @@ export function Reader({ id, onVersion, version }: Props) {
             <Copy id={id} version={version} />
           </div>
         )}
-        <h1 title={title || id}>{title || id}</h1>
+        <h1 title={name}>{name}</h1>
         <p class="quiet">
-          {title && <code>{id}</code>}
+          {name !== id && <code>{id}</code>}
           {context?.model ? <span>{context.model}</span> : null}
           {context && <span>{policyOf(context.policy)}</span>}
           {Object.entries(context?.metadata ?? {})
@@ -66,16 +75,17 @@ export function Reader({ id, onVersion, version }: Props) {
           {context?.status === "tombstoned" && <span class="unwell">deleted</span>}
           {isLost && <span role="status">Reconnecting…</span>}
         </p>
+        {context && <Forks context={context} />}
       </header>
-      {isMissing && (
+      {isMissing(error) && (
         <p class="none quiet">
           There is no conversation with this id. When it begins, it appears here.
         </p>
       )}
-      {error && !isMissing && !firstKept && (
+      {error && !isMissing(error) && (
         <p role="alert">
           {error.message}{" "}
-          {version !== null ? (
+          {version !== null || place.branch !== null ? (
             <button onClick={() => onVersion(null)}>Show the present window</button>
           ) : (
             !isPassing(error) && <button onClick={conversation.reload}>Try again</button>
@@ -84,9 +94,19 @@ export function Reader({ id, onVersion, version }: Props) {
       )}
       {window?.last_seq === 0 && <p class="none quiet">There are no messages yet.</p>}
       {context && window && window.last_seq > 0 && (
-        <WindowBar {...{ context, oldest, onVersion, window, version }} />
+        <WindowBar {...{ context, onVersion, window, version }} />
       )}
-      {window && window.last_seq > 0 && <History {...{ conversation, onVersion, ranges }} />}
+      {isElsewhere && version === null && (
+        <p class="elsewhere" role="status">
+          You are looking at another branch. The user and the model stay on the active one.{" "}
+          <button class="link" onClick={() => onVersion(null)}>
+            Show the active branch
+          </button>
+        </p>
+      )}
+      <Branches.Provider value={branches}>
+        {window && window.last_seq > 0 && <History {...{ conversation, onVersion, ranges }} />}
+      </Branches.Provider>
     </main>
   );
 }
@@ -202,11 +222,11 @@ function useSteadyScroll(scroll: RefObject<HTMLDivElement | null>, span: Span) {
 }
 
 function Note({ range, onVersion }: { range: Range; onVersion: (version: number) => void }) {
-  const { from, state, summaries, title, to, tokens, version, why } = range;
+  const { from, state, summaries, to, tokens, version, why } = range;
   return (
     <aside>
       <div>
-        <h2>{title}</h2>
+        <h2>{titleOf(range)}</h2>
         <p class="quiet">
           {from === to ? `Message ${from}` : `Messages ${number(from)} to ${number(to)}`}
           {tokens > 0 && ` · ${count(tokens, "token")}`}
@@ -245,6 +265,7 @@ function OneMessage({ message, onVersion }: MessageProps) {
         </time>
         <span>#{number(seq)}</span>
         {pinned && <span class="pinned">pinned</span>}
+        <Switcher seq={seq} />
       </header>
       <div class="body">
         <Parts parts={parts} />

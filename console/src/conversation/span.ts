@@ -1,45 +1,50 @@
-/** The part of a history that is on the page. It is limited, so a long history stays fast. */
+/** The part of a branch that is on the page. It is limited, so a long history stays fast. */
 
 import type { Message } from "../api.ts";
 
 const MESSAGES_MAX = 500;
 
 export interface Span {
-  /** Consecutive messages. */
+  /** Consecutive messages of one branch. */
   messages: Message[];
   /** The `before_seq` of the page with older messages, null if there are none. */
   previous: number | null;
   /** The `after_seq` of the page with newer messages, null if there are none. */
   next: number | null;
-  /** The newest message that is known. */
-  last_seq: number;
+  /** The newest message of the branch that is known. */
+  head_seq: number;
+  /** By seq, all messages with the same parent, if there are several. */
+  siblings: Record<string, number[]>;
 }
 
 export function withOlder(span: Span, page: Span): Span {
   const all = [...page.messages, ...span.messages];
   const messages = all.slice(0, MESSAGES_MAX);
   const next = messages.length < all.length ? messages.at(-1)!.seq : span.next;
-  return { messages, previous: page.previous, next, last_seq: span.last_seq };
+  return { ...span, messages, previous: page.previous, next, siblings: allSiblings(span, page) };
 }
 
 export function withNewer(span: Span, page: Span): Span {
   const all = [...span.messages, ...page.messages];
   const messages = all.slice(-MESSAGES_MAX);
   const previous = messages.length < all.length ? messages[0]!.seq : span.previous;
-  const last_seq = Math.max(span.last_seq, page.last_seq);
+  const head_seq = Math.max(span.head_seq, page.head_seq);
   const shown = messages.at(-1)?.seq ?? 0;
   // More may have come since the page was read.
-  return { messages, previous, next: shown < last_seq ? shown : null, last_seq };
+  const next = shown < head_seq ? shown : null;
+  return { messages, previous, next, head_seq, siblings: allSiblings(span, page) };
 }
 
 /** Add a new message. The newest one may come again, because it has grown. */
 export function withLive(span: Span, message: Message): Span {
-  const last_seq = Math.max(span.last_seq, message.seq);
+  const head_seq = Math.max(span.head_seq, message.seq);
   const last = span.messages.at(-1);
-  if (span.next !== null || (last && message.seq < last.seq)) return { ...span, last_seq };
+  if (span.next !== null || (last && message.seq < last.seq)) return { ...span, head_seq };
   const messages = last?.seq === message.seq ? span.messages.slice(0, -1) : span.messages;
-  return withNewer(
-    { ...span, messages },
-    { messages: [message], previous: null, next: null, last_seq },
-  );
+  return withNewer({ ...span, messages }, { ...span, messages: [message], head_seq, siblings: {} });
+}
+
+/** The same object if nothing is new, so that no message is rendered again. */
+function allSiblings({ siblings }: Span, page: Span): Span["siblings"] {
+  return Object.keys(page.siblings).length ? { ...siblings, ...page.siblings } : siblings;
 }

@@ -9,8 +9,10 @@ import {
   getContext,
   getPage,
   getWindow,
+  type Side,
   type WindowResponse,
 } from "../api.ts";
+import type { Place } from "../place.ts";
 import { type Span, withLive, withNewer, withOlder } from "./span.ts";
 
 /** Small, so that a page is rendered between two frames while someone scrolls. */
@@ -19,8 +21,10 @@ const PAGE = 30;
 const PAUSE_MS = 150;
 const RETRY_MS = 2_000;
 /** The node is unreachable or busy, or the conversation has not begun. */
-export const isPassing = ({ status }: ApiError) => [0, 404, 429, 503].includes(status);
-const NOTHING: Span = { messages: [], previous: null, next: null, last_seq: 0 };
+export const isPassing = (error: ApiError) =>
+  [0, 429, 503].includes(error.status) || isMissing(error);
+export const isMissing = (error?: ApiError) => error?.code === "context_not_found";
+const NOTHING: Span = { messages: [], previous: null, next: null, head_seq: 0, siblings: {} };
 
 export interface Conversation {
   context?: ContextResponse;
@@ -28,6 +32,8 @@ export interface Conversation {
   window?: WindowResponse;
   error?: ApiError;
   isLost: boolean;
+  /** Whether the span is of another branch than the active one. */
+  isElsewhere: boolean;
   loadOlder: () => void;
   loadNewer: () => void;
   /** Show the beginning or the end. */
@@ -36,8 +42,8 @@ export interface Conversation {
   reload: () => void;
 }
 
-/** `version`: the version of the window to show, null for the present one. */
-export function useConversation(id: string, version: number | null): Conversation {
+/** If the version of the place is gone, the window is the nearest one on this `side` of it. */
+export function useConversation({ id, version, branch }: Place, side: Side): Conversation {
   const [context, setContext] = useState<ContextResponse>();
   const [span, setSpan] = useState(NOTHING);
   const [window, setWindow] = useState<WindowResponse>();
@@ -45,20 +51,30 @@ export function useConversation(id: string, version: number | null): Conversatio
   const [isLost, setLost] = useState(false);
   const [attempt, setAttempt] = useState(0);
   const isLoading = useRef(false);
-  const wanted = useRef(version);
-  const isNew = wanted.current !== version;
-  wanted.current = version;
+  const wanted = useRef({ version, side });
+  const isNew = wanted.current.version !== version;
+  if (isNew) wanted.current = { version, side };
+  /** The newest message on the branch of an earlier window, if that branch is not active. */
+  const [pastHead, setPastHead] = useState<number | null>(null);
+  const chosen = version === null ? branch : pastHead;
+  /** The newest message on the branch of the span, if that branch is not active. */
+  const [through, setThrough] = useState<number | null>(null);
 
+  const reload = () => setAttempt((count) => count + 1);
   const showWindow = async () => {
     const asked = wanted.current;
     try {
-      const [, response] = await Promise.all([
-        getContext(id).then(setContext),
-        getWindow(id, asked),
+      const [present, response] = await Promise.all([
+        getContext(id),
+        getWindow(id, asked.version, asked.side),
       ]);
-      // The user may have chosen another version in the meantime.
-      if (asked === wanted.current) setWindow(response);
+      const head = asked.version === null ? null : await otherHead(id, response.head_seq, present);
+      setContext(present);
       setError(undefined);
+      // The user may have chosen another version in the meantime.
+      if (asked !== wanted.current) return;
+      setWindow(response);
+      setPastHead(head);
     } catch (problem) {
       if (asked === wanted.current) setError(problem as ApiError);
     }
@@ -76,22 +92,27 @@ export function useConversation(id: string, version: number | null): Conversatio
     };
     const tryAgain = () => {
       if (document.hidden) timer = setTimeout(tryAgain, RETRY_MS);
-      else setAttempt((count) => count + 1);
+      else reload();
     };
     let wasLost = false;
     const begin = async () => {
-      const page = await getPage(id, { limit: PAGE });
+      const present = chosen === null ? undefined : await getContext(id);
+      const other = present ? await otherHead(id, chosen!, present) : null;
+      const page = await getPage(id, { limit: PAGE, through: other });
       if (isOver) return;
       setSpan(page);
+      setThrough(other);
       await showWindow();
       if (isOver) return;
-      end = follow(id, page.last_seq, {
+      end = follow(id, other ? present!.head_seq : page.head_seq, {
         message: (message) => {
-          setSpan((shown) => withLive(shown, message));
+          // It has siblings, which only a page names.
+          if (message.parent !== undefined && message.seq > page.last_seq) return reload();
+          if (!other) setSpan((shown) => withLive(shown, message));
           showSoon();
         },
         window: showSoon,
-        gap: () => setAttempt((count) => count + 1),
+        gap: reload,
         lost: (isLost) => {
           setLost(isLost);
           if (wasLost && !isLost) showSoon(); // The window may have changed since.
@@ -102,7 +123,7 @@ export function useConversation(id: string, version: number | null): Conversatio
     begin().catch((problem: ApiError) => {
       if (isOver) return;
       setError(problem);
-      if (problem.status === 404) {
+      if (isMissing(problem)) {
         setSpan(NOTHING);
         setContext(undefined);
         setWindow(undefined);
@@ -114,7 +135,7 @@ export function useConversation(id: string, version: number | null): Conversatio
       clearTimeout(timer);
       end();
     };
-  }, [id, attempt]);
+  }, [id, chosen, attempt]);
 
   useEffect(() => {
     if (!isNew) return;
@@ -127,7 +148,7 @@ export function useConversation(id: string, version: number | null): Conversatio
     if (isLoading.current) return;
     isLoading.current = true;
     try {
-      add(await getPage(id, { ...query, limit: PAGE }));
+      add(await getPage(id, { ...query, limit: PAGE, through }));
     } catch (problem) {
       setError(problem as ApiError);
     } finally {
@@ -142,6 +163,7 @@ export function useConversation(id: string, version: number | null): Conversatio
     window,
     error,
     isLost,
+    isElsewhere: through !== null,
     loadOlder: () =>
       previous !== null &&
       load({ before_seq: previous }, (page) => setSpan((shown) => withOlder(shown, page))),
@@ -149,6 +171,13 @@ export function useConversation(id: string, version: number | null): Conversatio
       next !== null &&
       load({ after_seq: next }, (page) => setSpan((shown) => withNewer(shown, page))),
     goTo: (position) => load(position === "end" ? {} : { after_seq: 0 }, setSpan),
-    reload: () => setAttempt((count) => count + 1),
+    reload,
   };
+}
+
+/** The end of the newest branch that has this message; null if that is the active branch. */
+async function otherHead(id: string, seq: number, context: ContextResponse) {
+  if (!seq || seq === context.head_seq) return null;
+  const { head_seq } = await getPage(id, { limit: 1, through: seq });
+  return head_seq === context.head_seq ? null : head_seq;
 }

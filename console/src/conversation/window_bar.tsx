@@ -3,9 +3,10 @@
 import { useState } from "preact/hooks";
 
 import { type Format, parseWindow } from "../../../clients/typescript/src/window.js";
-import { type ContextResponse, getRequest, type WindowResponse } from "../api.ts";
+import { type ContextResponse, getRequest, type Side, type WindowResponse } from "../api.ts";
 import { count, number } from "../words.ts";
-import { Chart } from "./chart.tsx";
+import { Chart, useSizes } from "./chart.tsx";
+import { branchLength } from "./ranges.ts";
 
 const FORMATS = { openai: "OpenAI", anthropic: "Anthropic", gemini: "Gemini", bedrock: "Bedrock" };
 
@@ -22,21 +23,19 @@ interface Props {
   context: ContextResponse;
   window: WindowResponse;
   version: number | null;
-  /** The oldest version that can be shown. */
-  oldest: number;
-  onVersion: (version: number | null) => void;
+  onVersion: (version: number | null, side?: Side) => void;
 }
 
-export function WindowBar({ context, oldest, window, version, onVersion }: Props) {
-  const { last_seq, token_budget, used_tokens } = window;
+export function WindowBar({ context, window, version, onVersion }: Props) {
+  const { token_budget, used_tokens } = window;
+  const length = branchLength(window);
   const seen = window.messages.filter(({ seq }) => seq !== null).length;
-  const all = last_seq === 1 ? "the only message" : `all ${count(last_seq, "message")}`;
-  const share = seen < last_seq ? `${number(seen)} of ${count(last_seq, "message")}` : all;
+  const all = length === 1 ? "the only message" : `all ${count(length, "message")}`;
+  const share = seen < length ? `${number(seen)} of ${count(length, "message")}` : all;
   // One summary may consist of several messages.
   const covered = window.messages.flatMap(({ covers }) => (covers ? [`${covers}`] : []));
   const summaries = new Set(covered).size;
   const { compaction } = context;
-  const change = (value: number) => onVersion(value >= context.version ? null : value);
   return (
     <div class="window-bar">
       <p>
@@ -67,26 +66,50 @@ export function WindowBar({ context, oldest, window, version, onVersion }: Props
             </details>
           ),
       )}
-      {context.version > oldest && (
-        <div class="versions">
-          {version !== null && <button onClick={() => onVersion(null)}>Now</button>}
-          <label for="version">
-            {version === null ? "Window over time" : `Window at version ${number(version)}`}
-          </label>
-          <div>
-            <Chart {...{ context, oldest, version, window }} onVersion={change} />
-            <input
-              id="version"
-              type="range"
-              min={oldest}
-              max={context.version}
-              value={version ?? context.version}
-              title="Earlier versions of the window"
-              onInput={(event) => change(event.currentTarget.valueAsNumber)}
-            />
-          </div>
-        </div>
-      )}
+      <Versions {...{ context, window, version, onVersion }} />
+    </div>
+  );
+}
+
+/** The slider goes on from a version that is gone to one that can be shown. */
+function Versions({ context, window, version, onVersion }: Props) {
+  const sizes = useSizes(context, version === null ? window : undefined);
+  /** Where the pointer holds the slider. It must not jump away from there. */
+  const [held, setHeld] = useState<number>();
+  const oldest = sizes?.[0]!.version ?? 1;
+  const shown = version ?? context.version;
+  if (context.version <= oldest) return null;
+  const change = (value: number, side?: Side) =>
+    onVersion(value >= context.version ? null : value, side);
+  const slide = (value: number) => {
+    if (held !== undefined) setHeld(value);
+    change(value, held === undefined && value > shown ? "later" : "earlier");
+  };
+  const release = () => setHeld(undefined);
+  return (
+    <div class="versions">
+      {version !== null && <button onClick={() => onVersion(null)}>Now</button>}
+      <label for="version">
+        {version === null ? "Window over time" : `Window at version ${number(window.version)}`}
+      </label>
+      <div>
+        {sizes && (
+          <Chart {...{ sizes, version }} budget={context.token_budget} onVersion={change} />
+        )}
+        <input
+          id="version"
+          type="range"
+          min={oldest}
+          max={context.version}
+          value={held ?? shown}
+          title="Earlier versions of the window"
+          onInput={(event) => slide(event.currentTarget.valueAsNumber)}
+          onPointerDown={() => setHeld(shown)}
+          onPointerUp={release}
+          onPointerCancel={release}
+          onBlur={release}
+        />
+      </div>
     </div>
   );
 }

@@ -1,0 +1,71 @@
+/** The branches of a conversation, and its forks. Looking at them changes nothing. */
+
+import { createContext } from "preact";
+import { useContext, useEffect, useState } from "preact/hooks";
+
+import { type ContextResponse, listForks } from "../api.ts";
+import { addressOf } from "../place.ts";
+import { count, nameOf, number } from "../words.ts";
+import type { Span } from "./span.ts";
+
+/** The siblings of the messages on the page, and how to look at the branch of one. */
+export const Branches = createContext({
+  siblings: {} as Span["siblings"],
+  onBranch: (_seq: number) => {},
+});
+
+/** "2 of 3" at a message that was edited or regenerated. */
+export function Switcher({ seq }: { seq: number }) {
+  const { siblings, onBranch } = useContext(Branches);
+  const all = siblings[seq];
+  if (!all) return null;
+  const position = all.indexOf(seq);
+  const button = (other: number | undefined, label: string, sign: string) => (
+    <button class="link" aria-label={label} disabled={!other} onClick={() => onBranch(other!)}>
+      {sign}
+    </button>
+  );
+  return (
+    <span class="switcher" role="group" aria-label="Branches">
+      {button(all[position - 1], "Previous branch", "‹")}
+      {position + 1} of {all.length}
+      {button(all[position + 1], "Next branch", "›")}
+    </span>
+  );
+}
+
+/** The source of a fork, and the forks of the conversation. */
+export function Forks({ context: { id, forked_from: source } }: { context: ContextResponse }) {
+  const [page, setPage] = useState<Awaited<ReturnType<typeof listForks>>>();
+  useEffect(() => {
+    listForks(id).then(setPage, () => {}); // The list reports errors of the same request.
+  }, [id]);
+  const forks = page?.contexts ?? [];
+  if (!source && !forks.length) return null;
+  return (
+    <div class="forks">
+      {source && (
+        <span>
+          A fork of <a href={addressOf({ id: source.id })}>{source.id}</a> at message{" "}
+          {number(source.seq)}
+        </span>
+      )}
+      {forks.length > 0 && (
+        <details>
+          <summary>
+            {page!.next_cursor && "The newest "}
+            {count(forks.length, "fork")}
+          </summary>
+          <ul>
+            {forks.map((fork) => (
+              <li key={fork.id}>
+                <a href={addressOf({ id: fork.id })}>{nameOf(fork)}</a>{" "}
+                <span class="quiet">at message {number(fork.forked_from!.seq)}</span>
+              </li>
+            ))}
+          </ul>
+        </details>
+      )}
+    </div>
+  );
+}
