@@ -49,6 +49,7 @@ nav:
       - Operations: operating/operations.md
       - Security: operating/security.md
       - Tenants: operating/tenants.md
+      - Privacy: operating/privacy.md
       - Cluster: operating/cluster.md
       - Kubernetes: operating/kubernetes.md
       - Keys on Kubernetes: operating/kubernetes-keys.md
@@ -85,6 +86,7 @@ nav:
           - Formats: design/formats.md
           - Feedback and cost: design/feedback.md
           - Tokens: design/tokens.md
+          - Privacy: design/privacy.md
           - Backups: design/backups.md
           - Archive: design/archive.md
           - Kubernetes: design/kubernetes.md
