@@ -1,0 +1,135 @@
+"""B4: a restore repeats the erasures since its backup, and no others."""
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner, Result
+
+from context_node.backup import erasures
+from context_node.cli.backup import creation
+from context_node.cli.commands import main
+from context_node.contexts.api.errors import Unavailable
+from context_node.service import backups
+from support.nodes.running_nodes import Clock
+from support.nodes.served_nodes import Served, served
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backups, "PAUSE_FACTOR", 0.0)
+    monkeypatch.setattr(creation, "NICENESS", 0)
+    monkeypatch.setattr(erasures, "FILE_EVENTS", 2)
+
+
+async def backup(*words: object) -> Result:
+    return await asyncio.to_thread(CliRunner().invoke, main, ["backup", *map(str, words)])
+
+
+async def run(one: Served, verb: str, folder: Path, *words: str) -> str:
+    result = await backup(verb, folder, "--url", one.url, *words)
+    assert result.exit_code == 0, (result.output, result.exception)
+    return result.output
+
+
+async def test_b4_no_client_sees_what_was_erased_since_the_backup(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder, clock = tmp_path / "backups", Clock()
+    async with served(tmp_path / "old", clock, shards=1) as old:
+        for name in ("purged", "ana", "reused", "kept"):
+            await old.chat(name, "first", "secret", metadata={"user": name})
+        fork = await old.fork("purged")
+        await old.fork("ana", metadata={})
+        await old.purge("reused")
+        await old.chat("reused", "again")
+        await run(old, "create", folder)
+        await old.purge("purged")
+        await old.ask("POST", "/erasures", {"metadata": {"user": "ana"}})
+        await old.chat("later", "Hello")
+        await old.purge("later")
+        assert "Saved 4 new" in await run(old, "erasures", folder)
+        assert "Saved 0 new" in await run(old, "erasures", folder)
+
+    async with served(tmp_path / "new", clock, shards=3) as new:
+        service = new.node.service
+        repeat = service.repeat_erasures
+
+        async def while_closed(*arguments: Any) -> None:
+            await repeat(*arguments)
+            for name in ("purged", "ana", "reused", "kept", fork):
+                with pytest.raises(Unavailable):
+                    await service.page(name, None, 10, False)
+
+        monkeypatch.setattr(service, "repeat_erasures", while_closed)
+        said = await run(new, "restore", folder)
+
+        assert "Erased 3 contexts" in said and await new.ids() == {"reused", "kept", fork}
+        assert b"secret" in (await new.api.get(f"/v1/contexts/{fork}/export")).body
+        events = (await new.ask("GET", "/audit?action=purgeContext"))["events"]
+        assert [event["cause"] for event in events] == ["restore"] * 3
+
+
+@pytest.mark.slow
+async def test_b4_the_records_outlive_restores_and_prunes(tmp_path: Path) -> None:
+    folder, clock = tmp_path / "backups", Clock()
+    async with served(tmp_path / "a", clock, shards=1) as first:
+        for name in ("early", "late", "reused"):
+            await first.chat(name, "secret")
+        await run(first, "create", folder, "--name=oldest")
+        await first.purge("early")
+        await run(first, "create", folder, "--name=pruned")
+    assert (await backup("prune", folder, "--name=pruned")).exit_code == 0
+    async with served(tmp_path / "b", clock, shards=2) as second:
+        await run(second, "restore", folder)
+        await second.purge("late")
+        await second.purge("reused")
+        await second.chat("reused", "again")
+        await run(second, "create", folder, "--name=newest")
+
+    for name, left in (("oldest", set()), ("newest", {"reused"})):
+        async with served(tmp_path / name, clock, shards=1) as third:
+            await run(third, "restore", folder, f"--name={name}")
+            assert await third.ids() == left
+
+
+@pytest.mark.slow
+async def test_a_purge_that_was_undone_is_not_repeated_by_later_restores(tmp_path: Path) -> None:
+    folder, clock = tmp_path / "backups", Clock()
+    async with served(tmp_path / "a", clock, shards=1) as first:
+        await first.chat("mistake", "Hello")
+        await run(first, "create", folder)
+        await first.purge("mistake")
+        await run(first, "restore", folder, "--no-erasures")
+        await run(first, "create", folder)
+
+    async with served(tmp_path / "b", clock, shards=1) as second:
+        await run(second, "restore", folder)
+        assert await second.ids() == {"mistake"}
+
+
+@pytest.mark.slow
+async def test_b4_surviving_disks_have_the_records_and_a_damaged_one_stops_the_restore(
+    tmp_path: Path,
+) -> None:
+    folder, clock = tmp_path / "backups", Clock()
+    async with served(tmp_path / "old", clock, shards=1) as old:
+        await old.chat("purged", "secret")
+        await old.chat("idle", "Hello", retention="30d")
+        await run(old, "create", folder, "--name=first")
+        await old.purge("purged")
+    assert (await backup("create", folder, "--from-data-dir", tmp_path / "old")).exit_code == 0
+    (file,) = [path for path in folder.glob("erasures/*/*") if path.name != "index"]
+    intact = file.read_bytes()
+    clock.now_ms += 60 * 86_400_000
+
+    async with served(tmp_path / "new", clock, shards=1) as new:
+        file.write_bytes(intact[:-1])
+        refused = await backup("restore", folder, "--name=first", "--url", new.url)
+        assert refused.exit_code == 2 and file.name in refused.output
+        file.write_bytes(intact)
+        await run(new, "restore", folder, "--name=first")
+
+        await new.node.node.expiry.round()
+        assert await new.ids() == {"idle"}  # An old backup does not expire at once.
