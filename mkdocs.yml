@@ -83,6 +83,7 @@ nav:
           - Corruption: design/corruption.md
           - Requests: design/requests.md
           - Windows: design/windows.md
+          - Branches: design/branches.md
           - Formats: design/formats.md
           - Feedback and cost: design/feedback.md
           - Tokens: design/tokens.md

@@ -19,7 +19,14 @@ from context_node.contexts.api.errors import (
     ContextNotFound,
     Unavailable,
 )
-from context_node.contexts.api.requests import Append, Compact, PolicyChoice, PutContext, ReadWindow
+from context_node.contexts.api.requests import (
+    Append,
+    ChooseBranch,
+    Compact,
+    PolicyChoice,
+    PutContext,
+    ReadWindow,
+)
 from context_node.service import history as node_history
 from support.archive.archive_calls import archived, history, metric
 from support.archive.postgres import PostgresServer
@@ -361,5 +368,22 @@ def test_a_shard_that_leaves_the_node_during_a_read_is_unavailable(
                 await node.service.page("talk", 1, 30, False)
             with pytest.raises(Unavailable, match="This shard moves"):
                 [chunk async for chunk in node.service.export("talk")]
+
+    run(check())
+
+
+def test_h6_a_branch_returns_from_the_archive(dsn: str, tmp_path: Path) -> None:
+    async def check() -> None:
+        async with archived_node(tmp_path, dsn, tail_keep=5) as node:
+            service = node.service
+            await append(service, "talk", "question", "answer")
+            await service.append("talk", Append([message("edited")], parent=0))
+            await filled(node)
+
+            await service.switch_branch("talk", ChooseBranch("through", 1))
+
+            window = await service.window("talk", ReadWindow())
+            assert b"answer" in (window.body or b"") and b"edited" not in (window.body or b"")
+            assert (await service.page("talk", 1, 9, False)).siblings == {1: [1, 3]}
 
     run(check())

@@ -452,7 +452,8 @@ def test_branches_survive_an_export_and_an_import(node: RunningNode) -> None:
     send(node, "PUT", f"{path}/branch", {"head": 3})
     exported = run_command("export", "--url", node.url).stdout
 
-    assert imported(node, "-", "--prefix", "b", stdin=exported).returncode == 0
+    for _ in range(2):
+        assert imported(node, "-", "--prefix", "b", stdin=exported).returncode == 0
 
     page = get(node, "/v1/contexts/ba/messages?branch=all")
     assert [each.get("parent") for each in page["messages"]] == [None, None, 1, 2]

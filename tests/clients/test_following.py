@@ -146,3 +146,16 @@ def open_streams(url: str) -> int:
         each for each in metrics.splitlines() if each.startswith("contextstore_http_streams ")
     ]
     return int(float(line.split()[1]))
+
+
+def test_after_a_switch_older_messages_come_again(chat: Context) -> None:
+    chat.append(*[{"role": "user", "content": text} for text in ("a", "b")])
+    chat.append({"role": "user", "content": "c"}, replaces=2)
+    chat.switch_branch(through=2)
+    switches: list[dict[str, Any]] = []
+
+    stream = chat.follow(after_seq=3, on_branch=switches.append)
+
+    assert next(stream)["seq"] == 2
+    assert [(each["keep_seq"], each["head_seq"]) for each in switches] == [(1, 2)]
+    stream.close()

@@ -164,3 +164,16 @@ def test_a_turn_that_is_cancelled_anywhere_goes_on_at_once(
     asyncio.run(cancelled())
     asyncio.run(retried())
     assert chat.info().last_seq == 4
+
+
+def test_a_turn_goes_on_at_its_question_after_the_user_has_edited_it(chat: Context) -> None:
+    chat.turn(QUESTION).leave()
+    with chat.turn({**QUESTION, "id": "m2", "content": "In Rome?"}, replaces="m1") as edited:
+        edited.append({"role": "assistant", "content": "Yes."})
+
+    with chat.turn(QUESTION) as again:
+        assert len(chat.window("openai").messages) == 1
+        again.append(ANSWER)
+
+    assert (chat.page().seqs, chat.page().siblings) == ([1, 4], {1: [1, 2]})
+    assert len(list(chat.history(all_branches=True))) == 4

@@ -38,6 +38,10 @@ def live(window: dict[str, Any]) -> set[int]:
     return {message["seq"] for message in window["messages"] if message["seq"]}
 
 
+def results(window: dict[str, Any]) -> list[int]:
+    return [each["seq"] for each in window["messages"] if "tool_result" in str(each["parts"])]
+
+
 def check_explanation(
     window: dict[str, Any], windows: dict[int, dict[str, Any]], has_switched: bool
 ) -> None:
@@ -61,6 +65,8 @@ def check_explanation(
         elif cause.state == "blank":
             # The newest message may have had another form.
             before = [each for at, each in windows.items() if at <= window["version"]]
+            if has_switched:  # A head in the middle of a batch may lack the call of a result.
+                seqs -= {seq for each in before for seq in results(each)}
             assert not any(seqs & live(each) - {each["last_seq"]} for each in before)
     assert reached == window["last_seq"]
     assert inside == live(window)

@@ -89,6 +89,7 @@ async def test_cursors_and_offsets_count_the_messages_of_the_branch() -> None:
         await say(api, "q1b", parent=0)
         await switch(api, head="a2b")
 
+        assert await texts(api, "/tail?through=3") == ["q1", "a1", "q2", "a2"]
         assert await texts(api, "/messages?from_seq=-3") == ["a1", "q2b", "a2b"]
         assert await texts(api, "/tail?offset=1&limit=2") == ["a1", "q2b"]
         assert await texts(api, "/messages?before_seq=5&limit=1") == ["a1"]
@@ -143,7 +144,7 @@ async def test_an_answer_stays_with_its_question_if_the_user_has_left_that_branc
         assert await texts(api, "/messages") == ["q1", "a1", "q2b", "a2b"]
 
 
-async def test_a_branch_has_its_summary_again_and_no_other_branch_has_it() -> None:
+async def test_w9_a_branch_has_its_summary_again_and_no_other_branch_has_it() -> None:
     async with chat() as api:
         await say(api, "q2b", replaces="q2")
         await switch(api, through="q2")

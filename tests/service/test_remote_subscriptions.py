@@ -2,8 +2,10 @@
 one."""
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -15,7 +17,7 @@ from context_node.contexts.api.errors import (
     PolicyNotFound,
     Unavailable,
 )
-from context_node.contexts.api.requests import Append, Delta, NewText, PutPolicy
+from context_node.contexts.api.requests import Append, ChooseBranch, Delta, NewText, PutPolicy
 from context_node.contexts.api.views import Frame
 from context_node.replication.shards import shard_for
 from context_node.service.streams import remote_subscriptions
@@ -198,6 +200,41 @@ def test_a_node_without_the_system_group_serves_policies(tmp_path: Path) -> None
         with pytest.raises(PolicyNotFound):
             await empty.service.get_policy("p")
         assert await empty.service.list_policies() == []
+        await cluster.stop()
+
+    run(check())
+
+
+def test_a_slow_stream_on_another_node_ends_with_the_active_branch(tmp_path: Path) -> None:
+    async def check() -> None:
+        cluster, empty = await with_an_empty_node(tmp_path)
+        service, rng = empty.service, Random(1)
+        last_seq = (await append(service, "c", "first")).last_seq
+        remote = await service.subscribe("c", 0)
+        shown: dict[int, Any] = {}
+        for step in range(40):
+            seq = rng.randint(1, last_seq)
+            if rng.random() < 0.3:
+                await service.switch_branch("c", ChooseBranch("through", seq))
+            else:
+                for text in ("It is", "It is late"):
+                    form = message(text, id=f"m{step}", open=True)
+                    request = Append([form], replaces=rng.choice((None, seq)))
+                    last_seq = (await service.append("c", request)).last_seq
+            if rng.random() < 0.3:
+                remote.close()
+                remote = await service.subscribe("c", max(shown, default=0))
+            if rng.random() < 0.6:
+                continue
+            wanted = list(map(json.loads, (await service.tail("c", 0, 100)).messages))
+            while list(shown.values()) != wanted:
+                (frame,) = await take_frames(remote, 1)
+                if frame.event == "branch":
+                    shown = {at: each for at, each in shown.items() if at <= (frame.seq or 0)}
+                elif frame.event == "message":
+                    shown[frame.seq or 0] = json.loads(frame.data)
+        assert (await service.tail("c", 0, 100, None, 1)).siblings
+        remote.close()
         await cluster.stop()
 
     run(check())
