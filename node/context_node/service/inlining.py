@@ -49,7 +49,7 @@ class Inlining(Files):
             for each in split_at_stubs(piece, keys)
         )
         first = next(groups)
-        return self._written(first, await self._beginnings(first), groups)
+        return self._with_contents(first, await self._beginnings(first), groups)
 
     async def with_files(self, context_id: str, messages: bytes) -> bytes:
         """A JSON array of stored messages as a client gets it. Raises as `inline_files`."""
@@ -61,7 +61,7 @@ class Inlining(Files):
         pieces = await self.inline_files([(context_id, for_clients(messages, keys))], keys)
         return await in_thread(b"".join, [piece async for piece in pieces])
 
-    async def _written(
+    async def _with_contents(
         self, group: list[_Piece], beginnings: list[bytes], later: Iterator[list[_Piece]]
     ) -> AsyncIterator[bytes]:
         while group:
@@ -69,12 +69,14 @@ class Inlining(Files):
                 if isinstance(piece, bytes):
                     yield piece
                 else:
-                    async for text in self._file(*piece, beginnings.pop(0)):
+                    async for text in self._spelled_file(*piece, beginnings.pop(0)):
                         yield text
             group = next(later, [])
             beginnings = await self._beginnings(group)
 
-    async def _file(self, context_id: str, stub: Stub, content: bytes) -> AsyncIterator[bytes]:
+    async def _spelled_file(
+        self, context_id: str, stub: Stub, content: bytes
+    ) -> AsyncIterator[bytes]:
         speller = Speller(stub.spelling)
         pieces = self.file_pieces(context_id, stub.digest, len(content), stub.size_bytes)
         while content:

@@ -70,8 +70,9 @@ class Upload:
         message = read_message(data, format, field, body_bytes, limits)
         if not self._found or not (stubs := self._stubs(json := bytes(data))):
             return message
-        stored = {"seq": None, "role": message.role, "parts": message.parts, "metadata": {}}
-        inline, text_files = read_as_text(stored)
+        inline, text_files = read_as_text(
+            {"seq": None, "role": message.role, "parts": message.parts}
+        )
         # Only their content gives an exact count, and a summary holds no files of its own.
         wanted = inline | ({stub.digest for stub in stubs} if self._is_replacement else text_files)
         if _size_with(json, stubs, wanted) <= limits.message_bytes_max:
