@@ -85,8 +85,8 @@ async def test_large_photos_come_back_until_the_policy_clears_them(
         return ModelResponse([TextPart("A cat.")])
 
     photo = BinaryContent(b"\xff\xd8\xff" + bytes(range(256)) * 4000, media_type="image/jpeg")
-    policy: Any = {"strategy": "clear_media", "config": {"keep_last": 2}}
-    await async_store.context(chat_id, budget=2000, policy=policy).window("parts")
+    policy: Any = {"strategy": "clear_media", "config": {"keep_last": 1}}
+    await async_store.context(chat_id, budget=3000, policy=policy).info()
     agent: Agent[Any, str] = Agent(FunctionModel(answer))
     for _ in range(3):
         history = ContextStoreHistory(chat_id, async_store)
@@ -95,6 +95,6 @@ async def test_large_photos_come_back_until_the_policy_clears_them(
 
     assert [text for _, text in seen] == ["What is this?"] * 3
     assert [getattr(file, "data", file) for file, _ in seen] == [
-        "[old image cleared]",
-        *[photo.data] * 2,
+        *["[old image cleared]"] * 2,
+        photo.data,
     ]
