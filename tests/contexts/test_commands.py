@@ -29,6 +29,7 @@ from context_node.contexts.shard.commands import (
     CountCuts,
     Defaults,
     DeletePolicyCommand,
+    EraseMessage,
     FailRun,
     ForkContext,
     GrowMessage,
@@ -203,8 +204,8 @@ GOLDEN: list[tuple[Command, str]] = [
             (StoredMessage(1, b"b", b"i"),),
             KEY,
         ),
-        "9fa6666f726b2f31a163019401020304a1730203c4027b7d049193000103919401c40162c401699092a1"
-        "6bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b0000c0",
+        "dc0010a6666f726b2f31a163019401020304a1730203c4027b7d049193000103919401c40162c4016990"
+        "92a16bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b0000c000",
     ),
     (
         KeepMessages("c", 1, RULES, 2, (StoredMessage(1, b"b", b"i"),)),
@@ -261,6 +262,11 @@ GOLDEN: list[tuple[Command, str]] = [
     (StoreChunk(1, b"u", "c", b"d", 2, 3, b"x"), "98a76368756e6b2f3101c40175a163c401640203c40178"),
     (EndUpload(1, b"u", "c"), "94ac75706c6f61642d656e642f3101c40175a163"),
     (MoveFile(1, b"d", "n"), "94ab66696c652d6d6f76652f3101c40164a16e"),
+    (
+        EraseMessage("c", 1, RULES, 7, 3, (StoredMessage(2, b"{}", b"i"),)),
+        "98af65726173652d6d6573736167652f31a1630194010203040703919402c4027b7dc401699095a0a0a0"
+        "a0a772657175657374",
+    ),
     (Compare(1, "m"), "93a9636f6d706172652f3101a16d"),
     (MarkNode(1, 2, 3, True, False, True), "97ab6e6f64652d6d61726b2f31010203c3c2c3"),
     (SetReplication(1, 2, 3), "94b17265706c69636174696f6e2d7365742f31010203"),

@@ -10,7 +10,7 @@ from context_node.contexts.api.errors import VersionGone
 from context_node.contexts.api.results import Appended, Done, ErrorResult, Put
 from context_node.contexts.shard.commands import Archived, KeepMessages, NoteArchived, Purge
 from context_node.contexts.shard.commands import StoredMessage as Stored
-from support.contexts.random_commands import perform, random_step
+from support.contexts.random_commands import KEEPING_HISTORY, perform, random_step
 from support.contexts.window_messages import RULES, Message, assistant, user
 from support.disks.forked_shard import fork
 from support.disks.restored_shard import copy_policies, parts, restore
@@ -38,7 +38,7 @@ class Life:
         """Run random steps on a context."""
         rng, shard = self.rng, self.shard
         for _ in range(steps):
-            step = random_step(rng.getrandbits(32))
+            step = random_step(rng.getrandbits(32), KEEPING_HISTORY)
             if step.name in ("purge", "policy", "put_ref"):
                 continue
             perform(shard, step._replace(context_id=name))

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from context_node.contexts.api.errors import VersionGone
 from context_node.contexts.compaction.explanations import Cause, Explanation, Why
 from context_node.contexts.window.items import summary_item
-from support.contexts.random_commands import Step, logs, perform
+from support.contexts.random_commands import KEEPING_HISTORY, Step, logs, perform
 from support.contexts.window_messages import Message, assistant, call, result, user
 from support.disks.restored_shard import copy_policies, parts, restore
 from support.disks.stored_shard import StoredShard
@@ -124,7 +124,11 @@ def test_a_version_with_an_earlier_form_of_a_message_is_gone() -> None:
 
 @pytest.mark.generated
 @settings(deadline=None, max_examples=examples(100))
-@given(before=logs(60), after=logs(20), restarts=st.sets(st.integers(0, 80)))
+@given(
+    before=logs(60, KEEPING_HISTORY),
+    after=logs(20, KEEPING_HISTORY),
+    restarts=st.sets(st.integers(0, 80)),
+)
 def test_w5_each_version_equals_the_window_that_was_served(
     before: list[Step], after: list[Step], restarts: set[int]
 ) -> None:

@@ -65,6 +65,8 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
     "patchMessageMetadata": [(CHAT + "/messages/1/metadata", {"metadata": {"rating": 1}})],
     "patchMessageMetadataById": [(CHAT + "/messages/by-id/open/metadata", {"metadata": {"a": 1}})],
     "getFile": [(f"{CHAT}/files/{sha256(b64decode(PHOTO)).hexdigest()}", None)],
+    "eraseMessage": [(CHAT + "/messages/1", None)],
+    "eraseMessageById": [(CHAT + "/messages/by-id/open", None)],
     "pinMessage": [(CHAT + "/messages/1/pin", None)],
     "unpinMessage": [(CHAT + "/messages/1/pin", None)],
     "getWindow": [

@@ -669,6 +669,7 @@ class Context:
         on_branch: Callable[[dict[str, Any]], object] | None = None,
         media: Media = "inline",
         on_metadata: Callable[[dict[str, Any]], object] | None = None,
+        on_erased: Callable[[int], object] | None = None,
     ) -> Generator[dict[str, Any], None, None]:
         """The messages after a seq, and then each new one (`GET /contexts/{id}/stream`).
 
@@ -687,6 +688,8 @@ class Context:
             on_branch: Gets `{"head_seq", "keep_seq", "version"}` when another branch is active.
                 Drop your messages after `keep_seq`; those of the new branch follow.
             on_metadata: Gets `{"seq", "metadata"}` for each patch while the stream is connected.
+            on_erased: Gets the seq of each erased message. After a new connection a seq may come
+                again.
         """
         follower = Follower(
             self._store._shared.exchange,
@@ -697,6 +700,7 @@ class Context:
             on_branch,
             media,
             on_metadata,
+            on_erased,
         )
         timeout = self._store._shared.stream_timeout
         while not follower.is_over:
@@ -896,6 +900,15 @@ class Context:
     def unpin(self, seq: int) -> int:
         """Undo `pin` for the message `seq`. Returns the new version."""
         return self._store._run(self._calls.pin(seq, False))
+
+    def erase_message(self, message: int | str) -> int:
+        """Erase a message for good, by its seq or id (`DELETE /contexts/{id}/messages/{seq}`). It
+        also leaves past windows, summaries, forks and the archive. Returns the new version.
+
+        Raises:
+            NotFound: There is no such context or message.
+        """
+        return self._store._run(self._calls.erase_message(message))
 
     def delete(self, *, purge: bool = False) -> None:
         """Delete the context, if there is one (`DELETE /contexts/{id}`). It stays readable, and

@@ -494,6 +494,8 @@ export interface components {
             id?: string;
             pinned?: boolean;
             usage?: components["schemas"]["MessageUsage"];
+            /** @description The message was erased, and has no content. */
+            erased?: boolean;
         };
         /**
          * MessageMetadataResponse

@@ -4,6 +4,7 @@ import type {
   AppendResponse,
   ContextResponse,
   DryRunResponse,
+  ErasedResponse,
   MessageMetadataResponse,
   MessagesResponse,
   PolicyPreviewResponse,
@@ -102,6 +103,8 @@ export type Page<F extends Format = "parts"> = Omit<MessagesResponse, "messages"
   seqs: number[];
   /** By seq, the metadata of the messages that have any. */
   metadata: Record<number, Record<string, unknown>>;
+  /** The seqs of the erased messages. In the format of an SDK, `messages` has nothing of them. */
+  erased: number[];
 };
 
 /**
@@ -564,6 +567,19 @@ export class Context {
   }
 
   /**
+   * Erase a message for good, by its seq or id (`DELETE /contexts/{id}/messages/{seq}`). It also
+   * leaves past windows, summaries, forks and the archive.
+   *
+   * @throws `NotFound` if there is no such context or message.
+   */
+  async eraseMessage(message: number | string): Promise<ErasedResponse> {
+    const response = await this.send("DELETE", messagePath(message));
+    this.shared.windows.forget(this.id);
+    this.shared.saved.take(this.id);
+    return read(response);
+  }
+
+  /**
    * Delete the context, if there is one (`DELETE /contexts/{id}`). It stays readable, and `update`
    * restores it.
    *
@@ -650,9 +666,10 @@ export function buildQuery(fields: Record<string, string | number | undefined>):
 
 /** Messages in the format `parts` have their seqs and metadata. */
 function toPage<F extends Format>(body: any): Page<F> {
-  if (body.seqs) return body;
-  const page = { ...body, seqs: [], metadata: {} };
-  for (const { seq, metadata = {} } of body.messages) {
+  if (body.seqs) return { erased: [], ...body };
+  const page = { ...body, seqs: [], metadata: {}, erased: [] };
+  for (const { seq, metadata = {}, erased } of body.messages) {
+    if (erased) page.erased.push(seq);
     page.seqs.push(seq);
     if (hasAny(metadata)) page.metadata[seq] = metadata;
   }

@@ -25,6 +25,8 @@ export interface FollowOptions<F extends Format = "parts"> {
   onBranch?: (event: { head_seq: number; keep_seq: number; version: number }) => void;
   /** Gets all metadata of a message after each patch, while the stream is connected. */
   onMetadata?: (patched: MessageMetadataResponse) => void;
+  /** Gets the seq of each erased message. After a new connection a seq may come again. */
+  onErased?: (seq: number) => void;
 }
 
 /**
@@ -35,8 +37,10 @@ export async function* follow<F extends Format>(
   exchange: Exchange,
   path: string,
   ticket: (() => Promise<string>) | undefined,
-  { afterSeq: seq = 0, format, media, signal, onDelta, onBranch, onMetadata }: FollowOptions<F>,
+  options: FollowOptions<F>,
 ): AsyncGenerator<Formatted<F>, void, undefined> {
+  const { format, media, signal, onDelta, onBranch, onMetadata, onErased } = options;
+  let seq = options.afterSeq ?? 0;
   let revision = 0;
   let newest: any;
   const { runtime, headers, timeoutMs, urls } = exchange;
@@ -115,6 +119,12 @@ export async function* follow<F extends Format>(
           } else if (event === "metadata") {
             try {
               onMetadata?.(JSON.parse(text));
+            } catch (error) {
+              throw new Fatal(error as Error);
+            }
+          } else if (event === "erased") {
+            try {
+              onErased?.(JSON.parse(text).seq);
             } catch (error) {
               throw new Fatal(error as Error);
             }

@@ -1,8 +1,8 @@
 """Reads trimmed messages from Postgres, with a small cache.
 
-A read that cannot be served fails within seconds and delays no other request. Archived messages
-never change, so the cache is always right; purged contexts are removed from it. A missing message
-is an error, never a shorter history.
+A read that cannot be served fails within seconds and delays no other request. A purge or an
+erasure removes its context from the cache, and the caller applies erasures that the archive lacks.
+A missing message is an error, never a shorter history.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Writes and reads the archive in Postgres.
 
 Every transaction that writes raises its shard's fence first, so that a replaced leader changes
-nothing. Existing rows are left unchanged. A schema of a newer version is not touched.
+nothing. Only an erasure changes existing rows. A schema of a newer version is not touched.
 """
 
 import asyncio
@@ -21,6 +21,7 @@ from context_node.archive.rows import (
     ArchivedContext,
     ArchivedMessage,
     context_columns,
+    erased_row,
     held_columns,
     joined_columns,
     listed_column,
@@ -203,11 +204,11 @@ class Postgres:
     ) -> bool:
         """Write a batch of new rows in one statement.
 
-        Returns False, and writes nothing, if the batch is not in order or has patched metadata, if
+        Returns False, and writes nothing, if the batch is not in order or changes messages, if
         rows exist after all, or if another transaction has raised the fence.
         """
         joined = joined_columns(messages, contexts)
-        if joined is None or any(one.patched for one in contexts):
+        if joined is None or any(one.patched or one.erasures for one in contexts):
             return False
         _, _, held, revisions = held_columns(contexts)
         columns = (*context_columns(contexts, shard), term, raised_by, held, *joined, revisions)
@@ -240,6 +241,9 @@ class Postgres:
                 sql.BEHIND.format(schema=self._schema), *held_columns(contexts)
             ):
                 raise MessagesMissing(dict(behind))
+            # First, because rows that an earlier leader wrote must equal those of the batch.
+            for context in contexts:
+                await self._erase_messages(connection, context)
             for at in range(0, len(messages), ROWS_AT_ONCE):
                 has_met |= await self._put_messages(connection, messages[at : at + ROWS_AT_ONCE])
             if patched := patched_columns(contexts):
@@ -251,6 +255,19 @@ class Postgres:
             )
         if not has_met:
             self._likely_new[shard] = term, raised_by
+
+    async def _erase_messages(self, connection: Any, context: ArchivedContext) -> None:
+        """Apply a context's erasures to its rows. The nodes may not have these any more."""
+        seqs = sorted({each.seq for each in context.erasures})
+        for at in range(0, len(seqs), ROWS_AT_ONCE):
+            rows = await connection.fetch(
+                sql.SOME_MESSAGES.format(schema=self._schema),
+                *(context.context_id, context.incarnation, seqs[at : at + ROWS_AT_ONCE]),
+            )
+            await connection.executemany(
+                sql.CHANGE_MESSAGE.format(schema=self._schema),
+                [erased_row(context, seq, raw.encode(), data) for seq, raw, data in rows],
+            )
 
     async def _put_messages(self, connection: Any, messages: Sequence[ArchivedMessage]) -> bool:
         """Insert messages that are not there. Returns whether some were. These must be equal: an

@@ -14,7 +14,9 @@ from typing import Any
 
 import msgspec
 
+from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import Context, IdRow, OpenMessage
+from context_node.contexts.shard.erasures import ERASED_DIGEST, Erasure, left
 from context_node.contexts.shard.lineage import Lineage
 from context_node.contexts.shard.patched_metadata import PatchedRow
 from context_node.contexts.window.preambles import encode_preamble
@@ -74,9 +76,11 @@ class ArchivedContext(msgspec.Struct, frozen=True, gc=False):
     preamble: bytes | None = None
     """Its own instructions and tools, if the archive lacks them."""
     held_revision: int = 0
-    """If not, the revision since which the archive should have them, and the patched metadata
-    that is not in `patched`."""
+    """The revision since which the archive should have them, and all that is not in `patched` and
+    `erasures`."""
     patched: Sequence[PatchedRow] = ()
+    erasures: tuple[Erasure, ...] = ()
+    """Those that the archive may lack."""
     last_message_at_ms: int | None = None
     preview: str = ""
     lineage: Lineage | None = None
@@ -112,6 +116,20 @@ def message_data(
         return None
 
 
+def erased_row(
+    context: ArchivedContext, seq: int, raw: bytes, node_data: bytes
+) -> tuple[str, int, int, int, str, bool, bytes]:
+    """The parameters of `schema.CHANGE_MESSAGE` for a row that the context's erasures concern. A
+    damaged row stays damaged, but loses its text."""
+    key = context.context_id, context.incarnation, seq
+    if (data := message_data(*key, raw, node_data)) is None:
+        return *key, 0, "{}", True, b""
+    new = left(StoredMessage(seq, raw, data.info), context.erasures)
+    id_row = data.id and msgspec.structs.replace(data.id, digest=ERASED_DIGEST)
+    row = message_row(*key, new.body, new.info, column_values(new.body), id_row)
+    return *key, row.columns.token_count, row.raw.decode(), fits_jsonb(row.raw), row.node_data
+
+
 def with_digest(data: bytes, *columns: str | int | bytes) -> bytes:
     """`data` as `node_data`, with a digest that also covers these other columns of its row."""
     return blake2b(_encode((data, *columns)), digest_size=_DIGEST_BYTES).digest() + data
@@ -136,6 +154,7 @@ def context_row(
     record. `patched` has the rows that changed since."""
     meta = context.meta
     is_new = meta.preamble_revision > held_revision
+    changes = [meta.preamble_revision, *(each.revision for each in meta.erasures)]
     return ArchivedContext(
         context.id,
         meta.incarnation,
@@ -148,8 +167,14 @@ def context_row(
         meta.updated_at_ms,
         context.record(opened),
         encode_preamble(context.preamble) if is_new else None,
-        max(0 if is_new else meta.preamble_revision, min(held_revision, meta.patched_revision)),
+        max(
+            [
+                min(held_revision, meta.patched_revision),
+                *(at for at in changes if at <= held_revision),
+            ]
+        ),
         patched=patched,
+        erasures=tuple(each for each in meta.erasures if each.revision > held_revision),
         last_message_at_ms=meta.last_message_at_ms if meta.last_seq else None,
         preview=meta.preview,
         lineage=meta.lineage,

@@ -112,7 +112,7 @@ MIGRATIONS: Final = (
         ALTER node_data SET STATISTICS 0;
 
     COMMENT ON TABLE {schema}.messages IS
-        'One row per message, never changed. raw has the original bytes of the message;'
+        'One row per message, changed only by its erasure. raw has its original bytes;'
         ' body is the same as jsonb, or NULL if jsonb cannot store it (a U+0000 in a text).';
     COMMENT ON COLUMN {schema}.messages.incarnation IS
         'Distinguishes contexts that had the same id before and after a purge.';
@@ -360,6 +360,17 @@ PUT_ERASURES: Final = """
     FROM unnest($2::bigint[], $3::bigint[], $4::text[], $5::bigint[], $6::bytea[])
         AS given(number, at_ms, subject, seq, data)
     ON CONFLICT DO NOTHING
+"""
+
+SOME_MESSAGES: Final = """
+    SELECT seq, raw, node_data FROM {schema}.messages
+    WHERE context_id = $1 AND incarnation = $2 AND seq = ANY($3::bigint[])
+"""
+CHANGE_MESSAGE: Final = """
+    UPDATE {schema}.messages
+    SET token_count = $4, raw = $5::text, body = CASE WHEN $6 THEN $5::text::jsonb END,
+        node_data = $7
+    WHERE context_id = $1 AND incarnation = $2 AND seq = $3
 """
 
 PUT_POLICY: Final = """

@@ -125,6 +125,8 @@ class ShardState(msgspec.Struct, frozen=True):
     clock_ms: int
     archive_id: str
     policies: list[PolicyRow]
+    erased_messages: int
+    """Changes with each erasure of a message."""
 
 
 class RowsResponse(msgspec.Struct, frozen=True, array_like=True):
@@ -170,7 +172,8 @@ _encode = msgspec.msgpack.Encoder().encode
 _PURGED_SOURCES: Final = f"""
 SELECT source, seq, version, (
     SELECT substr(packed, -{CHECKSUM_BYTES}) FROM messages
-    WHERE row_id BETWEEN source<<32 AND (source<<32)+seq ORDER BY row_id DESC LIMIT 1)
+    WHERE row_id BETWEEN source<<32 AND (source<<32)+seq ORDER BY row_id DESC LIMIT 1),
+    (SELECT erased_index FROM graves WHERE ordinal=source)
 FROM (
     SELECT source, max(seq) AS seq, max(version) AS version FROM shares
     WHERE source>? AND source<? AND source NOT IN (SELECT ordinal FROM contexts)
@@ -207,6 +210,7 @@ def _state(connection: apsw.Connection) -> ShardState:
         applied.clock_ms,
         machine.archive_id,
         [PolicyRow(*row) for row in rows],
+        machine.erased_messages,
     )
 
 
@@ -265,7 +269,7 @@ class _Page:
         row = self._execute(_PURGED_SOURCES, (ordinal - 1, ordinal + 1, 1)).get
         if row is None or (cursor is not None and cursor.end.digest != _digest(row)):
             return RowsResponse(None)
-        digest, (_, seq, version, _) = _digest(row), row
+        digest, (_, seq, version, *_) = _digest(row), row
         part = Part(ordinal)
         if cursor is None:
             part.mark, part.header = (
@@ -276,8 +280,8 @@ class _Page:
         return RowsResponse(part, False, None if self._fill(part, cursor, None) else cursor)
 
     def _continues(self, row: ContextRow, meta: ContextMeta, known: Mark) -> bool:
-        """Whether the context has grown from the known state. It may not have, if its directory
-        came from a volume snapshot."""
+        """Whether the context has grown from the known state. It has not after an erasure, and
+        may not have if its directory came from a volume snapshot."""
         anchor, checksum = self._anchor(row, meta, known.sealed_seq, known.version)
         return (
             anchor == known.anchor
@@ -294,7 +298,7 @@ class _Page:
     ) -> tuple[bytes, bytes]:
         values = (rowid(row.ordinal, seq), row.ordinal, version)
         ((checksum, rewrite),) = self._execute(_ANCHOR, values)
-        identity = row.id, row.created_at, meta.incarnation, meta.sources
+        identity = row.id, row.created_at, meta.incarnation, meta.sources, meta.erasures
         return _digest((*identity, rewrite)), checksum or b""
 
     def _mark(self, row: ContextRow, meta: ContextMeta) -> Mark:

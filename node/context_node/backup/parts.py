@@ -2,7 +2,7 @@
 
 A context is a sequence of parts. The first has its `Header`: all that can change. The other rows
 are only added or replaced, so a later backup has a new header and the rows behind the `Mark` of the
-earlier one.
+earlier one. After an erasure it has the whole context again.
 """
 
 from typing import Final, NamedTuple

@@ -33,7 +33,7 @@ class Traced(NamedTuple):
 
 def write_history(messages: Sequence[Message], format: str) -> list[Any]:
     """The messages as their clients wrote them. One that came in another format is derived: it may
-    become several, and several may become one."""
+    become several, and several may become one. An erased one becomes none."""
     return [each.message for each in trace_history(messages, format)]
 
 
@@ -41,6 +41,7 @@ def trace_history(messages: Sequence[Message], format: str) -> list[Traced]:
     """`write_history`, with the origin of each message."""
     if format == PARTS:
         return [Traced(message, message) for message in messages]
+    messages = [message for message in messages if not message.get("erased")]
     found = [Traced(message, _original(message, format)) for message in messages]
     if all(each.message is not None for each in found):
         return found

@@ -18,6 +18,7 @@ from context_node.http.handlers import (
     files,
     health,
     keys,
+    message_erasures,
     messages,
     patched_metadata,
     policies,
@@ -193,6 +194,22 @@ def message_routes() -> tuple[Route, ...]:
             responses={200: responses.Message | responses.FormattedMessage}, errors=READ_ERRORS,
         ),
         Route(
+            method="DELETE", path=CONTEXT + "/messages/by-id/{message_id}",
+            name="eraseMessageById", tag="Messages", scope=Scope.WRITE, confinement=PATH,
+            is_write=True, summary="Erase a message by the id that the client gave it",
+            handler=message_erasures.erase_by_id,
+            responses={200: responses.ErasedResponse}, errors=READ_ERRORS,
+        ),
+        Route(
+            method="DELETE", path=CONTEXT + "/messages/{seq}", name="eraseMessage", tag="Messages",
+            scope=Scope.WRITE, confinement=PATH, is_write=True,
+            summary="Erase a message for good",
+            description="Its seq stays as a tombstone. Its text leaves all windows, the summaries "
+            "that covered it, the forks that have it, its files and the archive. A retry is safe.",
+            handler=message_erasures.erase,
+            responses={200: responses.ErasedResponse}, errors=READ_ERRORS,
+        ),
+        Route(
             method="GET", path=CONTEXT + "/tail", name="getTail", tag="Messages", scope=Scope.READ,
             confinement=PATH,
             summary="Page backwards from the newest message",
@@ -289,8 +306,8 @@ def stream_routes() -> tuple[Route, ...]:
             scope=Scope.READ, is_stream=True, is_waiting=True, confinement=PATH,
             summary="Follow a context: replay from a cursor, then live",
             description="A WebSocket, or Server-Sent Events with `Accept: text/event-stream`. "
-            "Events: message, metadata, context, compaction, tombstoned, purged, gap, heartbeat, "
-            "closing. "
+            "Events: message, metadata, context, compaction, erased, tombstoned, purged, gap, "
+            "heartbeat, closing. "
             "With a `format`, the data of a message is `{seq, messages}`. "
             "Browsers authenticate with the subprotocols `contextstore.v1` and "
             "`contextstore.bearer.KEY`, or with a ticket.",

@@ -10,6 +10,7 @@ from context_node.contexts.shard.commands import (
     Command,
     Compare,
     CountCuts,
+    EraseMessage,
     FailRun,
     ForkContext,
     GrowMessage,
@@ -21,8 +22,11 @@ from context_node.contexts.shard.commands import (
     PolicyCommand,
     Purge,
     PurgeEverywhere,
+    RebuildWindow,
     RestoreContext,
+    RewriteWindow,
     StoredMessage,
+    SwitchBranch,
     Tombstone,
     UseArchive,
 )
@@ -32,6 +36,8 @@ from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found, find_f
 from context_node.contexts.shard.restore_state import RestoreCommand
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
 from context_node.contexts.shard.shard_state import ShardState
+from context_node.contexts.shard.sources import owner_of
+from context_node.storage.state.erased_rows import ErasedRows
 from context_node.storage.state.mapping import key_row
 from context_node.storage.state.state_store import StateStore
 
@@ -39,6 +45,7 @@ MakesRoom = (
     Tombstone
     | Purge
     | PurgeEverywhere
+    | EraseMessage
     | NoteArchived
     | UseArchive
     | ClusterCommand
@@ -69,6 +76,7 @@ WithoutKey = (
     Tombstone
     | Purge
     | PurgeEverywhere
+    | EraseMessage
     | PinMessage
     | BeginRun
     | FailRun
@@ -76,6 +84,19 @@ WithoutKey = (
     | KeepMessages
 )
 """Commands for a context that have no idempotency key."""
+
+
+WithText = (
+    PatchMessageMetadata
+    | SwitchBranch
+    | AppendMessages
+    | GrowMessage
+    | RewriteWindow
+    | RebuildWindow
+    | PinMessage
+    | KeepMessages
+)
+"""Commands for a context that carry messages."""
 
 
 def found_for(
@@ -93,6 +114,8 @@ def found_for(
             return NOTHING_FOUND
         ids = [command.message.id or ""] if isinstance(command, GrowMessage) else []
         return Found(None, id_rows(context, ids, store), open_message(context, store))
+    elif isinstance(command, EraseMessage):
+        return _found_for_erasure(command, context_of, ErasedRows(store))
     elif isinstance(command, NoteArchived):
         for mark in command.archived:
             context_of(mark.context_id)
@@ -129,6 +152,29 @@ def _with_patched_rows(
     if owner is not None and owner.meta.patched_revision:
         patched = store.patched_rows(owner.ordinal, first, command.seq)
     return Found(known, patched=patched)
+
+
+def _found_for_erasure(
+    command: EraseMessage, context_of: Callable[[str], Context | None], rows: ErasedRows
+) -> Found:
+    """The database must have all applied changes."""
+    if (context := context_of(command.context_id)) is None:
+        return NOTHING_FOUND
+    owner = owner_of(context.ordinal, context.meta.sources, command.seq)
+    sharing = map(context_of, rows.sharing(owner, command.seq))
+    return Found(sharing=[each for each in sharing if each is not None], rows=rows)
+
+
+def may_have_erased_text(command: Command, state: ShardState) -> bool:
+    """Whether a command that had no effect may have put erased text into the log again: a retry, or
+    a summary that came too late."""
+    if isinstance(command, ForkContext):
+        context = state.contexts.get(command.source_id)
+    elif isinstance(command, WithText):
+        context = state.contexts.get(command.context_id)
+    else:
+        return False
+    return context is not None and bool(context.meta.erasures)
 
 
 def added_bytes(

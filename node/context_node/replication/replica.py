@@ -24,6 +24,7 @@ from context_node.contexts.shard.commands import (
     NEWEST,
     Command,
     Compare,
+    EraseMessage,
     NewerRevision,
     PatchMetadataCommand,
     PutConfig,
@@ -47,7 +48,12 @@ from context_node.raft import (
     Role,
 )
 from context_node.replication.audit_log import log_erasure
-from context_node.replication.command_needs import MakesRoom, added_bytes, found_for
+from context_node.replication.command_needs import (
+    MakesRoom,
+    added_bytes,
+    found_for,
+    may_have_erased_text,
+)
 from context_node.replication.held_messages import HeldMessages, SnapshotAnnouncements
 from context_node.replication.proposals import Proposal, Proposals
 from context_node.replication.read_index import PendingReads
@@ -332,7 +338,8 @@ class Replica:
         """Returns False, with nothing changed, if the command must wait."""
         is_own = proposal is not None and proposal.term == term
         command = proposal.command if proposal is not None and is_own else self._decode(data)
-        if self.machine.changes.restored and type(command) is not RestoreRows:
+        is_erasure = type(command) is EraseMessage
+        if is_erasure or (self.machine.changes.restored and type(command) is not RestoreRows):
             if self.storing.locked():
                 return False
             self.flush()
@@ -345,10 +352,18 @@ class Replica:
                 log_erasure(*erasure)
         if event is not None:
             self._on_event(self, event)
+            for other in event.others:
+                self._on_event(self, other)
+        elif may_have_erased_text(command, self.machine):
+            self._on_event(self, Event("discarded", ""))
         elif type(command) is PutConfig or type(command) is PatchMetadataCommand:
             self._on_event(self, Event("configured", command.context_id))
         elif type(command) is Compare:
             self._compared = command.mark
+        if is_erasure:
+            # Readers take earlier messages and windows from the database.
+            self.applied_index, self.applied_term = index, term
+            self.flush()
         if proposal is not None and is_own and not proposal.result.done():
             proposal.result.set_result(result)
         return True

@@ -250,7 +250,7 @@ class NodeParts:
         if event.kind == "discarded":
             self._note_purge()
             return
-        if event.kind == "purged" or event.kind == "erased":
+        if event.kind in ("purged", "message_erased", "erased"):
             # Every replica vacuums its files. After an erasure in the archive, the bytes to remove
             # are those of the context's id.
             self._note_purge()

@@ -157,7 +157,7 @@ async def with_window(
     meta, seq = source.meta, command.seq
     if seq > meta.last_seq or seq == meta.last_seq == meta.head_seq:
         return command
-    version = meta.version
+    version, erasures = meta.version, len(meta.erasures)
     if seq < meta.last_seq:
         if (unchanged := _unchanged_version(replica, source, seq)) is not None:
             return replace(command, version=unchanged)
@@ -170,6 +170,7 @@ async def with_window(
         messages=window.messages,
         prompt_seq=await read_prompt_seq(histories, replica, source, seq),
         base_version=min(version, window.base_version),
+        erasures=erasures,
     )
 
 

@@ -17,6 +17,7 @@ from context_node.contexts.apply.evicted_units import UNIT_REACH, find_unit, new
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import FoundCall, StoredMessage
 from context_node.contexts.shard.context import BodyRow, Context
+from context_node.contexts.shard.erasures import all_left
 from context_node.contexts.window.ranges import Range
 from context_node.replication.replica import Replica
 
@@ -224,7 +225,11 @@ class HistoryReader:
             # The replica was closed during the read, so the rest of the history cannot be read.
             raise Unavailable(replica.failure, retry_after_s=1)
         # The context may have been purged during the read, and a new one may have its id.
-        return found if _is_there(replica, context) else []
+        present = replica.context(context.id)
+        if present is None or present.ordinal != context.ordinal:
+            return []
+        # The archive may not know of an erasure yet.
+        return all_left(found, present.meta.erasures)
 
 
 class _Revised(msgspec.Struct, frozen=True, gc=False):

@@ -9,6 +9,7 @@ from context_node.service.deltas import Deltas
 from context_node.service.forks import Forks
 from context_node.service.inlining import Inlining
 from context_node.service.lists import Lists
+from context_node.service.message_erasures import MessageErasures
 from context_node.service.operations import ServiceParts
 from context_node.service.patched_metadata import MetadataPatches
 from context_node.service.policies import NamedPolicies
@@ -51,6 +52,7 @@ class Service(
     Forks,
     Inlining,
     MetadataPatches,
+    MessageErasures,
     Restores,
     BackupRestores,
     Reads,

@@ -202,12 +202,17 @@ _ARGUMENTS: dict[str, tuple[int, Callable[[Random], dict[str, Any]]]] = {
     "rebuild": (1, lambda rng: {"key": rng.choice(KEYS)}),
     "pin": (5, lambda rng: {"back": rng.randint(0, 20), "pinned": rng.random() < 0.6}),
     "recount": (1, lambda rng: {"cost": rng.randint(0, 20)}),
+    "erase": (4, lambda rng: {"back": rng.choice((0, 1, rng.randint(0, 20)))}),
     "tombstone": (1, lambda _rng: {}),
     "revive": (2, lambda _rng: {}),
     "purge": (1, lambda rng: {"sure": rng.randint(0, 2)}),
     "run": (3, lambda rng: {"back": rng.randint(1, 9), "lasts_ms": rng.choice((1, 100))}),
     "fail_run": (1, lambda rng: {"lag": rng.choice((0, 0, 1)), "pause_ms": rng.choice((0, 50))}),
 }
+
+
+KEEPING_HISTORY = tuple(name for name in _ARGUMENTS if name != "erase")
+"""The kinds of steps after which earlier messages and windows are as they were."""
 
 
 def random_step(seed: int, only: Sequence[str] = tuple(_ARGUMENTS)) -> Step:
@@ -418,6 +423,11 @@ def _pin(shard: StoredShard, name: str, back: int, pinned: bool) -> CommandResul
     return shard.pin(last - back, pinned, name)
 
 
+def _erase(shard: StoredShard, name: str, back: int) -> CommandResult:
+    context = shard.context(name)
+    return shard.erase((context.meta.last_seq if context is not None else 0) - back, name)
+
+
 def _recount(shard: StoredShard, name: str, cost: int) -> CommandResult:
     context = shard.context(name)
     items = context.window.items if context is not None else []
@@ -476,6 +486,7 @@ _STEPS: dict[str, Callable[..., CommandResult]] = {
     "whole": _whole,
     "rebuild": _rebuild,
     "pin": _pin,
+    "erase": _erase,
     "recount": _recount,
     "tombstone": _tombstone,
     "revive": _revive,

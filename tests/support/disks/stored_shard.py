@@ -21,6 +21,7 @@ from context_node.contexts.shard.commands import (
     AppendMessages,
     Command,
     Defaults,
+    EraseMessage,
     FoundCall,
     KeyUse,
     PinMessage,
@@ -34,6 +35,7 @@ from context_node.contexts.shard.commands import (
     encode_command,
 )
 from context_node.contexts.shard.context import Context, IdRow, KeyRow, read_context
+from context_node.contexts.shard.erasures import ERASED_DIGEST
 from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.past_windows import (
     needed_versions,
@@ -48,7 +50,7 @@ from context_node.contexts.shard.policies import (
     policy_encoder,
 )
 from context_node.contexts.shard.shard_state import Event
-from context_node.contexts.shard.sources import Source, message_ranges, rewrite_ranges
+from context_node.contexts.shard.sources import Source, message_ranges, owner_of, rewrite_ranges
 from context_node.contexts.window.extents import Extent, held_ranges
 from context_node.contexts.window.items import info_decoder
 from context_node.contexts.window.preambles import decode_preamble, encode_preamble
@@ -95,6 +97,11 @@ class StoredShard:
         self.index += 1
         if self.folds and self.index % 3:
             self.fold()
+        if isinstance(command, EraseMessage):
+            self.flush()
+            outcome = self.machine.apply(self.index, command, self._sharing(command))
+            self.flush()
+            return outcome
         return self.machine.apply(self.index, command, self._found(command))
 
     def context(self, context_id: str) -> Context | None:
@@ -154,6 +161,15 @@ class StoredShard:
         rows = [row for each in branch.ranges for row in self.history_rows(context, *each)]
         return [StoredMessage(*row) for row in rows]
 
+    def _sharing(self, command: EraseMessage) -> Found:
+        if (context := self.context(command.context_id)) is None:
+            return Found()
+        owner = owner_of(context.ordinal, context.meta.sources, command.seq)
+        forks = [row[1] for row in self.shares if row[0] == owner and row[2] >= command.seq]
+        names = {ordinal: name for name, (ordinal, _) in self.records.items()}
+        found = [self.context(names[each]) for each in (owner, *forks) if each in names]
+        return Found(sharing=[each for each in found if each is not None], rows=_Rows(self))
+
     def _found(self, command: Any) -> Found:
         for mark in getattr(command, "archived", ()):
             self.context(mark.context_id)
@@ -182,11 +198,17 @@ class StoredShard:
                 for seq in range(first, last + 1):
                     self.messages.pop(ordinal << 32 | seq, None)
         for key, body, info in changes.messages:
-            assert _may_replace(self.messages.get(key, (body, info)), (body, info)), (
-                "a message was written twice with different contents (H1)"
-            )
+            assert changes.erased_ids or _may_replace(
+                self.messages.get(key, (body, info)), (body, info)
+            ), "a message was written twice with different contents (H1)"
             self.messages[key] = (body, info)
         self.ids.update({(ordinal, name): row for ordinal, name, row in changes.message_ids})
+        for name, row in self.ids.items() if changes.erased_ids else ():
+            if (name[0], row.seq) in changes.erased_ids:
+                self.ids[name] = replace(row, digest=ERASED_DIGEST)
+        for ordinal, stored in changes.erased_keys:
+            name = ordinal, stored.decode()
+            self.keys[name] = replace(self.keys[name], digest=ERASED_DIGEST)
         for ordinal, version, record in changes.rewrites:
             self.rewrites[ordinal, version] = record
         for context in changes.contexts.values():
@@ -324,6 +346,18 @@ class StoredShard:
             restored = tuple(find_unit(self.branch_rows(context), seq))
         return self.apply(PinMessage(context_id, self.at_ms, RULES, seq, pinned, restored))[0]
 
+    def erase(self, seq: int, context_id: str = "c") -> CommandResult:
+        context = self.context(context_id)
+        incarnation = 0 if context is None else context.meta.incarnation
+        archived = () if context is None else self._archived(context, seq)
+        command = EraseMessage(context_id, self.at_ms, RULES, incarnation, seq, archived)
+        return self.apply(command)[0]
+
+    def _archived(self, context: Context, seq: int) -> tuple[StoredMessage, ...]:
+        self.flush()
+        rows = self.history_rows(context, 1, context.meta.trimmed_seq)
+        return tuple(StoredMessage(*row) for row in rows if row[0] != seq)
+
     def ratios(self, context_id: str = "c") -> tuple[float, float]:
         """The trigger and the target ratio of a context."""
         context = self.context(context_id)
@@ -405,6 +439,29 @@ class StoredShard:
     def seqs(self, context_id: str = "c", budget: int | None = None) -> list[int | None]:
         """The seqs in the window; None for summaries and markers."""
         return [message["seq"] for message in self.window(context_id, budget)["messages"]]
+
+
+class _Rows:
+    """The database, as an erasure reads it."""
+
+    def __init__(self, shard: StoredShard) -> None:
+        self._shard = shard
+
+    def messages(
+        self, ordinal: int, ranges: Iterable[tuple[int, int]], sources: Sequence[Source] = ()
+    ) -> list[tuple[int, bytes, bytes]]:
+        return self._shard.rows(ordinal, ranges, sources)
+
+    def rewrites(self, ordinal: int, first: int, last: int) -> list[tuple[int, bytes]]:
+        rows = sorted(self._shard.rewrites.items())
+        return [(at, row) for (owner, at), row in rows if owner == ordinal and first <= at <= last]
+
+    def keys(self, ordinal: int) -> list[tuple[bytes, CommandResult]]:
+        rows = self._shard.keys.items()
+        return [(name.encode(), row.result) for (owner, name), row in rows if owner == ordinal]
+
+    def patched(self, ordinal: int, seq: int) -> None:
+        return None
 
 
 def fill(shard: StoredShard, *messages: Message, **config: Any) -> StoredShard:

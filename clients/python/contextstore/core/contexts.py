@@ -386,6 +386,12 @@ class ContextCalls:
         response = yield from self._send(method, f"/messages/{seq}/pin")
         return int(response.json()["version"])
 
+    def erase_message(self, message: int | str) -> Steps[int]:
+        response = yield from self._send("DELETE", _message_path(message))
+        self._windows.forget(self._id)
+        self._saved.take(self._id)
+        return int(response.json()["version"])
+
     def delete(self, purge: bool) -> Steps[None]:
         """Delete the context. One that does not exist is deleted already."""
         try:

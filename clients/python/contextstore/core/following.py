@@ -31,6 +31,7 @@ class Follower:
         on_branch: Callable[[dict[str, Any]], object] | None = None,
         media: str = "inline",
         on_metadata: Callable[[dict[str, Any]], object] | None = None,
+        on_erased: Callable[[int], object] | None = None,
     ) -> None:
         """Begins behind the message with this seq; -1 is the newest one."""
         self.is_over = False
@@ -48,6 +49,7 @@ class Follower:
         self._on_delta = on_delta
         self._on_branch = on_branch
         self._on_metadata = on_metadata
+        self._on_erased = on_erased
         self._is_formatted = format != "parts"
         self._format = format
         self._media = media
@@ -92,6 +94,8 @@ class Follower:
                 self._last = (state["head_seq"], math.inf if revision is None else revision)
             elif event == "metadata" and self._on_metadata is not None:
                 self._on_metadata(json.loads(text))
+            elif event == "erased" and self._on_erased is not None:
+                self._on_erased(json.loads(text)["seq"])
             elif event == "gap":
                 self.is_behind = True
                 return

@@ -133,6 +133,8 @@ class Page:
     siblings: dict[int, list[int]] = dataclasses.field(default_factory=dict)
     """By seq, for the messages that have alternatives: the seqs of all of them, oldest first.
     `{5: [3, 5, 9]}` means that message 5 is the second of three."""
+    erased: list[int] = dataclasses.field(default_factory=list)
+    """The seqs of the erased messages. In the format of an SDK, `messages` has nothing of them."""
 
 
 @dataclass(frozen=True)
@@ -170,7 +172,8 @@ def parse_page(body: Mapping[str, Any]) -> Page:
         return parse_response(Page, {**body, "metadata": metadata})
     seqs = [each["seq"] for each in body["messages"]]
     metadata = {each["seq"]: each["metadata"] for each in body["messages"] if each.get("metadata")}
-    return parse_response(Page, {**body, "seqs": seqs, "metadata": metadata})
+    erased = [each["seq"] for each in body["messages"] if each.get("erased")]
+    return parse_response(Page, {**body, "seqs": seqs, "metadata": metadata, "erased": erased})
 
 
 def parse_response(kind: type[A], body: Mapping[str, Any]) -> A:

@@ -5,7 +5,7 @@ from functools import partial
 
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.shard.changes import Changes
-from context_node.contexts.shard.commands import Command, NoteArchived, decode_command
+from context_node.contexts.shard.commands import Command, EraseMessage, NoteArchived, decode_command
 from context_node.contexts.shard.context import Context, read_context
 from context_node.raft import EntryKind, LoggedEntry
 from context_node.replication.command_needs import found_for
@@ -38,12 +38,14 @@ class Replay:
 
     def apply(self, index: int, command: Command) -> CommandResult:
         """Apply a command as that of entry `index`."""
-        machine = self.machine
+        machine, is_erasure = self.machine, isinstance(command, EraseMessage)
+        if is_erasure:
+            self.flush()
         result, _ = machine.apply(index, command, found_for(command, self._context, self._store))
         is_full = (
             machine.changes.pending_bytes > FLUSH_BYTES or len(machine.contexts) > CONTEXTS_MAX
         )
-        if is_full or machine.changes.restored:
+        if is_full or is_erasure or machine.changes.restored:
             self.flush()
         return result
 

@@ -30,7 +30,7 @@ class NewMessage(msgspec.Struct, frozen=True, gc=False):
     role: str
     """1–32 characters of `[a-z_]`."""
     parts: Sequence[Part]
-    """At least one part; `parts.check_part` has accepted each."""
+    """`parts.check_part` has accepted each. Only a tombstone has none."""
     metadata: Mapping[str, Any] = {}
     token_count: int | None = None
     """The client's count for the whole message, [0, 10_000_000]. Overrides the server's count."""

@@ -32,11 +32,13 @@ from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import AppendMessages, FoundCall, PutConfig
 from context_node.contexts.shard.configuration import first_config
 from context_node.contexts.shard.context import HISTORY_TOKENS_MAX, Context, ContextMeta, IdRow
+from context_node.contexts.shard.erasures import is_outdated
 from context_node.contexts.shard.idempotency import Found, first_result, known_rows, with_former
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.previews import note_question
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
 from context_node.contexts.window.items import SYSTEM_ROLES, Info, Item, info_encoder, live_item
+from context_node.contexts.window.parts import PROVIDER_SUMMARY
 from context_node.contexts.window.window import Window
 
 
@@ -62,6 +64,10 @@ def append(
         context = state.create(index, command.context_id, config)
     else:
         check_whole(context)
+        if command.found and (erasures := context.meta.erasures):
+            # The leader searches again for a call that was erased since.
+            calls_left = [each for each in command.found if not is_outdated(each.unit, erasures)]
+            command = msgspec.structs.replace(command, found=tuple(calls_left))
         known = None
         if command.key is not None:
             known = state.known_key(context, command.key, command.rules, found)
@@ -268,7 +274,16 @@ def _add_messages(
             context.window.join_plain(item)
         else:
             late.extend(context.window.join(item))
+            if context.window.is_discount_due:
+                _note_provider_summary(context, item)
     return items
+
+
+def _note_provider_summary(context: Context, item: Item) -> None:
+    meta = context.meta
+    has_one = any(mark.kind == PROVIDER_SUMMARY for mark in item.marks)
+    if has_one and item.seq not in meta.provider_summaries[-1:]:
+        meta.provider_summaries += (item.seq,)
 
 
 def _mark_changes(

@@ -18,6 +18,7 @@ from context_node.contexts.shard.commands import (
     RewriteWindow,
 )
 from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.erasures import all_left
 from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.shard_state import Event, ShardState, compaction_event
 
@@ -77,9 +78,10 @@ def rebuild(
     if command.switched_version != context.meta.tree.switched_version:
         raise conflict(context, "Another branch has just become active; retry.")
     plan = state.plan(context, command.rules)
-    window = rewrites.rebuilt(context, command.messages, command.through_seq, plan)
+    messages = all_left(command.messages, context.meta.erasures)
+    window = rewrites.rebuilt(context, messages, command.through_seq, plan)
     context.window.replace_items(window.items)
-    bring_back(state, context, command.messages)
+    bring_back(state, context, messages)
     covers = (1, context.meta.last_seq)
     context.mark_rewritten(context.meta.version + 1, *covers)
     context.meta.run = rewritten(context.meta.run, covers)

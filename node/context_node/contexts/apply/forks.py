@@ -18,6 +18,7 @@ from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import ForkContext, KeepMessages
 from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.erasures import all_left, erasures_upto
 from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.lineage import fork_lineage
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
@@ -57,6 +58,8 @@ def fork(
     meta.prompt_seq = min(old.prompt_seq, seq) if command.extents is None else command.prompt_seq
     meta.recounted_version = min(old.recounted_version, meta.version)
     meta.grown_seq = min(old.grown_seq, seq)
+    meta.erasures = erasures_upto(old.erasures, seq)
+    meta.provider_summaries = tuple(each for each in old.provider_summaries if each <= seq)
     live = state.live_meta(source)
     meta.extras = live.extras
     # Earlier windows of the fork are the source's.
@@ -102,7 +105,7 @@ def keep(state: ShardState, command: KeepMessages) -> CommandResult:
         raise not_found(command.context_id)
     meta = context.meta
     if command.messages and command.messages[0].seq == meta.kept_seq + 1:
-        for message in command.messages:
+        for message in all_left(command.messages, meta.erasures):
             if message.seq <= meta.trimmed_seq:
                 row = (rowid(context.ordinal, message.seq), message.body, message.info)
                 state.changes.messages.append(row)
@@ -130,6 +133,10 @@ def _check_seq(source: Context, command: ForkContext) -> None:
     ):
         raise VersionConflict(
             "The window has just changed; retry.", version=meta.version, last_seq=meta.last_seq
+        )
+    if command.extents is not None and command.erasures != len(meta.erasures):
+        raise VersionConflict(
+            "A message was just erased; retry.", version=meta.version, last_seq=meta.last_seq
         )
     if meta.kept_seq < min(meta.trimmed_seq, seq):
         raise VersionConflict(

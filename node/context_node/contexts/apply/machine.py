@@ -37,6 +37,7 @@ from context_node.contexts.apply.compaction import (
     replace_messages,
 )
 from context_node.contexts.apply.deltas import count_cuts, grow
+from context_node.contexts.apply.erasures import erase
 from context_node.contexts.apply.files import apply_file_command
 from context_node.contexts.apply.forks import fork, keep
 from context_node.contexts.apply.patched_metadata import patch_message
@@ -61,6 +62,7 @@ from context_node.contexts.shard.commands import (
     CopyPolicy,
     CountCuts,
     DeletePolicyCommand,
+    EraseMessage,
     FailRun,
     ForkContext,
     GrowMessage,
@@ -99,6 +101,7 @@ from context_node.contexts.shard.context import (
     adopt_preamble,
     messages_budget,
 )
+from context_node.contexts.shard.erasures import is_outdated
 from context_node.contexts.shard.file_state import EndUpload, MoveFile, StoreChunk
 from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found
 from context_node.contexts.shard.policies import copy_policy, deleted_policy, numbered_policy
@@ -159,6 +162,8 @@ class Machine(ShardState):
                 return self._tombstone(command)
             case Purge() | PurgeEverywhere():
                 return self._purge(command)
+            case EraseMessage():
+                return erase(self, command, found)
             case UseArchive():
                 return use_archive(self, command), None
             case NoteArchived():
@@ -363,6 +368,8 @@ class Machine(ShardState):
         check_active(context)
         meta = context.meta
         pins.check_may_pin(meta, command.seq)
+        if is_outdated(command.restored, meta.erasures):
+            raise conflict(context, "A message was just erased; retry.")
         if command.pinned:
             items = pins.pinned_items(context, command.seq, command.restored)
         else:

@@ -8,11 +8,12 @@ from collections.abc import Iterable
 
 import msgspec
 
-from context_node.contexts.api.errors import MessageNotFound, TooLarge
+from context_node.contexts.api.errors import MessageNotFound, TooLarge, Unprocessable
 from context_node.contexts.api.results import CommandResult, Done
 from context_node.contexts.apply.checks import check_active
 from context_node.contexts.shard.commands import PatchMessageMetadata
 from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.patched_metadata import (
     NO_MEMBERS,
@@ -38,6 +39,8 @@ def patch_message(
         return known, None
     check_active(context)
     check_has_message(context, seq)
+    if seq in erased_seqs(meta.erasures):
+        raise Unprocessable(f"Message {seq} was erased, and takes no metadata.", seq=seq)
     row = _rows(state, context, found).get(seq)
     old, appended = (
         NO_MEMBERS if row is None else row.members,
@@ -81,6 +84,13 @@ def put_rows(state: ShardState, context: Context, rows: Iterable[PatchedRow]) ->
         if seq <= meta.last_seq and members != NO_MEMBERS:
             meta.patched_bytes += row_bytes(members)
             _store(state, context, seq, members)
+
+
+def clear_row(state: ShardState, context: Context, row: PatchedRow) -> None:
+    """Remove all members of an erased message, as of the context's present revision. The row stays,
+    so that the archive learns of it."""
+    context.meta.patched_bytes -= row_bytes(row.members) - row_bytes(NO_MEMBERS)
+    _store(state, context, row.seq, NO_MEMBERS)
 
 
 def _rows(state: ShardState, context: Context, found: Found) -> dict[int, PatchedRow]:

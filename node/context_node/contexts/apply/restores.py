@@ -293,6 +293,8 @@ def _finish(
         has_recorded_open=is_open,  # below
         has_cut_bounds=is_open and stored.meta.has_cut_bounds,
         grown_seq=min(stored.meta.grown_seq, own.last_seq),
+        erasures=tuple(each for each in stored.meta.erasures if each.seq <= own.last_seq),
+        provider_summaries=tuple(at for at in stored.meta.provider_summaries if at <= own.last_seq),
     )
     context.window = Window(
         stable_seq=window.stable_seq,

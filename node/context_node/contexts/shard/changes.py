@@ -54,6 +54,12 @@ class Changes:
     """By ordinal, the lowest key number and the earliest time (ms) to keep."""
     expired_keys: list[tuple[int, int, int]] = field(default_factory=list)
     """(first, last, time): the contexts with these ordinals lose their earlier keys."""
+    erased_ids: list[tuple[int, int]] = field(default_factory=list)
+    """(ordinal, seq) of stored message ids that lose their digest."""
+    erased_keys: list[tuple[int, bytes]] = field(default_factory=list)
+    """(ordinal, stored key) of idempotency keys that lose their digest."""
+    erased_owners: set[int] = field(default_factory=set)
+    """Ordinals of the sources whose rows an erasure may have changed."""
     purged: list[int] = field(default_factory=list)
     """Ordinals."""
     purged_ids: set[str] = field(default_factory=set)

@@ -274,6 +274,19 @@ class PurgeEverywhere(msgspec.Struct, frozen=True, array_like=True, tag="purge-a
     if_expired: bool = False
 
 
+class EraseMessage(msgspec.Struct, frozen=True, array_like=True, tag="erase-message/1"):
+    """Make a message a tombstone, in this context and in all that share it. `archived` are trimmed
+    messages that may return to the window in place of a summary."""
+
+    context_id: str
+    at_ms: int
+    rules: Rules
+    incarnation: int
+    seq: int
+    archived: tuple[StoredMessage, ...] = ()
+    actor: Actor = Actor()
+
+
 class Archived(msgspec.Struct, frozen=True, array_like=True):
     """The archive holds all messages of a context up to `seq`, and its record as of `revision`.
     Messages up to `trimmed_seq` may leave the hot store, except those in the window."""
@@ -390,6 +403,8 @@ class ForkContext(msgspec.Struct, frozen=True, array_like=True, tag="fork/1"):
     prompt_seq: int = 0
     base_version: int | None = None
     """Both as in `NewHead`, if there are `extents`."""
+    erasures: int = 0
+    """The number of the source's erasures before `extents` were read."""
 
 
 class KeepMessages(msgspec.Struct, frozen=True, array_like=True, tag="keep/1"):
@@ -489,6 +504,7 @@ ContextCommand = (
     | Tombstone
     | Purge
     | PurgeEverywhere
+    | EraseMessage
     | RewriteWindow
     | RebuildWindow
     | PinMessage

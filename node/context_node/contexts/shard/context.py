@@ -20,6 +20,7 @@ from context_node.contexts.compaction.plan import Plan
 from context_node.contexts.compaction.run_state import Run
 from context_node.contexts.shard.branches import Branch, Tree
 from context_node.contexts.shard.commands import PolicySpec
+from context_node.contexts.shard.erasures import Erasure
 from context_node.contexts.shard.file_state import HeldFile
 from context_node.contexts.shard.index_terms import index_terms
 from context_node.contexts.shard.lineage import Lineage
@@ -132,6 +133,10 @@ class ContextMeta(msgspec.Struct, array_like=True):
     """The part of `history_bytes` that is the newest message, for the time when it is replaced."""
     history_tokens: int = 0
     """The tokens of all messages. A fork begins with those of its first window."""
+    erasures: tuple[Erasure, ...] = ()
+    """Its erased messages, also those that it shares."""
+    provider_summaries: tuple[int, ...] = ()
+    """The messages with a provider's own summary, which the erasure of an earlier one removes."""
     file_bytes: int = 0
     """Size of its files, each counted once."""
     last_message_at_ms: int = 0

@@ -14,8 +14,10 @@ from context_node.contexts.api.results import Appended, CommandResult
 from context_node.contexts.shard.branches import Tree
 from context_node.contexts.shard.commands import KeyUse, Rules, StoredMessage
 from context_node.contexts.shard.context import Context, IdRow, KeyRow
+from context_node.contexts.shard.erasures import ERASED_DIGEST
 from context_node.contexts.shard.patched_metadata import PatchedRow
 from context_node.contexts.shard.prepared_messages import PreparedMessage
+from context_node.contexts.shard.stored_rows import StoredRows
 
 KEYS_PER_SWEEP = 32
 """The rows of a context's forgotten keys are deleted once for this number of new keys."""
@@ -34,6 +36,10 @@ class Found:
     """The open message, for commands that build on it."""
     patched: Mapping[int, PatchedRow] = field(default_factory=dict)
     """By seq, the rows that a patch changes or a fork copies."""
+    sharing: Sequence[Context] = ()
+    """For an erasure: all contexts that have the row of the message, by ordinal."""
+    rows: StoredRows | None = None
+    """For an erasure."""
 
 
 NOTHING_FOUND = Found()
@@ -60,7 +66,7 @@ def known_key(
         return None
     if row.at_ms < max(since_ms, meta.keys_since_ms, clock_ms - rules.keys_ttl_ms + 1):
         return None
-    if row.digest != use.digest:
+    if row.digest not in (use.digest, ERASED_DIGEST):
         raise IdempotencyConflict(
             "This idempotency key was used before with a different request; use a new key.",
             key=use.key,
@@ -150,8 +156,8 @@ def with_delta(row: IdRow, delta_digest: bytes) -> IdRow:
 
 def find_form(row: IdRow, digest: bytes) -> IdRow | None:
     """The row as it was when the message had the content with this digest; None if it never had, or
-    too long ago."""
-    if row.digest[:DIGEST_BYTES] == digest:
+    too long ago. An erased message may have had any content."""
+    if row.digest[:DIGEST_BYTES] in (digest, ERASED_DIGEST):
         return row
     for former, version, estimate in _FORMER.iter_unpack(row.digest[DIGEST_BYTES:]):
         if former == digest:

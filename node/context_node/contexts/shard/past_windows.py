@@ -15,6 +15,8 @@ from context_node.contexts.compaction.explanations import UNCHANGED, Why
 from context_node.contexts.shard.context import Context
 from context_node.contexts.window.extents import BodyWithInfo, Extent, Summary, restore_items
 from context_node.contexts.window.items import Info, live_item
+from context_node.contexts.window.ranges import Range
+from context_node.contexts.window.tombstones import without_tombstones
 from context_node.contexts.window.window import Window
 
 LaterMessage = tuple[int, bytes, Info]
@@ -37,6 +39,8 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
     """As in `Tree`."""
     base_version: int | None = None
     """After a switch of the branch: the version of the rewrite that the window comes from."""
+    uncovered: tuple[Range, ...] = ()
+    """The messages whose summaries an erasure has taken from this window, ascending."""
 
     @property
     def head_seq(self) -> int:
@@ -44,7 +48,7 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
         return self.last_seq if self.head is None else self.head
 
 
-_encode = msgspec.msgpack.Encoder().encode
+encode_rewrite = msgspec.msgpack.Encoder().encode
 read_rewrite = msgspec.msgpack.Decoder(RewriteRecord).decode
 
 
@@ -60,7 +64,7 @@ def rewrite_record(
         for extent in context.window_extents()
     ]
     window = context.window
-    return _encode(
+    return encode_rewrite(
         RewriteRecord(
             context.meta.last_seq,
             extents,
@@ -81,7 +85,7 @@ def restored_record(context: Context) -> bytes:
     summaries: list[Extent] = [
         extent for extent in context.window_extents() if isinstance(extent, Summary)
     ]
-    return _encode(RewriteRecord(-1, summaries))
+    return encode_rewrite(RewriteRecord(-1, summaries))
 
 
 def needed_versions(record: RewriteRecord) -> set[int]:
@@ -151,9 +155,10 @@ def past_window(
         raise _form_gone(version)
     if rewrite is not None:
         newest, head = rewrite.last_seq, rewrite.head_seq
-        window.replace_items(restore_items(extents, messages))
+        window.replace_items(without_tombstones(restore_items(extents, messages)))
         window.forced = rewrite.forced
-        window.stable_seq, window.stable_count = rewrite.stable_seq, rewrite.stable_count
+        window.stable_seq = rewrite.stable_seq
+        window.stable_count = min(rewrite.stable_count, window.count)  # fewer after an erasure
         window.rewritten_version = rewrite.rewritten_version
     first_version = None
     for seq, body, info in later:

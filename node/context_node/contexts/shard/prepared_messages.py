@@ -109,6 +109,8 @@ def prepare_message(
         encode_json(parts),
         encode_json(message.metadata) if message.metadata else b"{}",
     )
+    if not parts:
+        said += b',"erased":true'
     if message.source is not None:
         said += b',"source":%b' % encode_json(message.source)
     name = b'"id":%b,' % encode_json(message.id) if message.id is not None else b""

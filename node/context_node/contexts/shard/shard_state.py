@@ -39,14 +39,15 @@ from context_node.contexts.window.window import Window
 
 class Event(msgspec.Struct, frozen=True, gc=False):
     """A notice for the subscribers of a context. `kind` is `message`, `compaction`, `configured`,
-    `tombstoned`, `purged`, `erased` (without an id) when the archive has erased contexts, or
+    `tombstoned`, `purged`, `message_erased`,
+    `erased` (without an id) when the archive has erased contexts, or
     `restored` (without an id) when the shard has the contexts of a backup."""
 
     kind: str
     """Also `discarded` (without an id), when an upload ends without its message."""
     context_id: str
     first_seq: int = 0
-    """The seq of the first message in `bodies`."""
+    """The seq of the first message in `bodies`, or of the erased one."""
     bodies: Sequence[bytes] = ()
     """New messages."""
     compacted: bool = False
@@ -62,6 +63,8 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     """Whether a delta has replaced it."""
     metadata: bytes = b""
     """Of the kind `metadata`: all that message `first_seq` has after a patch, as JSON."""
+    others: Sequence["Event"] = ()
+    """The same command's events for other contexts."""
 
 
 class ShardState:
@@ -82,6 +85,8 @@ class ShardState:
         self.erasures: dict[tuple[str, int], None] = {}
         """Purged contexts, as (id, incarnation), that the archive may still hold; oldest purge
         first."""
+        self.erased_messages = 0
+        """The number of commands that have erased a message. A backup notices them by it."""
         self.archive_id = ""
         """The archive that the marks refer to; empty before the first."""
         self.archive_epoch = 0

@@ -1,7 +1,7 @@
 """The rows of a fork. It shares the beginning of its history with the contexts that it comes from,
 so that a fork copies nothing.
 
-Invariant: shared rows never change and stay until the last fork is purged.
+Invariant: only an erasure changes shared rows, and they stay until the last fork is purged.
 """
 
 from bisect import bisect_left
@@ -41,6 +41,11 @@ def message_ranges(
             first = source.last_seq + 1
     if first <= last:
         yield RowRange(ordinal, first, last)
+
+
+def owner_of(ordinal: int, sources: Sequence[Source], seq: int) -> int:
+    """The context that stores message `seq` of context `ordinal`."""
+    return next(message_ranges(ordinal, sources, seq, seq)).ordinal
 
 
 def rewrite_ranges(

@@ -154,6 +154,9 @@ def restore_items(extents: Iterable[Extent], messages: Mapping[int, BodyWithInfo
         match extent:
             case Unchanged(first, last):
                 items += [live_item(seq, *messages[seq]) for seq in range(first, last + 1)]
+            case Edited(seq) if not messages[seq][1].marks:
+                # The message was erased after the extents were read.
+                items.append(live_item(seq, *messages[seq]))
             case Edited(seq, pinned, skipped, cleared, shortened, counts, cuts, cut_tokens):
                 items.append(
                     edited(

@@ -68,7 +68,13 @@ def new_message(body: MessageBody, field: str, body_bytes: int, limits: HttpLimi
             f"{field}.role must have 1 to 32 characters from a-z and _.", field=f"{field}.role"
         )
     parts, metadata = body.parts, body.metadata or {}
-    if not parts:
+    if body.erased and (parts or metadata or body.open or body.pinned):
+        raise InvalidRequest(
+            f"{field}.erased is only for a tombstone, which has no parts and no metadata. To erase"
+            " a message, DELETE it.",
+            field=f"{field}.erased",
+        )
+    if not parts and not body.erased:
         raise InvalidRequest(f"{field}.parts needs at least one part.", field=f"{field}.parts")
     if len(parts) > limits.parts_max:
         raise TooLarge(
@@ -102,10 +108,10 @@ def new_message(body: MessageBody, field: str, body_bytes: int, limits: HttpLimi
         role,
         parts,
         metadata,
-        body.token_count,
+        body.token_count if parts else 0,
         body.id,
         body.pinned is True,
-        body.source,
+        body.source if parts else None,
         open=body.open is True,
         usage=parse_usage(body.usage, metadata, field) if body.usage else None,
         seq=body.seq,

@@ -63,6 +63,7 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
     ) = None
     shortened: Annotated[bool, Meta(description="Ignored; the server sets it.")] | None = None
     overtaken: Annotated[int, Meta(description="Ignored; the server sets it.")] | None = None
+    erased: Annotated[bool, Meta(description="For the tombstone in an export.")] | None = None
     open: (
         Annotated[
             bool,

@@ -39,6 +39,8 @@ def page_as(messages: Sequence[bytes], format: str) -> bytes:
         "seqs": [each.origin["seq"] for each in traced],
         "metadata": {each["seq"]: each["metadata"] for each in stored if each.get("metadata")},
     }
+    if erased := [each["seq"] for each in stored if each.get("erased")]:
+        page["erased"] = erased
     return _encode(page)[1:-1]
 
 

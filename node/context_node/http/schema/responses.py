@@ -204,6 +204,9 @@ class ContextsResponse(msgspec.Struct, frozen=True):
     next_cursor: str | None
 
 
+Erased = Annotated[bool, Meta(description="The message was erased, and has no content.")]
+
+
 class Message(msgspec.Struct, frozen=True):
     """A stored message."""
 
@@ -221,6 +224,14 @@ class Message(msgspec.Struct, frozen=True):
     id: str | msgspec.UnsetType = msgspec.UNSET
     pinned: bool | msgspec.UnsetType = msgspec.UNSET
     usage: MessageUsage | msgspec.UnsetType = msgspec.UNSET
+    erased: Erased | msgspec.UnsetType = msgspec.UNSET
+
+
+class ErasedResponse(msgspec.Struct, frozen=True):
+    """The erased message, and the version of the context."""
+
+    seq: Seq
+    version: Version
 
 
 class MessagesResponse(msgspec.Struct, frozen=True):
@@ -250,6 +261,7 @@ class FormattedMessage(msgspec.Struct, frozen=True):
     seq: Seq
     messages: list[JsonObject]
     revision: Revision | msgspec.UnsetType = msgspec.UNSET
+    erased: Erased | msgspec.UnsetType = msgspec.UNSET
 
 
 class FormattedMessagesResponse(msgspec.Struct, frozen=True):
@@ -266,6 +278,10 @@ class FormattedMessagesResponse(msgspec.Struct, frozen=True):
     last_seq: Count
     head_seq: Count
     siblings: Siblings
+    erased: (
+        Annotated[list[Seq], Meta(description="The erased messages of the page, if it has any.")]
+        | msgspec.UnsetType
+    ) = msgspec.UNSET
 
 
 class WindowItem(msgspec.Struct, frozen=True):

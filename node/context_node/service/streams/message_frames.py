@@ -47,12 +47,12 @@ class MessageFrames:
 
 def shown(body: bytes, format: str) -> dict[str, Any]:
     """A stored message as JSON. In the format of an SDK: `{"seq", "messages"}`, with `revision` if
-    the message has grown."""
+    the message has grown, and `erased`."""
     stored: dict[str, Any] = _decode(body)
     if format == formats.PARTS:
         return stored
     position: dict[str, Any] = {
-        name: stored[name] for name in ("seq", "revision") if name in stored
+        name: stored[name] for name in ("seq", "revision", "erased") if name in stored
     }
     return {**position, "messages": formats.write_history([stored], format)}
 

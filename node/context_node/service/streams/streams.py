@@ -8,6 +8,7 @@ from context_node.contexts.api.errors import CursorAhead
 from context_node.contexts.api.views import Frame
 from context_node.contexts.apply.checks import check_whole
 from context_node.contexts.shard.context import BodyRow, Context
+from context_node.contexts.shard.erasures import erased_seqs
 from context_node.replication.replica import Replica
 from context_node.service.contexts import find_context
 from context_node.service.history import has_grown, hot_history
@@ -116,7 +117,7 @@ class StreamReads(WindowReads):
             present = replica.context(context_id)
             return b"{}" if present is None else self._window_state(replica, present)
 
-        return Subscription(
+        subscription = Subscription(
             replica,
             context_id,
             begin,
@@ -127,6 +128,11 @@ class StreamReads(WindowReads):
             state=state,
             format=format,
         )
+        # A client that connects again may have missed some.
+        for seq in sorted(erased_seqs(context.meta.erasures)):
+            if seq <= cursor:
+                subscription.report_erased(seq)
+        return subscription
 
 
 def _may_have_grown(replica: Replica, context: Context, seq: int) -> bool:

@@ -78,6 +78,7 @@ class Subscription:
         self._notices: deque[tuple[int, Frame]] = deque()
         self._patched: dict[int, bytes] = {}
         """By seq, the newest metadata that the consumer may lack."""
+        self._erased: deque[int] = deque()
         self._wake = asyncio.Event()
         self._tree, self._head = meta.tree, meta.head_seq
         self._is_switched = cursor > 0 and cursor not in meta.branch
@@ -107,6 +108,10 @@ class Subscription:
             self._patched[event.first_seq] = event.metadata
             if len(self._patched) > PATCHED_MAX:
                 del self._patched[next(iter(self._patched))]
+        if event.kind == "message_erased":
+            self._unread()
+            self._patched.pop(event.first_seq, None)
+            self.report_erased(event.first_seq)
         if event.kind in ("tombstoned", "purged"):
             self._is_purged = event.kind == "purged"
             self._notices.append(
@@ -128,6 +133,16 @@ class Subscription:
                 )
             ]
         self._wake.set()
+
+    def report_erased(self, seq: int) -> None:
+        """Tell the consumer that a message which it may have is erased."""
+        self._erased.append(seq)
+
+    def _unread(self) -> None:
+        """Forget the messages that were read but not returned yet, and read them again."""
+        while self._ready and self._ready[-1].event in ("message", "delta"):
+            self._go_back_before(self._ready.pop().seq or 0)
+        self._frames.forget()
 
     async def next(self, timeout_s: float) -> Frame | None:
         """The next frame; None if there is none within `timeout_s` seconds. Returns no frame after
@@ -172,6 +187,9 @@ class Subscription:
 
     def _fill(self) -> bool:
         """Put the next frames into `_ready`. Returns whether there are any."""
+        if self._erased and not self._is_over:
+            self._ready.append(Frame("erased", None, b'{"seq":%d}' % self._erased.popleft()))
+            return True
         if self._is_switched:
             self._switch()
             return True

@@ -34,6 +34,7 @@ from context_node.contexts.window.items import (
     stored_tokens,
 )
 from context_node.contexts.window.ranges import Range, merged, without
+from context_node.contexts.window.tombstones import with_returned, without_tombstones
 from context_node.contexts.window.window import Window
 from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader
@@ -147,22 +148,26 @@ async def read_window_at_message(
     version = max(version, info_decoder.decode(row.info).version)
     base_version, rewrite = await _last_rewrite_on(histories, replica, context, branch, version)
     extents: list[Extent] = []
+    returning: list[Range] = []
     if rewrite is None:
         later = branch.ranges
     elif rewrite.last_seq >= 0:
         extents = _extents(replica, context, rewrite)
         later = branch.between(rewrite.head_seq + 1, seq)
+        if rewrite.uncovered:
+            newest_ranges = merged(await _newest_ranges(histories, replica, context, branch))
+            returning = without(newest_ranges, without(newest_ranges, rewrite.uncovered))
     else:
         later = await _newest_ranges(histories, replica, context, branch)
     rows = dict(known or {})
-    wanted = merged([*held_ranges(extents), *later])
+    wanted = merged([*held_ranges(extents), *later, *returning])
     missing = without(wanted, merged((at, at) for at in rows))
     rows.update((row.seq, row) for row in await _read(histories, replica, context, missing))
     rows = {at: rows[at] for at in seqs_in(wanted)}
     if len(rows) > MESSAGES_AT_ONCE:
-        extents, held_seqs = await in_thread(_with_later, extents, later, rows)
+        extents, held_seqs = await in_thread(_with_later, extents, later, returning, rows)
     else:
-        extents, held_seqs = _with_later(extents, later, rows)
+        extents, held_seqs = _with_later(extents, later, returning, rows)
     return WindowAtMessage(base_version, extents, tuple(rows[at] for at in sorted(held_seqs)))
 
 
@@ -271,19 +276,25 @@ def _is_stored(replica: Replica, context: Context, seq: int) -> bool:
 
 
 def _with_later(
-    extents: list[Extent], later: Sequence[Range], rows: Mapping[int, StoredMessage]
+    extents: list[Extent],
+    later: Sequence[Range],
+    returning: Sequence[Range],
+    rows: Mapping[int, StoredMessage],
 ) -> tuple[list[Extent], Iterable[int]]:
     """The extents of a window after the messages `later` have joined it, and the seqs of the
-    messages that it then has."""
+    messages that it then has. `returning` take the place of erased summaries."""
     infos = {seq: recent_info(row.info) for seq, row in rows.items()}
-    if all(type(extent) is Unchanged for extent in extents) and are_alone(infos.values()):
+    is_plain = not returning and all(type(extent) is Unchanged for extent in extents)
+    if is_plain and are_alone(infos.values()):
         # The window has these messages and nothing else. To build it would double the time of a
         # fork.
         return [*extents, *[Unchanged(*each) for each in later]], infos
     window = Window()
-    window.replace_items(
-        restore_items(extents, {seq: (row.body, infos[seq]) for seq, row in rows.items()})
-    )
+    messages = {seq: (row.body, infos[seq]) for seq, row in rows.items()}
+    window.replace_items(without_tombstones(restore_items(extents, messages)))
+    if returning:
+        returned = [live_item(seq, *messages[seq]) for seq in seqs_in(returning)]
+        window.replace_items(with_returned(window.items, returned))
     for seq in seqs_in(later):
         window.join(live_item(seq, rows[seq].body, infos[seq]))
     return to_extents(window.items), {item.seq for item in window.items if item.kind == LIVE}

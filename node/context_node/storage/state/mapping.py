@@ -58,11 +58,13 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
     uploads: dict[bytes, Upload] = {}
     retention: RetentionState = RetentionState()
     keys_since_ms: int = 0
+    erased_messages: int = 0
 
 
 _encode = msgspec.msgpack.Encoder().encode
 _machines = msgspec.msgpack.Decoder(MachineRecord)
 _results: msgspec.msgpack.Decoder[CommandResult] = msgspec.msgpack.Decoder(CommandResult)
+decode_result = _results.decode
 
 
 def machine_record(data: bytes) -> MachineRecord:
@@ -83,6 +85,7 @@ def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Ap
         machine.uploads,
         machine.retention,
         machine.keys_since_ms,
+        machine.erased_messages,
     )
     return Applied(index, term, conf_state, machine.clock_ms, _encode(record))
 
@@ -109,6 +112,9 @@ def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) ->
         shares=[*changes.shares],
         patched=[(at, *row) for at, rows in changes.patched.items() for row in rows.values()],
         expired_keys=changes.expired_keys,
+        erased_ids=changes.erased_ids,
+        erased_keys=changes.erased_keys,
+        erased_graves=[(index, ordinal) for ordinal in changes.erased_owners],
         audit=[event for event, _ in changes.audit],
         keys_below=[(ordinal, number, at) for ordinal, (number, at) in changes.keys_below.items()],
     )
@@ -197,6 +203,7 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
     machine.has_trimmed, machine.restore = kept.has_trimmed, kept.restore
     machine.uploads = kept.uploads
     machine.retention, machine.keys_since_ms = kept.retention, kept.keys_since_ms
+    machine.erased_messages = kept.erased_messages
     for row in policies:
         stored = policy_decoder.decode(row.record)
         machine.policies[row.name] = parse_policy(stored.record, stored.users, stored.sizes)

@@ -134,6 +134,12 @@ class StateChanges:
     """(ordinal, key, number, at, digest, result)."""
     keys_below: list[tuple[int, int, int]] = field(default_factory=list)
     """(ordinal, number, at): deletes keys with a lower number or an earlier time."""
+    erased_ids: list[tuple[int, int]] = field(default_factory=list)
+    """(ordinal, seq) of message ids that lose their digest."""
+    erased_keys: list[tuple[int, bytes]] = field(default_factory=list)
+    """(ordinal, hash) of keys that lose their digest."""
+    erased_graves: list[tuple[int, int]] = field(default_factory=list)
+    """(log index, ordinal): an erasure has changed the rows, which may be those of a grave."""
     rewrites: list[tuple[int, int, bytes]] = field(default_factory=list)
     """(ordinal, version, record)."""
     shares: list[tuple[int, int, int, int]] = field(default_factory=list)

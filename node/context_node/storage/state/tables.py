@@ -17,6 +17,7 @@ from typing import Any, Final
 import apsw
 import apsw.ext
 
+from context_node.contexts.shard.erasures import ERASED_DIGEST
 from context_node.storage.state.packing import CHECKSUM_BYTES
 from context_node.storage.state.rows import Applied, ContextRow
 
@@ -79,7 +80,9 @@ CREATE TABLE audit(
 CREATE TABLE patched_metadata(
     ordinal INTEGER NOT NULL, seq INTEGER NOT NULL, revision INTEGER NOT NULL,
     members BLOB NOT NULL, PRIMARY KEY(ordinal, seq)) WITHOUT ROWID;
-CREATE TABLE graves(ordinal INTEGER PRIMARY KEY, waits INTEGER NOT NULL DEFAULT 0);
+CREATE TABLE graves(
+    ordinal INTEGER PRIMARY KEY, waits INTEGER NOT NULL DEFAULT 0,
+    erased_index INTEGER NOT NULL DEFAULT 0);
 CREATE TABLE shares(
     source INTEGER NOT NULL, fork INTEGER NOT NULL, seq INTEGER NOT NULL, version INTEGER NOT NULL,
     PRIMARY KEY(source, fork)) WITHOUT ROWID;
@@ -106,7 +109,7 @@ PUT_META: Final = "INSERT OR REPLACE INTO meta VALUES(?,?)"
 DELETE_CONTEXT: Final = "DELETE FROM contexts WHERE ordinal=?"
 DELETE_PREAMBLE: Final = "DELETE FROM preambles WHERE ordinal=?"
 ADD_GRAVE: Final = "INSERT OR IGNORE INTO graves(ordinal) VALUES(?)"
-ADD_WAITING_GRAVE: Final = "INSERT OR IGNORE INTO graves VALUES(?,1)"
+ADD_WAITING_GRAVE: Final = "INSERT OR IGNORE INTO graves(ordinal, waits) VALUES(?,1)"
 PUT_SHARE: Final = "INSERT OR REPLACE INTO shares VALUES(?,?,?,?)"
 WAKE_GRAVES: Final = (
     "UPDATE graves SET waits=0 WHERE ordinal IN (SELECT source FROM shares WHERE fork=?)"
@@ -128,6 +131,11 @@ PUT_KEY: Final = "INSERT OR REPLACE INTO keys VALUES(?,?,?,?,?,?)"
 # Reads all keys of the context, but seldom. An index would take more than half their space again.
 DELETE_KEYS_BELOW: Final = "DELETE FROM keys WHERE ordinal=? AND (number<? OR at<?)"
 DELETE_EXPIRED_KEYS: Final = "DELETE FROM keys WHERE ordinal BETWEEN ? AND ? AND at<?"
+_NO_DIGEST: Final = f"digest=x'{ERASED_DIGEST.hex()}'"
+ERASE_ID: Final = f"UPDATE message_ids SET {_NO_DIGEST} WHERE ordinal=? AND seq=?"
+ERASE_KEY: Final = f"UPDATE keys SET {_NO_DIGEST} WHERE ordinal=? AND key=?"
+# A grave has no record that would tell a backup of the change.
+ERASE_IN_GRAVE: Final = "UPDATE graves SET erased_index=? WHERE ordinal=?"
 PUT_REWRITE: Final = "INSERT OR REPLACE INTO rewrites VALUES(?,?,?)"
 PUT_PREAMBLE: Final = "INSERT OR REPLACE INTO preambles VALUES(?,?)"
 PATCHED: Final = (

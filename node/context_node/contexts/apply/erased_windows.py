@@ -1,0 +1,232 @@
+"""The windows of a context after an erasure: the present one, and the records of earlier ones.
+
+Summaries that covered the message leave with it. What they stood for returns as far as the budget
+allows: first as earlier summaries that did not cover the message, then as messages, the newest
+first. Functions change nothing.
+"""
+
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from context_node.contexts.apply.rewrites import restored_item
+from context_node.contexts.compaction.plan import Plan
+from context_node.contexts.shard.branches import Branch
+from context_node.contexts.shard.commands import StoredMessage
+from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.erasures import Erasure, left
+from context_node.contexts.shard.stored_rows import StoredRows
+from context_node.contexts.window.extents import (
+    Edited,
+    Extent,
+    Marker,
+    Summary,
+    Unchanged,
+    held_ranges,
+    restore_items,
+    to_extents,
+)
+from context_node.contexts.window.items import LIVE, MARKER, SYSTEM_ROLES, Item, info_decoder
+from context_node.contexts.window.ranges import Range, merged, without
+from context_node.contexts.window.tombstones import rejoined, with_returned, without_erased
+
+RETURNING_BYTES_MAX = 16 << 20
+"""Size of messages at which no more return to a window, regardless of the budget."""
+
+ROWS_PER_READ = 16
+
+
+class Loss(NamedTuple):
+    """What the erasure of message `seq` takes from a context."""
+
+    seq: int
+    provider_summaries: tuple[int, ...]
+    """The later messages with a provider's summary of it, ascending."""
+
+    @classmethod
+    def of(cls, context: Context, seq: int) -> "Loss":
+        meta = context.meta
+        later = [at for at in meta.provider_summaries if at > seq and seq in meta.tree.branch(at)]
+        return cls(seq, tuple(later))
+
+    @property
+    def seqs(self) -> tuple[int, ...]:
+        """The messages that change."""
+        return self.seq, *self.provider_summaries
+
+    def on(self, branch: Branch) -> "Loss | None":
+        """What the windows of a branch lose; None if it does not have the message."""
+        if self.seq not in branch:
+            return None
+        return Loss(self.seq, tuple(seq for seq in self.provider_summaries if seq in branch))
+
+    def is_in(self, summary: Summary) -> bool:
+        """Whether a summary covers one of `seqs`."""
+        return any(summary.first <= seq <= summary.last for seq in self.seqs)
+
+    def left(self, message: StoredMessage) -> StoredMessage:
+        """What is left of a message."""
+        if message.seq not in self.seqs:
+            return message
+        return left(message, [Erasure(message.seq, 0, message.seq == self.seq)])
+
+
+def extents_left(extents: Sequence[Extent], loss: Loss) -> list[Extent]:
+    """The extents of a window without all that was made from the message. They name its tombstone:
+    see `without_tombstones`."""
+    # What stood before a provider's summary has had no cost.
+    is_discounted = _holds_any(extents, loss.provider_summaries)
+    kept: list[Extent] = []
+    for extent in extents:
+        match extent:
+            case Summary() if loss.is_in(extent) or (is_discounted and not extent.tokens):
+                pass
+            case Marker(seq=loss.seq):
+                pass
+            case Edited(seq=loss.seq):
+                kept.append(Unchanged(loss.seq, loss.seq))
+            case Edited(counts=tuple(counts)) if is_discounted and (
+                extent.seq in loss.seqs or not all(counts[:1])
+            ):
+                kept.append(replace(extent, counts=None, cut_tokens=()))
+            case _:
+                kept.append(extent)
+    return kept
+
+
+def uncovered(extents: Sequence[Extent], loss: Loss) -> list[Range]:
+    """The messages for which only the lost summaries of a window stood, ascending."""
+    new = extents_left(extents, loss)
+    kept = {each.origin: (each.first, each.last) for each in new if type(each) is Summary}
+    lost = [(at.first, at.last) for at in extents if type(at) is Summary and at.origin not in kept]
+    lost += [(1, seq) for seq in loss.provider_summaries if _holds_any(extents, [seq])]
+    return without(merged(lost), merged([*kept.values(), *held_ranges(new)]))
+
+
+def returning_ranges(context: Context, loss: Loss) -> list[Range]:
+    """The messages that may return to the window, ascending."""
+    extents, branch = context.window_extents(), context.meta.branch
+    ranges = uncovered(extents, loss)
+    if _holds_any(extents, [loss.seq]) and not any(
+        item.role == "user" and not item.is_results_alone() and not item.is_message(loss.seq)
+        for item in context.window.items
+    ):  # The window would have no question.
+        present = [(item.seq, item.to_seq) for item in context.window.items if item.kind != MARKER]
+        ranges = merged([*ranges, *without([(1, loss.seq)], merged(present))])
+    return [each for first, last in ranges for each in branch.between(first, last)]
+
+
+def window_left(
+    context: Context,
+    loss: Loss,
+    plan: Plan,
+    rows: StoredRows,
+    summaries: Sequence[Summary],
+    archived: Sequence[StoredMessage],
+) -> list[Item]:
+    """The items of the window after the erasure. `summaries` are all that the active branch ever
+    had, `archived` trimmed messages that may return."""
+    history = _History(context, loss, rows, archived)
+    old = context.window.items
+    items = without_erased(old, loss.seq)
+    extents = extents_left(to_extents(items), loss)
+    if extents != to_extents(items) or _holds_any(extents, loss.provider_summaries):
+        held = history.read(held_ranges(extents))
+        messages = {each.seq: (each.body, info_decoder.decode(each.info)) for each in held}
+        items = rejoined(restore_items(extents, messages))
+    ranges = returning_ranges(context, loss)
+    earlier = _earlier_summaries(context, loss, summaries)
+    first: list[Item] = []
+    if _has_system_summary(old) and not _has_system_summary([*items, *earlier]):
+        prompt = without(
+            context.meta.branch.between(1, context.meta.prompt_seq), held_ranges(extents)
+        )
+        first = [restored_item(row) for row in history.read(prompt)]
+    done = merged([(item.seq, item.to_seq) for item in (*first, *earlier)])
+    room = plan.budget - sum([item.tokens for item in (*items, *first, *earlier)])
+    is_empty = all(item.role in SYSTEM_ROLES for item in (*items, *earlier))
+    newest = _fitting(history.newest_first(without(ranges, done)), room, plan, is_empty)
+    if not (first or earlier or newest):
+        return items
+    return with_returned(items, [*first, *sorted([*earlier, *newest], key=lambda at: at.seq)])
+
+
+class _History:
+    """The messages of a context as they are after the erasure, as far as they can be read."""
+
+    def __init__(
+        self, context: Context, loss: Loss, rows: StoredRows, archived: Sequence[StoredMessage]
+    ) -> None:
+        self._context = context
+        self._loss = loss
+        self._rows = rows
+        self._archived = archived
+
+    def read(self, ranges: list[Range]) -> list[StoredMessage]:
+        """Ascending."""
+        context = self._context
+        stored = self._rows.messages(context.ordinal, ranges, context.meta.sources)
+        found = {row[0]: self._loss.left(StoredMessage(*row)) for row in stored}
+        for each in self._archived:
+            if any(first <= each.seq <= last for first, last in ranges):
+                found.setdefault(each.seq, each)
+        return [found[seq] for seq in sorted(found)]
+
+    def newest_first(self, ranges: list[Range]) -> Iterator[Item]:
+        """Ends where only the archive has the messages."""
+        for first, last in reversed(ranges):
+            for high in range(last, first - 1, -ROWS_PER_READ):
+                low = max(first, high - ROWS_PER_READ + 1)
+                found = self.read([(low, high)])
+                yield from map(restored_item, reversed(found))
+                if len(found) <= high - low:
+                    return
+
+
+def _earlier_summaries(context: Context, loss: Loss, summaries: Sequence[Summary]) -> list[Item]:
+    """Those that the lost summaries had replaced, and that do not cover the message. Of two for the
+    same messages it takes the newer."""
+    lost = [each for each in context.window_extents() if type(each) is Summary and loss.is_in(each)]
+    possible = [
+        each
+        for each in summaries
+        if not loss.is_in(each)
+        and each.last
+        and any(one.first <= each.first and each.last <= one.last for one in lost)
+    ]
+    present = [each for each in context.window_extents() if type(each) is Summary]
+    taken: list[Summary] = []
+    possible.sort(key=lambda each: (-each.origin[0], each.origin[1]))
+    for _, same_rewrite in groupby(possible, lambda each: each.origin[0]):
+        group = list(same_rewrite)
+        others = [*taken, *(each for each in present if each not in lost)]
+        if all(each.last < group[0].first or group[0].last < each.first for each in others):
+            taken += group
+    return restore_items(taken, {})
+
+
+def _has_system_summary(items: Sequence[Item]) -> bool:
+    return any(item.kind != LIVE and item.role in SYSTEM_ROLES for item in items)
+
+
+def _fitting(items: Iterator[Item], room: int, plan: Plan, needs_one: bool) -> list[Item]:
+    """As many first ones as cost at most `room` tokens."""
+    taken: list[Item] = []
+    size = 0
+    for item in items:
+        room -= item.tokens
+        size += len(item.body)
+        is_full = room < 0 or size > RETURNING_BYTES_MAX or len(taken) >= plan.items_max
+        if is_full and not needs_one:
+            break
+        taken.append(item)
+        needs_one &= item.is_blank() or item.is_results_alone()
+    return taken
+
+
+def _holds_any(extents: Sequence[Extent], seqs: Sequence[int]) -> bool:
+    if not seqs:
+        return False
+    return any(first <= seq <= last for first, last in held_ranges(extents) for seq in seqs)

@@ -1,0 +1,93 @@
+"""What is left of an erased message, and what a context remembers of its erasures.
+
+    left(StoredMessage(3, body, info), meta.erasures)    # {"seq": 3, "parts": [], "erased": true}
+
+A provider's own summary stands for all messages before it, so it is erased with any of them. The
+rest of its message stays.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from context_node.contexts.shard.commands import StoredMessage
+from context_node.contexts.window.items import Info, info_decoder, info_encoder
+from context_node.contexts.window.parts import PROVIDER_SUMMARY, encode_json, mark_part
+
+ERASED_DIGEST: Final = bytes(16)
+"""Takes the place of the digest of a message id or an idempotency key, which would confirm a guess
+of the text. It matches every request, so a retry gets its first result and stores nothing."""
+
+_KEPT: Final = ("seq", "revision", "parent", "id", "role")
+"""The members of a message that say where it stands, and nothing of its content."""
+
+_NO_TEXT: Final = {"type": "text", "text": ""}
+
+_decode = msgspec.json.Decoder(dict[str, Any]).decode
+
+
+class Erasure(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A message of a context that was erased."""
+
+    seq: int
+    revision: int
+    """The context's revision after it. An archive with an earlier one still has the text."""
+    is_whole: bool = True
+    """If not, the message has only lost the summaries of a provider."""
+
+
+def erased_seqs(erasures: Iterable[Erasure]) -> list[int]:
+    """The messages that are tombstones, in the order of their erasures."""
+    return [each.seq for each in erasures if each.is_whole]
+
+
+def left(message: StoredMessage, erasures: Iterable[Erasure]) -> StoredMessage:
+    """What the erasures leave of a message; the message itself if they take nothing from it."""
+    kinds = [each.is_whole for each in erasures if each.seq == message.seq]
+    if not kinds:
+        return message
+    new = _tombstone(message) if any(kinds) else _without_summaries(message)
+    return message if new == message else new
+
+
+def is_outdated(messages: Iterable[StoredMessage], erasures: Sequence[Erasure]) -> bool:
+    """Whether the leader read one of the messages of a command before its erasure."""
+    return bool(erasures) and any(left(each, erasures) is not each for each in messages)
+
+
+def all_left(messages: Sequence[StoredMessage], erasures: Sequence[Erasure]) -> list[StoredMessage]:
+    """`left` of each message."""
+    seqs = {each.seq for each in erasures}
+    return [left(each, erasures) if each.seq in seqs else each for each in messages]
+
+
+def erasures_upto(erasures: Iterable[Erasure], seq: int) -> tuple[Erasure, ...]:
+    """Those of a fork at `seq`. No archive has had the text of its copies."""
+    return tuple(replace(each, revision=0) for each in erasures if each.seq <= seq)
+
+
+def _tombstone(message: StoredMessage) -> StoredMessage:
+    old, info = _decode(message.body), info_decoder.decode(message.info)
+    body = {name: old[name] for name in _KEPT if name in old}
+    body |= {"parts": [], "metadata": {}, "erased": True, "token_count": 0}
+    body["inserted_at"] = old["inserted_at"]
+    info = Info(info.role, 0, (), info.version, info.is_prompt, info.bytes_before)
+    return StoredMessage(message.seq, encode_json(body), info_encoder.encode(info))
+
+
+def _without_summaries(message: StoredMessage) -> StoredMessage:
+    """Each summary becomes an empty text, because windows name parts by their position."""
+    body, info = _decode(message.body), info_decoder.decode(message.info)
+    marks, tokens = list(info.marks), info.tokens
+    for position, mark in enumerate(info.marks):
+        if mark.kind == PROVIDER_SUMMARY:
+            body["parts"][position], marks[position] = _NO_TEXT, mark_part(_NO_TEXT, 0)
+            tokens -= mark.tokens
+    if tuple(marks) == info.marks:
+        return message
+    body.pop("source", None)  # It may quote the summary, and no longer fits the parts.
+    body["token_count"] = tokens
+    info = replace(info, marks=tuple(marks), tokens=tokens)
+    return replace(message, body=encode_json(body), info=info_encoder.encode(info))

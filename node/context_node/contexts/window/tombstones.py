@@ -1,0 +1,113 @@
+"""Keeps a window valid when a message in it is erased. Functions change nothing.
+
+Invariants of their results: no item is a tombstone, every result follows its call, and only calls
+at the end wait (W2).
+"""
+
+from collections.abc import Iterable, Sequence
+
+from context_node.contexts.window.items import LIVE, MARKER, SYSTEM_ROLES, Item, edited, marker_item
+from context_node.contexts.window.parts import CALL, CALL_AND_RESULT, RESULT
+from context_node.contexts.window.units import link
+from context_node.contexts.window.window import Window
+
+
+def without_erased(items: Sequence[Item], seq: int) -> list[Item]:
+    """The items without message `seq`, the reasoning that led to it and the results of its calls.
+    Calls that it had answered get a marker: they must not wait again, or an app would run them
+    twice."""
+    mine = {position for position, item in enumerate(items) if item.is_message(seq)}
+    changed: dict[int, list[Item]] = {position: [] for position in mine}
+    links = link(items)
+    for caller, result in dict.fromkeys(links.pairs):
+        if caller in mine and result not in mine:
+            (item,) = changed.get(result, [items[result]])
+            changed[result] = [_without_results(item, _call_ids(items[caller]))]
+        elif result in mine and caller not in mine:
+            answered = [mark.call_id for _, mark in items[result].active_marks()]
+            ids = _call_ids(items[caller])
+            changed[result] += [marker_item(items[caller].seq, at) for at in answered if at in ids]
+    for position in mine:
+        changed.update((each, []) for each in _reasoning_before(items, position))
+    return rejoined(
+        new for position, item in enumerate(items) for new in changed.get(position, (item,))
+    )
+
+
+def without_tombstones(items: list[Item]) -> list[Item]:
+    """The items of an earlier window, of which some may be tombstones by now."""
+    blank = [position for position, item in enumerate(items) if item.is_blank()]
+    if not blank:
+        return items
+    gone = {each for position in blank for each in _reasoning_before(items, position)}
+    return rejoined(item for position, item in enumerate(items) if position not in gone)
+
+
+def with_returned(items: Sequence[Item], returned: Sequence[Item]) -> list[Item]:
+    """The items, with each returned one at its position in the history and between two units."""
+    scratch = Window()
+    for item in returned:
+        scratch.join(item)
+    # Waiting calls never leave the window, so these no longer wait.
+    scratch.end_waiting()
+    blocks = _blocks(scratch.items)[::-1]
+    new: list[Item] = []
+    for block in _blocks(items):
+        while blocks and _is_before(blocks[-1][0], block[0]):
+            new += blocks.pop()
+        new += block
+    return rejoined([*new, *(item for block in reversed(blocks) for item in block)])
+
+
+def rejoined(items: Iterable[Item]) -> list[Item]:
+    """The items as a window takes them one by one: without blank ones, and without results and
+    markers that have no call. Calls that no longer wait get a marker."""
+    window = Window()
+    for item in items:
+        window.join(item)
+    return window.items
+
+
+def _is_before(returned: Item, item: Item) -> bool:
+    """A summary of the whole window begins at the seq of the system prompt."""
+    is_first = returned.seq == item.seq and returned.role in SYSTEM_ROLES
+    is_prompt = item.in_prefix_itself and item.role in SYSTEM_ROLES and not item.pinned
+    return (returned.seq < item.seq and not is_prompt) or is_first
+
+
+def _blocks(items: Sequence[Item]) -> list[list[Item]]:
+    """The items in the shortest runs that split no unit."""
+    blocks: list[list[Item]] = []
+    reach = -1
+    for position, unit in enumerate(link(items).unit_of):
+        if position > reach and (items[position].kind != MARKER or not blocks):
+            blocks.append([])
+        blocks[-1].append(items[position])
+        reach = max(reach, unit.positions[-1])
+    return blocks
+
+
+def _call_ids(item: Item) -> set[str]:
+    return {mark.call_id for _, mark in item.active_marks() if mark.kind in (CALL, CALL_AND_RESULT)}
+
+
+def _without_results(item: Item, call_ids: set[str]) -> Item:
+    """Joining would give such a result to an earlier call with the same id. It drops a marker."""
+    if item.kind != LIVE:
+        return item
+    marks = item.active_marks()
+    return edited(
+        item, skipped=[at for at, mark in marks if mark.kind == RESULT and mark.call_id in call_ids]
+    )
+
+
+def _reasoning_before(items: Sequence[Item], position: int) -> Iterable[int]:
+    """OpenAI refuses reasoning without the item that followed it."""
+    role = items[position].role
+    for earlier in reversed(range(position)):
+        item = items[earlier]
+        if item.kind == MARKER:
+            continue
+        if not (item.kind == LIVE and item.role == role and item.is_reasoning_alone()):
+            return
+        yield earlier
