@@ -11,6 +11,7 @@ import pytest
 from context_node.contexts.api.errors import ApiError, TooLarge
 from context_node.contexts.api.requests import (
     Append,
+    ChooseBranch,
     Compact,
     Fork,
     NewMessage,
@@ -170,6 +171,8 @@ def test_only_a_message_moves_a_chat(tmp_path: Path) -> None:
         await service.put_context("old", PutContext(token_budget=500))
         await service.pin("old", 3, True)
         await service.compact("old", Compact([message("Summary")], covers=(1, 2)))
+        await service.patch_message_metadata("old", 3, PatchMetadata({"thumb": "up"}))
+        await service.switch_branch("old", ChooseBranch("before", 3))
 
         assert await sidebar(service) == ["empty", "new", "old"]
         assert (await service.get_context("old")).last_message_at_ms == before
@@ -220,6 +223,10 @@ def test_the_preview_is_the_start_of_the_first_question_with_text(tmp_path: Path
         assert await preview_after(message("And the bill?")) == grown
         forks = [await service.get_context(await fork(service, "chat", seq=n)) for n in (2, 3)]
         assert [view.preview for view in forks] == ["", grown]
+
+        await service.append("chat", Append([message("Where is my parcel?")], replaces=3))
+        assert (await service.get_context("chat")).preview == "Where is my parcel?"
+        assert (await service.get_context(await fork(service, "chat", seq=4))).preview == grown
         await node.stop()
 
     run(check())

@@ -15,6 +15,7 @@ from context_node.contexts.apply.files import share_files
 from context_node.contexts.apply.patched_metadata import copy_to_fork
 from context_node.contexts.apply.switches import pinned_seqs
 from context_node.contexts.compaction.plan import compact
+from context_node.contexts.shard import previews
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import ForkContext, KeepMessages
 from context_node.contexts.shard.context import Context
@@ -50,8 +51,6 @@ def fork(
     meta.metadata = old.metadata if command.metadata is None else command.metadata
     meta.last_seq = seq = command.seq
     meta.lineage = fork_lineage(source.id, old.created_at_ms, old.lineage, seq)
-    if old.preview_seq <= seq:
-        meta.preview, meta.preview_seq = old.preview, old.preview_seq
     meta.version = version + 1
     meta.history_bytes = old.history_bytes if command.version is None else command.history_bytes
     meta.tree = old.tree.up_to(seq, seq, version, pinned_seqs(source.window_extents()))
@@ -86,6 +85,7 @@ def fork(
         rows = {each.seq: (each.body, recent_info(each.info)) for each in command.messages}
         items = restore_items(command.extents, rows)
         context.window.replace_items(_with_own_summaries(items, meta.version))
+    previews.inherit(meta, old, context.window.items)
     context.rewritten_floor = meta.version
     meta.history_tokens = context.window.tokens
     outcome = compact(context.window, state.plan(context, command.rules))

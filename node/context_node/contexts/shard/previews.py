@@ -4,11 +4,13 @@ Invariant: the preview has text of message `preview_seq` only. So erasing that m
 """
 
 import re
+from collections.abc import Iterable
 from typing import Any, Final
 
 import msgspec
 
 from context_node.contexts.shard.context import ContextMeta
+from context_node.contexts.window.items import LIVE, Item
 
 PREVIEW_CHARS_MAX: Final = 100
 
@@ -31,9 +33,10 @@ _messages = msgspec.json.Decoder(_Message)
 
 
 def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
-    """Take the preview from this user message, unless an earlier one has given it. A message
-    without text gives none."""
-    if meta.preview_seq not in (0, seq):
+    """Take the preview from this user message, if there is none or if the message is an edit of
+    the one that gave it. A message without text gives none."""
+    tree, former = meta.tree, meta.preview_seq
+    if former not in (0, seq) and not (tree.parents and tree.parent(seq) == tree.parent(former)):
         return
     texts = (
         part.text[:_READ_CHARS_MAX]
@@ -43,7 +46,19 @@ def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
     text = _BLANKS.sub(" ", " ".join(texts)[:_READ_CHARS_MAX]).strip()
     if len(text) > PREVIEW_CHARS_MAX:
         text = text[: PREVIEW_CHARS_MAX - 1].rstrip() + "…"
-    meta.preview, meta.preview_seq = text, seq if text else 0
+    if text or former == seq:
+        meta.preview, meta.preview_seq = text, seq if text else 0
+
+
+def inherit(meta: ContextMeta, source: ContextMeta, items: Iterable[Item]) -> None:
+    """Give a new fork the preview of its source. If that is from a message outside the fork's
+    branch, the `items` of its window give one."""
+    if not source.preview_seq or source.preview_seq in meta.branch:
+        meta.preview, meta.preview_seq = source.preview, source.preview_seq
+        return
+    for item in items:
+        if item.kind == LIVE and item.role == "user" and not meta.preview_seq:
+            note_question(meta, item.seq, item.original)
 
 
 def forget(meta: ContextMeta, seq: int) -> None:
