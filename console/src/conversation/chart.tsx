@@ -27,7 +27,10 @@ interface Props {
 export function Chart({ budget, onVersion, sizes, version }: Props) {
   const { version: last, tokens: used_tokens } = sizes.at(-1)!;
   const first = sizes[0]!.version;
-  const top = Math.max(budget, ...sizes.map(({ tokens }) => tokens)) * 1.08;
+  const largest = Math.max(1, ...sizes.map(({ tokens }) => tokens));
+  // Against a budget that is far away, the line would be flat.
+  const hasBudget = largest > budget / 5;
+  const top = hasBudget ? Math.max(budget, largest) * 1.08 : largest * 1.5;
   const x = (at: number) => ((at - first) / (last - first || 1)) * WIDTH;
   const y = (tokens: number) => HEIGHT - (tokens / top) * HEIGHT;
   const line = sizes.map((size) => `${x(size.version).toFixed(1)},${y(size.tokens).toFixed(1)}`);
@@ -48,7 +51,7 @@ export function Chart({ budget, onVersion, sizes, version }: Props) {
       <title>{words}</title>
       <polygon points={`0,${HEIGHT} ${line.join(" ")} ${WIDTH},${HEIGHT}`} />
       <polyline points={line.join(" ")} />
-      <line class="budget" x1="0" x2={WIDTH} y1={y(budget)} y2={y(budget)} />
+      {hasBudget && <line class="budget" x1="0" x2={WIDTH} y1={y(budget)} y2={y(budget)} />}
       {version !== null && version >= first && (
         <line class="shown" x1={x(version)} x2={x(version)} y1="0" y2={HEIGHT} />
       )}

@@ -83,6 +83,9 @@ export function rangesOf(messages: Message[], window: WindowResponse, isNow: boo
       ranges.push({ from, to, state, version, why, summaries, tokens: 0, messages: [message] });
     }
   }
+  for (const range of ranges.filter(({ state }) => state === "other_branch")) {
+    [range.from, range.to] = [range.messages[0]!.seq, range.messages.at(-1)!.seq];
+  }
   for (const { seq, token_count } of window.messages) {
     // Also of messages that are not on the page.
     const range = seq !== null && ranges.find(({ from, to }) => from <= seq && seq <= to);
