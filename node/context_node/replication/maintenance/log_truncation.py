@@ -12,6 +12,9 @@ KEPT_ENTRIES = 256
 """Number of entries that a group with several members keeps, so that the next leader can serve
 followers that are slightly behind."""
 
+KEPT_BYTES = 1 << 20
+"""About their maximum size. So many chunks of files would fill the log."""
+
 
 def truncation_index(replica: Replica, log_bytes_max: int, durable_index: int) -> int:
     """Return the last entry to truncate once the state is durable up to `durable_index`.
@@ -22,7 +25,8 @@ def truncation_index(replica: Replica, log_bytes_max: int, durable_index: int) -
     if not replica.has_peers:
         return durable_index
     status = replica.group.status()
-    keep_from = durable_index - KEPT_ENTRIES
+    entries = status.last_index - status.first_index + 1
+    keep_from = durable_index - min(KEPT_ENTRIES, entries * KEPT_BYTES // max(1, status.log_bytes))
     for member in status.progress:
         if member.replica_id != status.replica_id and member.recent_active:
             keep_from = min(keep_from, max(member.match_index, member.pending_snapshot))

@@ -36,6 +36,10 @@ commits looks like a torn write."""
 SWEPT_CHUNKS = 24
 """Number of chunks of files that one round deletes: more than uploads add in that time."""
 
+UPLOAD_INTERVALS = 0.2
+"""Intervals between two rounds while files arrive. Many small flushes delay other writes less than
+a few large ones."""
+
 IDLE_INTERVALS = 5
 """Intervals between two rounds of an idle node. Waking up costs it more than the round."""
 
@@ -94,6 +98,7 @@ class Maintenance:
         self._flush_schedule = FlushSchedule(limits.flush_age_s, limits.flush_bytes)
         self._checkpoint_schedule = CheckpointSchedule(phase)
         self._mark_synced_at = loop.time()
+        self._has_uploads = False
         self._has_changes = False
         self._is_idle = False
         self._progress_seen = (0, 0, 0, 0)
@@ -102,7 +107,8 @@ class Maintenance:
         """Run rounds until cancelled."""
         while True:
             is_idle = self._is_idle and not self.vacuum.is_under_way
-            await asyncio.sleep(self._limits.interval_s * (IDLE_INTERVALS if is_idle else 1))
+            intervals = IDLE_INTERVALS if is_idle else UPLOAD_INTERVALS if self._has_uploads else 1
+            await asyncio.sleep(self._limits.interval_s * intervals)
             try:
                 await self.round()
             except StorageError as error:
@@ -148,7 +154,7 @@ class Maintenance:
     def _progress(self) -> tuple[int, int, int, int]:
         """Sums over all replicas that change whenever a round may have work."""
         applied = stored = durable = last = 0
-        self._has_changes = False
+        self._has_changes = self._has_uploads = False
         for replica in self._engine.replicas.values():
             applied += replica.applied_index
             stored += replica.stored_index
@@ -156,6 +162,7 @@ class Maintenance:
             if replica.failure is not None or replica.group.poisoned:
                 continue  # It is no longer stored.
             last += replica.group.last_index
+            self._has_uploads |= bool(replica.machine.uploads)
             self._has_changes |= (
                 replica.stored_index < replica.applied_index
                 or replica.durable_index < replica.members_index
@@ -174,6 +181,11 @@ class Maintenance:
         self.dirty_bytes = sum(sizes)
         since = [now if one.dirty_since is None else one.dirty_since for one in waiting]
         due = self._flush_schedule.due(list(zip(since, sizes, strict=True)), now)
+        due += [
+            position
+            for position, one in enumerate(waiting)
+            if one.machine.changes.files.chunks and position not in due
+        ]
         limits = self._limits
         if (
             sum(one.machine.changes.pending_bytes for one in replicas) > limits.dirty_bytes_max
