@@ -195,3 +195,21 @@ def test_the_pause_grows_with_the_rejections_of_a_flow() -> None:
     assert sorted(pauses) == list(range(1, RETRY_AFTER_S_MAX + 1))
     assert pauses[2] == pytest.approx(REJECTIONS_PER_S, abs=2)
     assert queue.retry_after_s(light, 0) == queue.retry_after_s(heavy, 60) == 1
+
+
+def test_a_very_large_body_waits_rather_than_take_the_room_of_small_requests() -> None:
+    queue = FairQueue(LIMITS)
+
+    def start(client: str, body_bytes: int) -> Ticket | None:
+        queue.next_turn(0.0)
+        ticket = queue.arrive((client, Lane.UPLOADS), body_bytes, 0.0)
+        return ticket if queue.try_run(ticket, 0.0) else None
+
+    first, second = start("a", 13 * MIB), start("a", 13 * MIB)
+    assert first and second and not start("b", 43 * MIB)
+    queue.leave(first)
+    queue.leave(second)
+    large, small = start("b", 43 * MIB), start("c", 100)
+    assert large and small and not queue.is_too_much(large)
+    queue.hold(small, 30 * MIB)  # Its length was not announced.
+    assert queue.is_too_much(small)

@@ -1,12 +1,14 @@
-"""GET /contexts/{id}/files/{sha256}: ranges, caching, and no active content."""
+"""Files over HTTP: slow and broken uploads, ranges, caching, and no active content."""
 
 import pytest
 
+from context_node.http.deadlines import Deadlines
 from context_node.http.handlers.files import byte_range
 from contextstore import AsyncStore, NotFound
+from support.media import b64
 from support.nodes.http_api import http_api
 from support.nodes.running_nodes import NodeLife
-from support.nodes.stored_files import attach, content, digest
+from support.nodes.stored_files import attach, content, digest, stored_bytes
 
 
 @pytest.mark.parametrize(
@@ -59,3 +61,26 @@ async def test_a_file_is_never_served_as_active_content(node: NodeLife) -> None:
             assert headers["Content-Disposition"] == "attachment"
             assert headers["X-Content-Type-Options"] == "nosniff"
             assert headers["Content-Security-Policy"].startswith("sandbox;")
+
+
+def upload_request(photo: bytes) -> bytes:
+    image = f'{{"type":"image_url","image_url":{{"url":"data:image/png;base64,{b64(photo)}"}}}}'
+    body = f'{{"message":{{"role":"user","content":[{image}]}}}}'
+    return (
+        "POST /v1/contexts/a/messages?create=true HTTP/1.1\r\nHost: localhost\r\n"
+        f"Content-Length: {len(body)}\r\n\r\n{body}"
+    ).encode()
+
+
+async def test_a_broken_upload_leaves_nothing_and_a_slow_one_gets_more_time(
+    node: NodeLife, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    photo, renewals = content(9), []
+    renew = Deadlines.renew
+    monkeypatch.setattr(Deadlines, "renew", lambda self: renewals.append(renew(self)))
+    async with http_api(node.service) as api:
+        await api.send_and_close(upload_request(content())[:-1_000])
+        assert (await api.raw(upload_request(photo))).startswith(b"HTTP/1.1 201")
+
+    assert len(renewals) == 1 + 3  # a MiB of the body, and each step of the upload
+    assert await stored_bytes(node) == len(photo)

@@ -210,6 +210,11 @@ class FairQueue:
         ticket.flow.held_bytes += size
         self.held_bytes += size
 
+    def is_too_much(self, ticket: Ticket) -> bool:
+        """Whether a request has turned out so large that it should not have started yet."""
+        bytes_max, own = self._limits.in_flight_bytes_max, ticket.held_bytes
+        return self.held_bytes > bytes_max and min(own, self.held_bytes - own) > bytes_max // 8
+
     def add_unsent(self, flow: Flow, size: int) -> None:
         """Count bytes of a response that its client has not taken; negative when it has."""
         flow.unsent_bytes += size

@@ -250,6 +250,18 @@ def hold_body(size: int) -> None:
         request.admission.queue.hold(ticket, size - ticket.body_bytes)
 
 
+def grow_body(size: int) -> None:
+    """`hold_body` for a size that was not announced. Raises `Overloaded` if it is large and the
+    node has no memory for it."""
+    hold_body(size)
+    if (request := _current()) is not None and request.admission.queue.is_too_much(request.ticket):
+        request.admission.refused += 1
+        raise Overloaded(
+            "The node has no memory for such a large body now, and nothing was written; retry.",
+            retry_after_s=2,
+        )
+
+
 def next_caller() -> Caller | None:
     """For whom this task makes its next call to another node; None for the node itself. Only the
     first call of a request may be refused: after it, something may be written or sent."""

@@ -27,9 +27,9 @@ class Deadlines:
         if self._timer is None:
             self._timer = loop.call_at(end, self._expire, loop)
 
-    def renew(self, task: Task) -> None:
-        """Start the timeout again, if the task has one that has not expired."""
-        if self._ends.pop(task, None) is not None:
+    def renew(self) -> None:
+        """Start the timeout of the current task again, if it has one that has not expired."""
+        if (task := asyncio.current_task()) is not None and self._ends.pop(task, None) is not None:
             self.begin(task)
 
     def has_expired(self, task: Task) -> bool:

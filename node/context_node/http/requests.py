@@ -3,7 +3,6 @@
 Invariant: a body is never read beyond its limit.
 """
 
-import asyncio
 import re
 from typing import TypeVar
 from urllib.parse import unquote
@@ -12,7 +11,7 @@ import msgspec
 from aiohttp import HttpVersion11, web
 from aiohttp.http_exceptions import HttpProcessingError
 
-from context_node.admission.scheduler import hold_body, in_thread, take_turn
+from context_node.admission.scheduler import grow_body, hold_body, in_thread, take_turn
 from context_node.admission.storage_limits import Reserve
 from context_node.contexts.api.errors import InvalidRequest, TooLarge
 from context_node.contexts.shard.audit import Actor, Cause
@@ -161,7 +160,7 @@ async def read_body(request: web.Request, bytes_max: int) -> bytes:
         raise _too_large(bytes_max)
     request.app[ENVIRONMENT].metrics.bytes_in += len(data)
     if coding or not has_arrived:
-        hold_body(len(data))
+        (grow_body if coding else hold_body)(len(data))
         if (reserve := request.get(RESERVE)) is not None:
             await reserve(len(data))
         await take_turn()
@@ -184,11 +183,13 @@ async def read_append_body(request: web.Request, limits: HttpLimits) -> bytes:
 async def _read_chunks(request: web.Request, bytes_max: int) -> bytes:
     """A body that is still arriving, up to the first chunk that exceeds `bytes_max`. Each
     MiB renews the timeout of the request, so that a large file may come over a slow network."""
-    chunks, size, task = [], 0, asyncio.current_task()
+    chunks, size = [], 0
     while size <= bytes_max and (chunk := await request.content.readany()):
         chunks.append(chunk)
-        if task is not None and (size + len(chunk)) // MIB > size // MIB:
-            request.app[ENVIRONMENT].deadlines.renew(task)
+        if (size + len(chunk)) // MIB > size // MIB:
+            request.app[ENVIRONMENT].deadlines.renew()
+            if request.content_length is None:
+                grow_body(size + len(chunk))
         size += len(chunk)
     # A thread copies a large body without the interpreter's lock.
     return await in_thread(b"".join, chunks) if size > MIB else b"".join(chunks)

@@ -8,7 +8,7 @@ A content goes through the shard's log in chunks, slowly enough that other write
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 
 from context_node.admission.scheduler import next_slice
@@ -22,7 +22,7 @@ from context_node.contexts.api.errors import (
     accepted,
 )
 from context_node.contexts.apply.files import INTERRUPTED
-from context_node.contexts.shard.file_state import CHUNK_BYTES, EndUpload, StoreChunk, chunk_count
+from context_node.contexts.shard.file_state import CHUNK_BYTES, EndUpload, StoreChunk, split_chunks
 from context_node.contexts.window.items import FileRef
 from context_node.service.contexts import find_context
 from context_node.service.file_contents import read_content
@@ -35,9 +35,12 @@ UPLOAD_BYTES_PER_S = 8 << 20
 UNSTORED_BYTES_MAX = 4 << 20
 """Size of a shard's changes in memory at which a chunk waits for their flush."""
 
-CHUNK_TRIES = 4
-CHUNK_RETRY_S = 0.5
-"""How often, and after how long, a chunk is sent while its shard has no leader."""
+SENT_BYTES = 4 * CHUNK_BYTES
+"""How much of an upload is on its way at a time."""
+
+SEND_TRIES = 4
+SEND_RETRY_S = 0.5
+"""How often, and after how long, that is sent while its shard has no leader."""
 
 PIECE_BYTES = 8 * CHUNK_BYTES
 """Maximum size of one read of a content."""
@@ -51,10 +54,16 @@ class Files(Operations):
         self._next_chunk_at_s = 0.0
 
     @asynccontextmanager
-    async def upload(self, context_id: str, contents: Mapping[bytes, bytes]) -> AsyncIterator[None]:
+    async def upload(
+        self,
+        context_id: str,
+        contents: Mapping[bytes, bytes],
+        on_progress: Callable[[], None] = lambda: None,
+    ) -> AsyncIterator[None]:
         """Store contents, by their digest, for the messages that the block adds to a context. The
         context need not exist yet. Contents that no message has taken by the end of the block are
-        removed. The caller has computed the digests, and no content is empty.
+        removed. The caller has computed the digests, and no content is empty. `on_progress` is
+        called whenever more of them is stored.
 
         Raises `Unavailable`, `Overloaded` and `StorageLimitExceeded`; nothing is written then.
         """
@@ -66,7 +75,9 @@ class Files(Operations):
         name = self._parts.random_bytes(12)
         try:
             for digest in new:
-                await self._send_content(context_id, name, digest, contents[digest])
+                for start in range(0, len(contents[digest]), SENT_BYTES):
+                    await self._send_chunks(context_id, name, digest, contents[digest], start)
+                    on_progress()
             yield
         except asyncio.CancelledError:
             name = b""  # There is no time for more. The leader ends an idle upload by itself.
@@ -128,42 +139,59 @@ class Files(Operations):
                 raise Unavailable("The content of the file is missing; retry.", retry_after_s=1)
         raise file_not_found(digest)
 
-    async def _send_content(
-        self, context_id: str, upload: bytes, digest: bytes, content: bytes
+    async def _send_chunks(
+        self, context_id: str, upload: bytes, digest: bytes, content: bytes, start: int
     ) -> None:
-        """Add a content to an upload, one chunk after the other."""
-        for number in range(chunk_count(len(content))):
-            data = content[number * CHUNK_BYTES : (number + 1) * CHUNK_BYTES]
-            for tries_left in reversed(range(CHUNK_TRIES)):
-                try:
-                    await self.store_chunk(context_id, upload, digest, len(content), number, data)
-                    break
-                except OutcomeUnknown:
-                    if not tries_left:
-                        raise Unavailable(INTERRUPTED, retry_after_s=1) from None
-                except (Unavailable, Overloaded) as error:
-                    if not tries_left or not number or "why" in error.details:
-                        raise
-                await asyncio.sleep(CHUNK_RETRY_S)
+        """Add the bytes [start, start + `SENT_BYTES`) of a content to an upload."""
+        data = content[start : start + SENT_BYTES]
+        for tries_left in reversed(range(SEND_TRIES)):
+            try:
+                return await self.store_chunks(
+                    context_id, upload, digest, len(content), start, data
+                )
+            except OutcomeUnknown:
+                if not tries_left:
+                    raise Unavailable(INTERRUPTED, retry_after_s=1) from None
+            except (Unavailable, Overloaded) as error:
+                if not tries_left or not start or "why" in error.details:
+                    raise
+            await asyncio.sleep(SEND_RETRY_S)
 
     @write(On.SHARD_LEADER)
-    async def store_chunk(
-        self, context_id: str, upload: bytes, digest: bytes, size: int, number: int, data: bytes
+    async def store_chunks(
+        self, context_id: str, upload: bytes, digest: bytes, size: int, start: int, data: bytes
     ) -> None:
-        """See `StoreChunk`. May be repeated."""
-        now_s = asyncio.get_running_loop().time()
-        at_s = max(now_s, self._next_chunk_at_s)
-        self._next_chunk_at_s = at_s + len(data) / UPLOAD_BYTES_PER_S
-        await asyncio.sleep(at_s - now_s)
-        command = StoreChunk(self._now_ms(), upload, context_id, digest, size, number, data)
-        await self._propose_chunk(command)
+        """Add bytes of a content of `size` bytes to an upload; see `StoreChunk`. May be
+        repeated."""
+        commands = [
+            StoreChunk(self._now_ms(), upload, context_id, digest, size, number, chunk)
+            for _, number, chunk in split_chunks(digest, start, data)
+        ]
+        await self._propose_chunks(context_id, commands, is_paced=True)
 
-    async def _propose_chunk(self, command: StoreChunk) -> None:
-        replica = self._shards.replica_for(command.context_id)
+    async def _propose_chunks(
+        self, context_id: str, commands: Sequence[StoreChunk], *, is_paced: bool
+    ) -> None:
+        """No chunk waits for the commit of the one before, which is slow between zones."""
+        replica = self._shards.replica_for(context_id)
         replica.machine.check_serves()
         if replica.machine.changes.pending_bytes > UNSTORED_BYTES_MAX:
             await replica.stored()
-        accepted(await replica.propose(command))
+        results = []
+        try:
+            for command in commands:
+                if is_paced:
+                    now_s = asyncio.get_running_loop().time()
+                    at_s = max(now_s, self._next_chunk_at_s)
+                    self._next_chunk_at_s = at_s + len(command.data) / UPLOAD_BYTES_PER_S
+                    await asyncio.sleep(at_s - now_s)
+                results.append(self._shards.replica_for(context_id).propose(command))
+        finally:
+            outcomes = asyncio.gather(*results, return_exceptions=True)
+        for outcome in await outcomes:
+            if isinstance(outcome, BaseException):
+                raise outcome
+            accepted(outcome)
 
     @write(On.SHARD_LEADER)
     async def end_upload(self, context_id: str, upload: bytes) -> None:

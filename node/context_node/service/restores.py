@@ -37,14 +37,15 @@ class Restores(Files):
         its record. Raises `Unprocessable` for damaged data, `VersionConflict` for a gap or if
         another context has the id, and `Unavailable`."""
         if request.chunks:
-            for digest, size, number, data in request.chunks:
-                if not 0 < len(data) == min(CHUNK_BYTES, size - number * CHUNK_BYTES) or number < 0:
+            commands = [
+                StoreChunk(self._now_ms(), request.upload, context_id, *chunk)
+                for chunk in request.chunks
+            ]
+            for one in commands:
+                size = min(CHUNK_BYTES, one.size_bytes - one.number * CHUNK_BYTES)
+                if one.number < 0 or not 0 < len(one.data) == size:
                     raise Unprocessable("A chunk of a file has the wrong size.")
-                await self._propose_chunk(
-                    StoreChunk(
-                        self._now_ms(), request.upload, context_id, digest, size, number, data
-                    )
-                )
+            await self._propose_chunks(context_id, commands, is_paced=False)
             return RestoredUpTo(0, False)
         check_messages(request.first_seq, request.messages)
         config = None if request.end is None else await _checked_config(request.end)

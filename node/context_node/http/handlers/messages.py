@@ -79,7 +79,11 @@ async def append(request: web.Request) -> web.Response:
     )
     service = environment.service
     read = None if body.window is None else _window_read(request, body.window)
-    async with service.upload(context_id, upload.contents) if upload.contents else _NO_UPLOAD:
+    async with (
+        service.upload(context_id, upload.contents, environment.deadlines.renew)
+        if upload.contents
+        else _NO_UPLOAD
+    ):
         if read is None:
             result = await service.append(context_id, operation)
         else:
