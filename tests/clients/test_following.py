@@ -57,7 +57,7 @@ def test_a_follower_of_new_messages_gets_no_old_one_that_had_grown(
     open_revision: int | None, expected: list[int]
 ) -> None:
     following = follower(-1)
-    assert seqs(following, event("context", last_seq=4, open_revision=open_revision)) == []
+    assert seqs(following, event("context", head_seq=4, open_revision=open_revision)) == []
     assert "cursor=4&" in following.request().url
     old, grown = (event("message", seq=4, revision=revision) for revision in (1, 2))
     forms = old if open_revision is None else old + grown

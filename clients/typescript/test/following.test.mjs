@@ -76,7 +76,7 @@ test("a follower of new messages gets each one that comes or grows after its beg
     [1, [4, 5]],
     [null, [5]],
   ])) {
-    const state = event("context", { last_seq: 4, open_revision: open });
+    const state = event("context", { head_seq: 4, open_revision: open });
     const old = event("message", { seq: 4, revision: 1 });
     const grown = event("message", { seq: 4, revision: 2 });
     const played = await play(
