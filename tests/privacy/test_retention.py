@@ -145,7 +145,7 @@ async def test_an_invalid_retention_is_refused_with_an_example(tmp_path: Path) -
 async def test_expired_keys_leave_the_disk_without_a_further_write(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(expiry, "KEY_PASSES_PER_TTL", 1e12)
+    monkeypatch.setattr(expiry, "KEY_SCANS_PER_TTL", 1e12)
     async with served(tmp_path, shards=1) as one:
         service, store = one.node.service, one.node.node.shards.replica(0).store
         for number in range(9):

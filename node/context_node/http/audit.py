@@ -1,11 +1,7 @@
-"""Makes an audit event of each call of a route, whatever its outcome.
-
-The event is logged, and then stored in the system group before the response leaves. A call does not
-fail if its event cannot be stored: administrators must be able to repair a cluster without quorum.
-"""
+"""Makes an audit event of each call of a route, whatever its outcome. The response leaves
+after the event is recorded."""
 
 import asyncio
-import logging
 from dataclasses import dataclass, replace
 
 from aiohttp import web
@@ -16,11 +12,7 @@ from context_node.http.environment import ENVIRONMENT, Environment
 from context_node.http.requests import read_actor
 from context_node.http.responses import InternalError
 from context_node.http.routing import Route
-from context_node.replication.audit_log import log_event
 
-logger = logging.getLogger("contextstore.audit")
-
-STORE_TIMEOUT_S = 2.0
 TARGET_CHARACTERS_MAX = 256
 
 REPEAT_S = 86_400.0
@@ -78,17 +70,8 @@ async def _record(request: web.Request, route: Route, details: CallDetails) -> N
         0, route.name, actor, details.subject, target, details.outcome, details.count
     )
     call = actor.key_id, route.name, target, details.outcome
-    if route.is_repeated and _is_repeat(environment, call):
-        return
-    log_event(event)
-    try:
-        async with asyncio.timeout(STORE_TIMEOUT_S):
-            await environment.service.note_call(event)
-    except (ApiError, TimeoutError):
-        fields = {"action": route.name, "request_id": actor.request_id}
-        logger.warning(
-            "an audit event may be only in this log", extra={"event": "audit_not_stored", **fields}
-        )
+    if not (route.is_repeated and _is_repeat(environment, call)):
+        await environment.service.record_call(event)
 
 
 def _is_repeat(environment: Environment, call: tuple[str, ...]) -> bool:

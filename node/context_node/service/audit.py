@@ -1,16 +1,22 @@
 """Records calls in the system group, and reads the audit events of all groups as one list."""
 
+import asyncio
+import logging
 from typing import NamedTuple
 
 from context_node.admission.scheduler import next_slice
-from context_node.contexts.api.errors import accepted
-from context_node.contexts.shard.audit import AuditEvent, NoteCall
+from context_node.contexts.api.errors import ApiError, accepted
+from context_node.contexts.shard.audit import AuditEvent, AuditFilter, NoteCall
+from context_node.replication.audit_log import log_event
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.operations import Operations
 from context_node.service.routing import On, read, write
-from context_node.storage.state.audit import AuditFilter, NumberedEvent, newest_first, read_events
+from context_node.storage.state.audit import NumberedEvent, newest_first, read_events
+
+logger = logging.getLogger("contextstore.audit")
 
 NUMBER_MAX = 2**63 - 1
+STORE_TIMEOUT_S = 2.0
 
 
 class AuditPosition(NamedTuple):
@@ -31,9 +37,23 @@ class AuditPage(NamedTuple):
 class Audit(Operations):
     """The operations of the audit trail."""
 
+    async def record_call(self, event: AuditEvent) -> None:
+        """Log a call, and store it if the system group takes it in time. It never fails:
+        administrators must be able to repair a cluster without quorum."""
+        log_event(event)
+        try:
+            async with asyncio.timeout(STORE_TIMEOUT_S):
+                await self.note_call(event)
+        except (ApiError, TimeoutError):
+            fields = {"action": event.action, "request_id": event.actor.request_id}
+            logger.warning(
+                "an audit event may be only in this log",
+                extra={"event": "audit_not_stored", **fields},
+            )
+
     @write(On.SYSTEM_LEADER)
     async def note_call(self, event: AuditEvent) -> None:
-        """Record a call."""
+        """Store the event of a call."""
         system = self._shards.replica(SYSTEM_SHARD)
         accepted(await system.propose(NoteCall(self._now_ms(), event)))
 

@@ -39,11 +39,11 @@ STEP_PAUSE_S = 0.01
 CONTEXTS_PER_STEP = 100
 KEYS_PER_STEP = 2_000
 
-KEY_PASSES_PER_TTL = 24
+KEY_SCANS_PER_TTL = 24
 """How often the keys of a shard are read in the time for which a key is remembered."""
 
-FIRST_KEY_PASS_S = 60.0
-"""Maximum time from the start of a leadership to its first pass."""
+FIRST_KEY_SCAN_S = 60.0
+"""Maximum time from the start of a leadership to its first scan."""
 
 _RETENTION = Actor(cause="retention")
 
@@ -53,10 +53,10 @@ class _Progress:
     """How far a leader is in one shard."""
 
     term: int
-    key_pass_at_s: float
-    """Loop time of the next pass over the keys."""
+    key_scan_at_s: float
+    """Loop time of the next scan of the keys."""
     key_ordinal: int = 0
-    """Where that pass continues."""
+    """Where that scan continues."""
     settings: object = None
     """The retentions and the hold for which `cursors` are valid."""
     cursors: dict[int, expiry.UpdatePosition] = field(default_factory=dict)
@@ -81,7 +81,7 @@ class Expiry:
         self._has_archive = has_archive
         self._now_ms = now_ms
         self._loop = asyncio.get_running_loop()
-        self._key_pass_s = rules.keys_ttl_ms / 1000 / KEY_PASSES_PER_TTL
+        self._key_scan_s = rules.keys_ttl_ms / 1000 / KEY_SCANS_PER_TTL
         self._progress: dict[int, _Progress] = {}
 
     async def run(self) -> None:
@@ -109,7 +109,7 @@ class Expiry:
         replica.machine.check_serves()
         progress = self._progress.get(replica.shard)
         if progress is None or progress.term != replica.group.term:
-            first_s = self._loop.time() + min(self._key_pass_s, FIRST_KEY_PASS_S)
+            first_s = self._loop.time() + min(self._key_scan_s, FIRST_KEY_SCAN_S)
             progress = self._progress[replica.shard] = _Progress(replica.group.term, first_s)
         has_contexts = await self._expire_contexts(replica, progress)
         return await self._forget_keys(replica, progress) or has_contexts
@@ -168,11 +168,11 @@ class Expiry:
         return len(commands)
 
     async def _forget_keys(self, replica: Replica, progress: _Progress) -> bool:
-        if self._loop.time() < progress.key_pass_at_s:
+        if self._loop.time() < progress.key_scan_at_s:
             return False
         keys = expiry.next_keys(replica.store, progress.key_ordinal, KEYS_PER_STEP)
         if keys is None:
-            progress.key_pass_at_s, progress.key_ordinal = self._loop.time() + self._key_pass_s, 0
+            progress.key_scan_at_s, progress.key_ordinal = self._loop.time() + self._key_scan_s, 0
             return False
         now_ms = self._now_ms()
         before_ms = now_ms - self._rules.keys_ttl_ms + 1

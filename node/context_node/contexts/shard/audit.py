@@ -57,6 +57,18 @@ class AuditEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """Both of the context. A restore changes only its incarnation."""
 
 
+class AuditFilter(msgspec.Struct, frozen=True):
+    """Selects events. An empty value selects all."""
+
+    action: str = ""
+    key_name: str = ""
+    request_id: str = ""
+    subject: str = ""
+    prefix: str = ""
+    """The prefix of the key begins with it."""
+    since_ms: int = 0
+
+
 class NoteCall(msgspec.Struct, frozen=True, array_like=True, tag="audit/1"):
     """In the system group: record a call. Applying sets the time of `event`."""
 

@@ -8,7 +8,7 @@ from aiohttp import web
 from msgspec import UNSET
 
 from context_node.contexts.api.errors import InvalidRequest
-from context_node.contexts.shard.audit import AuditEvent, subject_hash
+from context_node.contexts.shard.audit import AuditEvent, AuditFilter, subject_hash
 from context_node.http import tenants
 from context_node.http.environment import ENVIRONMENT
 from context_node.http.handlers.contexts import timestamp
@@ -16,7 +16,6 @@ from context_node.http.requests import IDENTITY, read_query
 from context_node.http.responses import json_response
 from context_node.http.schema.privacy import AuditEventResponse, AuditQuery, AuditResponse
 from context_node.service.audit import AuditPosition
-from context_node.storage.state.audit import AuditFilter
 
 _CURSOR = re.compile(r"([0-9]{1,18})-([0-9]{1,5})-([0-9]{1,18})")
 

@@ -6,8 +6,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from context_node.contexts.shard.audit import Cause
-from context_node.http.schema.fields import Count, Seq
-from context_node.http.schema.responses import Timestamp
+from context_node.http.schema.fields import Count, Seq, Timestamp
 
 Prefix = Annotated[str, Meta(max_length=256, description="Beginning of the id.")]
 Cursor = Annotated[str, Meta(max_length=4096, description="`next_cursor` of the last response.")]

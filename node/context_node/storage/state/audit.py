@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 import apsw
 import msgspec
 
-from context_node.contexts.shard.audit import EVENTS_MAX, AuditEvent
+from context_node.contexts.shard.audit import EVENTS_MAX, AuditEvent, AuditFilter
 
 Statement = tuple[str, Sequence[Any]]
 
@@ -25,18 +25,6 @@ class NumberedEvent(NamedTuple):
 
     number: int
     event: AuditEvent
-
-
-class AuditFilter(msgspec.Struct, frozen=True):
-    """Selects events. An empty value selects all."""
-
-    action: str = ""
-    key_name: str = ""
-    request_id: str = ""
-    subject: str = ""
-    prefix: str = ""
-    """The prefix of the key begins with it."""
-    since_ms: int = 0
 
 
 def add_events(connection: apsw.Connection, events: Sequence[AuditEvent]) -> None:
