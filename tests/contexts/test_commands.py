@@ -187,8 +187,8 @@ GOLDEN: list[tuple[Command, str]] = [
             (RestoredMessage(b"b", b"i", ("m", 3, 4, b"d"), True),),
             RestoreEnd(b"r", 2, 1, False),
         ),
-        "98a9726573746f72652f31a163019401020304a173029194c40162c4016994a16d0304c40164c396c401"
-        "720201c2c40090",
+        "99a9726573746f72652f31a163019401020304a173029194c40162c4016994a16d0304c40164c396c401"
+        "720201c2c4009090",
     ),
     (
         ForkContext(

@@ -1,6 +1,7 @@
 """B4: a restore repeats the erasures since its backup, and no others."""
 
 import asyncio
+import itertools
 from pathlib import Path
 from typing import Any
 
@@ -42,6 +43,9 @@ async def test_b4_no_client_sees_what_was_erased_since_the_backup(
             await old.chat(name, "first", "secret", metadata={"user": name})
         fork = await old.fork("purged")
         await old.fork("ana", metadata={})
+        copies = [await old.fork("kept") for _ in range(3)]
+        summary = {"covers": [1, 2], "replacement": [{"role": "user", "content": "a secret"}]}
+        await old.ask("POST", "/contexts/kept/compact", summary)
         await old.purge("reused")
         await old.chat("reused", "again")
         await run(old, "create", folder)
@@ -49,7 +53,8 @@ async def test_b4_no_client_sees_what_was_erased_since_the_backup(
         await old.ask("POST", "/erasures", {"metadata": {"user": "ana"}})
         await old.chat("later", "Hello")
         await old.purge("later")
-        assert "Saved 4 new" in await run(old, "erasures", folder)
+        await old.ask("DELETE", "/contexts/kept/messages/2")
+        assert "Saved 8 new" in await run(old, "erasures", folder)
         assert "Saved 0 new" in await run(old, "erasures", folder)
 
     async with served(tmp_path / "new", clock, shards=3) as new:
@@ -65,7 +70,11 @@ async def test_b4_no_client_sees_what_was_erased_since_the_backup(
         monkeypatch.setattr(service, "repeat_erasures", while_closed)
         said = await run(new, "restore", folder)
 
-        assert "Erased 3 contexts" in said and await new.ids() == {"reused", "kept", fork}
+        assert "Erased 3 contexts and 4 messages" in said
+        assert await new.ids() == {"reused", "kept", fork, *copies}
+        for name, part in itertools.product(("kept", *copies), ("export", "context")):
+            body = (await new.api.get(f"/v1/contexts/{name}/{part}")).body
+            assert b"first" in body and b"secret" not in body, (name, part)
         assert b"secret" in (await new.api.get(f"/v1/contexts/{fork}/export")).body
         events = (await new.ask("GET", "/audit?action=purgeContext"))["events"]
         assert [event["cause"] for event in events] == ["restore"] * 3

@@ -19,6 +19,7 @@ from context_node.backup.errors import BackupDamaged
 from context_node.backup.sources import Origin, ShardReader, Source
 from context_node.contexts.shard.audit import AuditEvent, subject_hash
 from context_node.contexts.shard.context import ContextMeta
+from context_node.contexts.shard.erasures import erased_seqs
 from context_node.storage.state.audit import NumberedEvent
 
 FOLDER: Final = "erasures"
@@ -71,7 +72,7 @@ class KnownErasures:
             and seq <= meta.last_seq
             and ((cluster, incarnation) == (cluster_id, meta.incarnation) or at_ms > since_ms)
         }
-        return [0] if 0 in seqs else sorted(seqs)
+        return [0] if 0 in seqs else sorted(seqs - set(erased_seqs(meta.erasures)))
 
 
 async def shard_erasures(

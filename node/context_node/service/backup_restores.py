@@ -25,6 +25,7 @@ from context_node.contexts.window.preambles import NO_PREAMBLE
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.backup_checks import CheckedPart, PartChecker
+from context_node.service.message_erasures import MessageErasures
 from context_node.service.policies import PolicyCopier, check_numbers
 from context_node.service.preambles import count_policy
 from context_node.service.purges import purge_all
@@ -37,7 +38,7 @@ SHARDS_AT_ONCE = 32
 Result = TypeVar("Result")
 
 
-class BackupRestores(Writes):
+class BackupRestores(Writes, MessageErasures):
     """The operations of `/v1/cluster/restore`."""
 
     async def get_restore(self) -> ClusterRestore:
@@ -110,6 +111,9 @@ class BackupRestores(Writes):
             self._purge_command(replica, name, actor, restored) for name, seq in erasures if not seq
         ]
         await purge_all(replica, purges)
+        for name, seq in erasures:
+            if seq:
+                await self._erase_restored(replica, name, restored, seq, actor)
 
     @read(On.SHARD_REPLICA)
     async def shard_restore(self, shard: int) -> ShardRestore:

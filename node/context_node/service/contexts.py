@@ -29,13 +29,14 @@ interval between its checks."""
 
 
 async def find_context(
-    shards: ShardDirectory, context_id: str, local: int | None = None
+    shards: ShardDirectory, context_id: str, local: int | None = None, *, for_view: bool = False
 ) -> tuple[Replica, Context]:
     """The context with every acknowledged write (H5), and its replica on this node.
 
     `local` makes the read local instead of linearizable: it is the minimum version that this
     replica must have (0: any), regardless of other replicas. Raises `ContextNotFound`, and
-    `Unavailable` after `LOCAL_WAIT_S` without that version.
+    `Unavailable` after `LOCAL_WAIT_S` without that version, or while a restore must still erase
+    some of its messages. That does not matter `for_view`.
     """
     replica = shards.replica_for(context_id)
     if local is None:
@@ -58,6 +59,8 @@ async def find_context(
             context = replica.context(context_id)
     if context is None:
         raise not_found(context_id)
+    if context.meta.pending_erasures and not for_view:
+        raise Unavailable("This context is being restored; retry later.", retry_after_s=5)
     return replica, context
 
 

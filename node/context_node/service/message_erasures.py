@@ -31,12 +31,20 @@ class MessageErasures(Operations):
         no read has its text; its bytes leave the files and the archive soon after. A repeat changes
         nothing. Raises `ContextNotFound` and `MessageNotFound`."""
         replica, context = await find_context(self._shards, context_id)
+        check_whole(context)
         return await self._erase_message(replica, context, seq, actor)
+
+    async def _erase_restored(
+        self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor
+    ) -> None:
+        """Repeat an erasure for a restore, unless the context or the message is gone."""
+        context = replica.context(context_id)
+        if context is not None and context.meta.incarnation == incarnation:
+            await self._erase_message(replica, context, seq, actor)
 
     async def _erase_message(
         self, replica: Replica, context: Context, seq: int, actor: Actor
     ) -> Rewritten:
-        check_whole(context)
         check_seq(context.meta, seq)
         incarnation = context.meta.incarnation
         archived = await self._archived(replica, context, Loss.of(context, seq))

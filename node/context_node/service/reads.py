@@ -35,7 +35,7 @@ class Reads(Operations):
     async def get_context(self, context_id: str, local: int | None = None) -> ContextView:
         """A context's configuration and counters."""
         return describe_context(
-            *await find_context(self._shards, context_id, local), has_preamble=True
+            *await find_context(self._shards, context_id, local, for_view=True), has_preamble=True
         )
 
     @read(On.SHARD_REPLICA)

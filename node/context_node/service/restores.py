@@ -11,6 +11,7 @@ from context_node import tokens
 from context_node.contexts.api.errors import Unprocessable, accepted
 from context_node.contexts.api.requests import Restore, RestoreEnd
 from context_node.contexts.api.results import RestoredUpTo
+from context_node.contexts.apply.checks import awaits_erasures
 from context_node.contexts.apply.restore_checks import (
     MALFORMED,
     check_messages,
@@ -19,20 +20,26 @@ from context_node.contexts.apply.restore_checks import (
     parse_record,
 )
 from context_node.contexts.apply.restores import check_goes_on, is_restored
+from context_node.contexts.shard.audit import NO_ACTOR, Actor
 from context_node.contexts.shard.commands import RestoreContext
 from context_node.contexts.shard.context import Config
 from context_node.contexts.shard.file_state import CHUNK_BYTES, StoreChunk
+from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.preambles import Preamble
+from context_node.replication.replica import Replica
 from context_node.service.files import Files
+from context_node.service.message_erasures import MessageErasures
 from context_node.service.preambles import count_policy, count_preamble
 from context_node.service.routing import On, write
 
 
-class Restores(Files):
+class Restores(Files, MessageErasures):
     """The restore operation."""
 
     @write(On.SHARD_LEADER)
-    async def restore_context(self, context_id: str, request: Restore) -> RestoredUpTo:
+    async def restore_context(
+        self, context_id: str, request: Restore, actor: Actor = NO_ACTOR
+    ) -> RestoredUpTo:
         """Append archived messages to a partly restored context; `request.end` completes it with
         its record. Raises `Unprocessable` for damaged data, `VersionConflict` for a gap or if
         another context has the id, and `Unavailable`."""
@@ -52,6 +59,8 @@ class Restores(Files):
         replica = self._shards.replica_for(context_id)
         await replica.read_barrier()
         context = replica.context(context_id)
+        if context is not None and awaits_erasures(context.meta):
+            return await self._erase_pending(replica, context_id, actor)
         if context is not None and is_restored(context, request.end):
             return RestoredUpTo(context.meta.last_seq, True)
         check_goes_on(context, request.source, request.first_seq)
@@ -65,11 +74,23 @@ class Restores(Files):
             request.first_seq,
             request.messages,
             request.end,
+            request.erasures,
         )
         result = cast(RestoredUpTo, accepted(await replica.propose(command)))
         if request.upload:
             await self.end_upload(context_id, request.upload)
+        if request.end is not None and not result.is_whole:
+            return await self._erase_pending(replica, context_id, actor)
         return result
+
+    async def _erase_pending(self, replica: Replica, context_id: str, actor: Actor) -> RestoredUpTo:
+        """Complete a context that only waits for its erasures."""
+        if (context := replica.context(context_id)) is None:
+            raise not_found(context_id)
+        meta = context.meta
+        for seq in meta.pending_erasures:
+            await self._erase_restored(replica, context_id, meta.incarnation, seq, actor)
+        return RestoredUpTo(meta.last_seq, True)
 
 
 async def _checked_config(end: RestoreEnd) -> Config:

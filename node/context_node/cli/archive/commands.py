@@ -49,6 +49,12 @@ no_erasures_option = click.option(
     help="Continue an interrupted restore; the cluster may have contexts.",
 )
 @click.option(
+    "--erasures-from",
+    metavar="DESTINATION",
+    help="Also repeat the erasures that this destination of backups has records of.",
+)
+@no_erasures_option
+@click.option(
     "--no-verify", is_flag=True, help="Do not compare the restored histories with the archive."
 )
 @click.option(
@@ -66,6 +72,8 @@ def restore_command(
     url: str,
     key: str | None,
     resume: bool,
+    erasures_from: str | None,
+    no_erasures: bool,
     no_verify: bool,
     concurrency: int,
     quiet: bool,
@@ -101,6 +109,8 @@ def restore_command(
             key,
             resume=resume,
             verify=not no_verify,
+            repeats_erasures=not no_erasures,
+            erasures_from=erasures_from,
             concurrency=concurrency,
             quiet=quiet,
         ),

@@ -16,9 +16,12 @@ from context_node.archive import uris
 from context_node.archive.errors import ArchiveError
 from context_node.archive.postgres import PostgresOptions
 from context_node.archive.reader import ArchivedContextRow, ArchiveReader
+from context_node.backup.destination import open_destination
+from context_node.backup.erasures import KnownErasures, load_erasures
 from context_node.cli.archive.comparison import HistoryDigest, digest_of_export, digest_of_rows
 from context_node.cli.archive.restorer import ContextFailed, Restorer, RestoreReport, restorable
 from context_node.cli.archive.verifier import FINDINGS_MAX, LATE, Verifier, VerifyReport
+from context_node.cli.backup.results import exit_codes
 from context_node.cli.remote.client import Client, ResponseError, RetriesExhausted, connected
 from context_node.cli.remote.progress import ProgressBar
 from context_node.server.exits import CannotStart, WorkFailed
@@ -73,6 +76,8 @@ async def run_restore(
     *,
     resume: bool,
     verify: bool,
+    repeats_erasures: bool,
+    erasures_from: str | None,
     concurrency: int,
     quiet: bool,
 ) -> None:
@@ -83,9 +88,17 @@ async def run_restore(
         open_archive(file, schema, concurrency + 1) as archive,
         connected(url, key, concurrency + 1) as client,
     ):
-        totals = await archive.totals()
+        totals, known = await archive.totals(), KnownErasures()
+        if repeats_erasures:
+            known.add(archive.cluster_id, await archive.erasures())
+            if erasures_from is not None:
+                with exit_codes():
+                    destination = open_destination(erasures_from, os.environ)
+                    await load_erasures(destination, known, [archive.cluster_id])
         with ProgressBar("restore", totals.messages, unit=" messages", quiet=quiet) as progress:
-            restorer = Restorer(client, archive, progress, concurrency=concurrency, resume=resume)
+            restorer = Restorer(
+                client, archive, progress, concurrency=concurrency, resume=resume, known=known
+            )
             await restorer.check_target()
             await restorer.policies()
             report = await restorer.run()
@@ -127,6 +140,11 @@ def print_restored(report: RestoreReport, seconds: float) -> None:
             f"{report.cut:,} contexts lack their newest messages, because these had not reached the"
             " archive. Their windows were rebuilt."
         )
+    if seqs := [seq for some in report.erased.values() for seq in some]:
+        click.echo(
+            f"{seqs.count(0):,} contexts and {len(seqs) - seqs.count(0):,} messages stay erased,"
+            " although the archive still had them."
+        )
     if report.older:
         click.echo(
             f"{report.older:,} purged contexts were skipped, because newer contexts have the same"
@@ -158,7 +176,7 @@ async def verify_restored(
 ) -> VerifiedTotals:
     """Compare the digests of all restored histories with the archive. A difference is counted as a
     failed context of `restorer`."""
-    sums = VerifiedTotals()
+    sums, report = VerifiedTotals(), restorer.report
     waiting: deque[tuple[str, asyncio.Task[HistoryDigest]]] = deque()
 
     async def settle() -> None:
@@ -177,7 +195,8 @@ async def verify_restored(
     try:
         async with aclosing(archive.contexts()) as rows:
             async for row in rows:
-                if row.id != newest and row.id not in restorer.report.failed:
+                is_equal = row.id not in report.failed and row.id not in report.erased
+                if row.id != newest and is_equal:
                     waiting.append(
                         (row.id, asyncio.create_task(compare_digests(client, archive, row)))
                     )

@@ -19,6 +19,7 @@ from urllib.parse import quote
 import msgspec
 
 from context_node.archive.reader import ArchivedContextRow, ArchiveReader, MessageRow
+from context_node.backup.erasures import KnownErasures
 from context_node.cli.remote.client import Client, ResponseError, RetriesExhausted, context_path
 from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.api.requests import Restore, RestoredMessage, RestoreEnd
@@ -60,6 +61,8 @@ class RestoreReport:
     cut: int = 0
     """Contexts whose newest messages had not reached the archive."""
     policies: int = 0
+    erased: dict[str, list[int]] = field(default_factory=dict)
+    """By context: the messages that were erased again; [0] if it was purged, and so left out."""
     failed: set[str] = field(default_factory=set)
     """The ids of failed contexts."""
 
@@ -169,6 +172,7 @@ class Restorer:
         *,
         concurrency: int = 8,
         resume: bool = False,
+        known: KnownErasures | None = None,
     ) -> None:
         self.report = RestoreReport()
         self._client, self._archive, self._progress = client, archive, progress
@@ -177,6 +181,7 @@ class Restorer:
         """The archive's generation of each named policy that exists in the cluster; 0 if the
         cluster's policy is different."""
         self._done = 0
+        self._known = known or KnownErasures()
 
     async def check_target(self) -> None:
         """Raise `CannotStart` if the cluster is not empty, unless this resumes a restore."""
@@ -275,11 +280,18 @@ class Restorer:
 
     async def _restore(self, context: Restorable) -> None:
         row, last_seq = context.row, context.last_seq
+        erasures = self._known.of(row.id, context.meta, self._archive.cluster_id)
+        if erasures:
+            self.report.erased[row.id] = erasures
+        if erasures == [0]:
+            self._count(last_seq, 0, 0)
+            return
         held, end = await self._end(context)
         first, is_present = await self._begin(context)
         if is_present:
             self._count(first - 1, 0, 0)
-            await self._send(row.id, Restore(self._source(row), first, (), end))
+            if not erasures:  # They have changed the context, so it cannot be compared.
+                await self._send(row.id, Restore(self._source(row), first, (), end))
             self.report.present += 1
             return
         self._count(first - 1, 0, 0)
@@ -294,7 +306,14 @@ class Restorer:
                 upload = await self._send_files(row, messages, sent_files)
                 await self._send(
                     row.id,
-                    Restore(self._source(row), first, messages, end if is_last else None, upload),
+                    Restore(
+                        self._source(row),
+                        first,
+                        messages,
+                        end if is_last else None,
+                        upload,
+                        erasures=tuple(erasures),
+                    ),
                 )
                 self._count(len(page), len(page), sum(len(message.raw) for message in page))
                 if reading is None:

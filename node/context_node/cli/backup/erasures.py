@@ -8,6 +8,7 @@ import click
 from context_node.backup.catalog import list_entries
 from context_node.backup.destination import Destination, open_destination
 from context_node.backup.erasures import KnownErasures, load_erasures, save_erasures, shard_erasures
+from context_node.cli.archive.jobs import URI, open_archive
 from context_node.cli.backup.creation import NodeSource, node_errors
 from context_node.cli.backup.results import exit_codes, print_result
 from context_node.cli.remote.client import Client, base_url, connected
@@ -43,8 +44,6 @@ async def add_from_cluster(known: KnownErasures, client: Client) -> None:
 
 async def add_from_archive(known: KnownErasures, file: Path | None, schema: str) -> None:
     """Does nothing unless an archive is named. Raises `WorkFailed` and `CannotStart`."""
-    from context_node.cli.archive.jobs import URI, open_archive  # That module imports this one.
-
     if file is not None or os.environ.get(URI):
         async with open_archive(file, schema, 1) as archive:
             known.add(archive.cluster_id, await archive.erasures())

@@ -323,3 +323,5 @@ class Restore(msgspec.Struct, frozen=True, array_like=True):
     chunks: tuple[tuple[bytes, int, int, bytes], ...] = ()
     """(digest, size of the file in bytes, number, data) to add to it. Such a part has nothing
     else, and its result says nothing."""
+    erasures: tuple[int, ...] = ()
+    """Messages that were erased after the archive got them. Each part has all."""

@@ -38,6 +38,12 @@ def check_whole(context: Context) -> None:
         )
 
 
+def awaits_erasures(meta: ContextMeta) -> bool:
+    """Whether a restore has brought the whole context, and only its erasures are left. A context
+    gets a revision with the last part."""
+    return bool(meta.pending_erasures and meta.revision)
+
+
 def check_active(context: Context) -> None:
     """Raises `ContextTombstoned`, or `Unavailable` while the context is being restored."""
     if context.meta.status != ACTIVE:

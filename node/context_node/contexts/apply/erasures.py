@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from context_node.contexts.api.results import Appended, CommandResult, Done, Rewritten
 from context_node.contexts.apply.archive_marks import bring_back
-from context_node.contexts.apply.checks import check_seq, check_whole
+from context_node.contexts.apply.checks import awaits_erasures, check_seq, check_whole
 from context_node.contexts.apply.erased_windows import Loss, extents_left, uncovered, window_left
 from context_node.contexts.apply.files import drop_files
 from context_node.contexts.apply.patched_metadata import clear_row
@@ -20,7 +20,7 @@ from context_node.contexts.compaction.run_state import rewritten
 from context_node.contexts.shard import previews
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import EraseMessage, StoredMessage
-from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.context import ACTIVE, TOMBSTONED, Context
 from context_node.contexts.shard.erasures import Erasure, all_left, erased_seqs
 from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
@@ -38,7 +38,8 @@ def erase(
     context = state.existing(command)
     if context.meta.incarnation != command.incarnation:
         raise not_found(context.id)
-    check_whole(context)
+    if not awaits_erasures(context.meta):
+        check_whole(context)
     check_seq(context.meta, command.seq)
     assert found.rows is not None
     family = _Family(state, command, found.rows)
@@ -89,6 +90,10 @@ class _Family:
             meta.open_revision, meta.has_cut_bounds = None, False
         meta.tree = replace(meta.tree, pins=tuple(at for at in meta.tree.pins if at != loss.seq))
         previews.forget(meta, loss.seq)
+        if meta.pending_erasures:
+            meta.pending_erasures = tuple(at for at in meta.pending_erasures if at != loss.seq)
+            if not meta.pending_erasures:
+                meta.status = ACTIVE if meta.tombstoned_at_ms is None else TOMBSTONED
         revision = meta.revision + 1
         # The open message is in no archive yet, and its next form is the client's to choose.
         sealed = [seq for seq in loss.provider_summaries if seq != meta.open_seq]

@@ -409,7 +409,7 @@ class Machine(ShardState):
 
 def _needs_open_shard(command: Command) -> bool:
     """Whether a running restore refuses the command. It repeats erasures itself."""
-    if isinstance(command, Purge | PurgeEverywhere):
+    if isinstance(command, Purge | PurgeEverywhere | EraseMessage):
         return command.actor.cause != "restore"
     return isinstance(command, ContextCommand | NoteArchived)
 

@@ -237,7 +237,7 @@ def _are_numbers(*numbers: int) -> bool:
 
 
 def _meta_problem(meta: ContextMeta) -> str:
-    if meta.status not in (ACTIVE, TOMBSTONED):
+    if meta.status not in (ACTIVE, TOMBSTONED) or meta.pending_erasures:
         return "it was archived during a restore"
     times = meta.created_at_ms, meta.updated_at_ms, meta.last_message_at_ms
     if not all(0 <= at_ms <= TIME_MAX_MS for at_ms in (*times, meta.tombstoned_at_ms or 0)):

@@ -26,7 +26,7 @@ from context_node.contexts.apply.restore_checks import (
     parse_record,
 )
 from context_node.contexts.compaction.plan import NOTHING
-from context_node.contexts.shard import retention
+from context_node.contexts.shard import previews, retention
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import PolicySpec, RestoreContext, StoredMessage
@@ -38,6 +38,7 @@ from context_node.contexts.shard.context import (
     DecodedRecord,
     IdRow,
 )
+from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.past_windows import restored_record, rewrite_record
 from context_node.contexts.shard.shard_state import Event, ShardState
 from context_node.contexts.window.extents import Extent, Summary, Unchanged
@@ -87,6 +88,7 @@ def restore(
         items = _window_items(state, stored, end, known, last_seq + len(fresh))
     if context is None:
         context = _create(state, index, command)
+    context.meta.pending_erasures = command.erasures
     _add(state, context, fresh, held)
     for seq, each in files:
         add_files(state, context, seq, each)
@@ -94,7 +96,19 @@ def restore(
         return RestoredUpTo(context.meta.last_seq, False), None
     _finish(state, context, command, stored, end, items)
     state.retention = retention.held(state.retention, command.at_ms)
+    if _hold_for_erasures(context.meta, command.erasures):
+        return RestoredUpTo(context.meta.last_seq, False), None
     return RestoredUpTo(context.meta.last_seq, True), Event("configured", context.id)
+
+
+def _hold_for_erasures(meta: ContextMeta, seqs: Sequence[int]) -> bool:
+    """Keep a complete context closed if any of these messages is still to be erased."""
+    pending = {seq for seq in seqs if 1 <= seq <= meta.last_seq} - set(erased_seqs(meta.erasures))
+    meta.pending_erasures = tuple(sorted(pending))
+    for seq in pending:
+        meta.status = RESTORING
+        previews.forget(meta, seq)
+    return bool(pending)
 
 
 def check_goes_on(context: Context | None, source: str, first_seq: int) -> int:

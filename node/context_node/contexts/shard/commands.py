@@ -431,6 +431,8 @@ class RestoreContext(msgspec.Struct, frozen=True, array_like=True, tag="restore/
     first_seq: int
     messages: tuple[RestoredMessage, ...] = ()
     end: RestoreEnd | None = None
+    erasures: tuple[int, ...] = ()
+    """The `pending_erasures` of the context."""
 
 
 class PolicyRecord(msgspec.Struct, frozen=True, array_like=True):

@@ -148,6 +148,9 @@ class ContextMeta(msgspec.Struct, array_like=True):
     """If it is a fork: where it comes from."""
     file_changes: int = 0
     """How often it has got or lost a file."""
+    pending_erasures: tuple[int, ...] = ()
+    """Messages that its restore from an archive must still erase. Until then it is RESTORING, and
+    none of its messages can be read."""
 
     @property
     def head_seq(self) -> int:

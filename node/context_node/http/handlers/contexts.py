@@ -303,7 +303,9 @@ async def restore(request: web.Request) -> web.Response:
     environment = request.app[ENVIRONMENT]
     context_id = read_context_id(request)
     operation = await read_msgpack(request, _RESTORE)
-    result = await environment.service.restore_context(context_id, operation)
+    result = await environment.service.restore_context(
+        context_id, operation, read_actor(request, "restore")
+    )
     leader = environment.service.leader_name(context_id)
     return json_response(
         200,
