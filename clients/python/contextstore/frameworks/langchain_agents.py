@@ -168,7 +168,7 @@ def _longest_prefix(chat: Context, lengths: Mapping[str, int]) -> tuple[int, int
     the newest match is the longest."""
     before, limit = None, 1
     while True:
-        page = chat.page(before_seq=before, limit=limit, all_branches=True)
+        page = chat.page(before_seq=before, limit=limit, all_branches=True, media="reference")
         for message in reversed(page.messages):
             if length := lengths.get(message["metadata"].get(DIGEST)):
                 return message["seq"], length
