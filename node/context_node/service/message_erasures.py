@@ -47,13 +47,13 @@ class MessageErasures(Operations):
     ) -> Rewritten:
         check_seq(context.meta, seq)
         incarnation = context.meta.incarnation
-        archived = await self._archived(replica, context, Loss.of(context, seq))
+        archived = await self._archived_copies(replica, context, Loss.of(context, seq))
         command = EraseMessage(
             context.id, self._now_ms(), self._rules, incarnation, seq, archived, actor
         )
         return cast(Rewritten, accepted(await replica.propose(command)))
 
-    async def _archived(
+    async def _archived_copies(
         self, replica: Replica, context: Context, loss: Loss
     ) -> tuple[StoredMessage, ...]:
         """The trimmed messages that may return to the window. An erasure never fails because of the
