@@ -240,7 +240,9 @@ class User:
             seq = self._random.choice(chat.branch())
             made = await api.ask("POST", f"/contexts/{chat.id}/fork", {"seq": seq}, self._name())
             expect(made["forked_from"], {"id": chat.id, "seq": seq}, "the source")
-            self.chats.insert(0, Chat(made["id"], dict(chat.metadata), chat.messages[:seq], seq))
+            thumbs = {at: each for at, each in chat.thumbs.items() if at <= seq}
+            fork = Chat(made["id"], dict(chat.metadata), chat.messages[:seq], seq, thumbs)
+            self.chats.insert(0, fork)
             await self._compare(api, self.chats[0])
 
     async def _purge(self, api: Api, chat: Chat) -> None:
