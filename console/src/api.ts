@@ -17,6 +17,8 @@ export type Item = components["schemas"]["WindowItem"];
 export type Part = components["schemas"]["Part"];
 
 const KEY = "contextstore.key";
+/** Files are loaded one by one, when they are shown. */
+const media = "reference";
 
 /** The API key lives as long as the tab. If a node refuses it, the page gets the event `keyrefused`. */
 export const key = {
@@ -38,11 +40,19 @@ export class ApiError extends Error {
 
 type Query = Record<string, string | number | boolean | null | undefined>;
 
-export async function call<T>(
-  method: string,
-  path: string,
-  { query = {}, body }: { query?: Query; body?: object } = {},
-): Promise<T> {
+interface Options {
+  query?: Query;
+  body?: object;
+}
+
+/** The JSON of a response. Throws `ApiError`. */
+export async function call<T>(method: string, path: string, options?: Options): Promise<T> {
+  const response = await send(method, path, options);
+  return response.status === 204 ? (undefined as T) : response.json().catch(() => ({}));
+}
+
+/** A successful response, whose body is not read yet. Throws `ApiError`. */
+export async function send(method: string, path: string, { query = {}, body }: Options = {}) {
   const given = Object.entries(query).filter(([, value]) => value != null && value !== "");
   const search = given.length ? `?${new URLSearchParams(given as [string, string][])}` : "";
   const headers: Record<string, string> = {};
@@ -53,17 +63,16 @@ export async function call<T>(
   const response = await fetch(`/v1${path}${search}`, request).catch(() => {
     throw new ApiError(0, "The node does not respond.");
   });
-  const parsed = response.status === 204 ? undefined : await response.json().catch(() => ({}));
-  if (response.ok) return parsed as T;
+  if (response.ok) return response;
   // Someone may have entered another key since.
   if (response.status === 401 && sent === key.get()) {
     dispatchEvent(new Event("keyrefused"));
   }
-  const { error, message, details } = parsed ?? {};
+  const { error, message, details } = await response.json().catch(() => ({}));
   throw new ApiError(response.status, message ?? `Status ${response.status}`, error, details);
 }
 
-const pathOf = (id: string) => `/contexts/${encodeURIComponent(id)}`;
+export const pathOf = (id: string) => `/contexts/${encodeURIComponent(id)}`;
 
 /** The beginning of all ids that the key can use. */
 export const getPrefix = async () => (await call<{ prefix: string }>("GET", "/key")).prefix;
@@ -71,17 +80,17 @@ export const getPrefix = async () => (await call<{ prefix: string }>("GET", "/ke
 export const getContext = (id: string) => call<ContextResponse>("GET", pathOf(id));
 
 /** Messages in chronological order, by default the newest. */
-export const getPage = (id: string, query: Query) =>
-  "before_seq" in query || "after_seq" in query
-    ? call<MessagesResponse>("GET", `${pathOf(id)}/messages`, { query })
-    : call<MessagesResponse>("GET", `${pathOf(id)}/tail`, { query });
+export function getPage(id: string, query: Query) {
+  const path = "before_seq" in query || "after_seq" in query ? "messages" : "tail";
+  return call<MessagesResponse>("GET", `${pathOf(id)}/${path}`, { query: { ...query, media } });
+}
 
 /** Where to go from a version that is gone, as most of those of a streamed answer are. */
 export type Side = "earlier" | "later";
 
 export const getWindow = (id: string, version: number | null, side: Side, explain = true) =>
   call<WindowResponse>("GET", `${pathOf(id)}/context`, {
-    query: { at_version: version, nearest: version === null ? null : side, explain },
+    query: { at_version: version, nearest: version === null ? null : side, explain, media },
   });
 
 export const getRequest = (id: string, format: string, version: number | null) =>
@@ -117,6 +126,10 @@ export function follow(
   cursor: number,
   on: {
     message: (message: Message) => void;
+    /** The metadata of a message was patched, or it was erased. */
+    changed: (seq: number) => void;
+    /** The stream is open. It does not repeat the changes from before. */
+    opened: () => void;
     window: () => void;
     /** Messages were skipped, another branch is active, or the context is gone. */
     gap: () => void;
@@ -144,7 +157,7 @@ export function follow(
       const path = `${pathOf(id)}/stream-ticket`;
       const { ticket } = await call<{ ticket: string }>("POST", path);
       if (attempt !== attempts) return;
-      const query = new URLSearchParams({ cursor: `${cursor}`, ticket });
+      const query = new URLSearchParams({ cursor: `${cursor}`, ticket, media });
       source = new EventSource(`/v1${pathOf(id)}/stream?${query}`);
     } catch {
       if (attempt === attempts) lose();
@@ -165,6 +178,10 @@ export function follow(
       }
       on.message(newest);
     });
+    for (const name of ["metadata", "erased"]) {
+      source.addEventListener(name, (event) => on.changed(JSON.parse(event.data).seq));
+    }
+    source.addEventListener("context", on.opened);
     source.addEventListener("context", on.window);
     source.addEventListener("compaction", on.window);
     source.addEventListener("tombstoned", on.window);

@@ -8,10 +8,12 @@ import { ClusterLink, ClusterPage, useCluster } from "./cluster.tsx";
 import { KeyForm } from "./key.tsx";
 import { List } from "./list.tsx";
 import { addressOf, type Place, placeOf } from "./place.ts";
+import { PrivacyPage } from "./privacy/page.tsx";
 import { Reader } from "./conversation/reader.tsx";
 import { Welcome } from "./welcome.tsx";
 
 const CLUSTER = "#cluster";
+const PRIVACY = "#privacy";
 
 /** Versions that pass while someone moves the slider do not get into the address. */
 const PAUSE_MS = 300;
@@ -25,6 +27,7 @@ function Console() {
   const place = placeOf(hash);
   const { id } = place;
   const isCluster = hash === CLUSTER;
+  const isPrivacy = hash === PRIVACY;
 
   useEffect(() => {
     const choose = () => setHash(location.hash);
@@ -37,9 +40,9 @@ function Console() {
     };
   }, []);
   useEffect(() => {
-    const name = isCluster ? "Cluster" : id;
+    const name = isCluster ? "Cluster" : isPrivacy ? "Privacy" : id;
     document.title = name ? `${name} · Context Store` : "Context Store";
-  }, [id, isCluster]);
+  }, [id, isCluster, isPrivacy]);
   // The back button leaves an earlier window, and a reload or a link shows it again.
   useEffect(() => {
     const timer = setTimeout(() => {
@@ -60,12 +63,18 @@ function Console() {
     return <KeyForm isWrong={key.get() !== ""} onKey={enter} />;
   }
   return (
-    <div class={`console ${id || isCluster ? "reading" : isEmpty ? "empty" : ""}`} key={session}>
+    <div
+      class={`console ${id || isCluster || isPrivacy ? "reading" : isEmpty ? "empty" : ""}`}
+      key={session}
+    >
       <List chosen={id} onEmpty={setEmpty}>
         {state.cluster && <ClusterLink cluster={state.cluster} />}
+        <a href={PRIVACY}>Privacy</a>
       </List>
       {isCluster ? (
         <ClusterPage {...state} />
+      ) : isPrivacy ? (
+        <PrivacyPage />
       ) : id ? (
         <Reader key={id} place={place} onPlace={show} />
       ) : (

@@ -18,3 +18,13 @@ export function day(time: Date): string {
   const year = time.getFullYear() === new Date().getFullYear() ? undefined : "numeric";
   return time.toLocaleDateString("en-GB", { day: "numeric", month: "short", year });
 }
+
+/** A time of the API, such as "3 May 09:30". */
+export function moment(text: string): string {
+  const time = new Date(text);
+  return `${day(time)} ${time.toLocaleTimeString("en-GB", { hour: "2-digit", minute: "2-digit" })}`;
+}
+
+export function bytes(size: number): string {
+  return size < 1e6 ? `${Math.ceil(size / 1e3)} kB` : `${(size / 1e6).toFixed(1)} MB`;
+}

@@ -148,7 +148,7 @@ test("an answer grows in a second tab", async () => {
   const missing = page.getByText("There is no conversation with this id.");
   await missing.waitFor();
   await node.call("POST", path, text("user", "Where is my order?"));
-  await page.getByText("Where is my order?").waitFor();
+  await page.locator("article").getByText("Where is my order?").waitFor();
   const first = await node.call("POST", path, text("assistant", "It is", { id: "a", open: true }));
   await page.getByText("It is", { exact: true }).waitFor();
   const changes = [{ path: ["content"], text: " on" }];

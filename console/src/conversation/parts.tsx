@@ -1,9 +1,10 @@
 /** The parts of a message, as people read them. */
 
-import { createContext } from "preact";
+import { createContext, Fragment } from "preact";
 import { useContext, useLayoutEffect, useRef, useState } from "preact/hooks";
 
 import type { Message, Part } from "../api.ts";
+import { Attachment, InlineFile, referencesIn } from "./attachments.tsx";
 import { rendered } from "./markdown.ts";
 
 /** Longer texts are cut until someone asks for the rest. */
@@ -11,6 +12,8 @@ const TEXT_MAX = 12_000;
 const PREVIEW_MAX = 120;
 
 const CALLS = ["tool_call", "tool-call", "tool_use"];
+const SHOWN_MEDIA = ["image", "image_url", "file", "audio"];
+const MEDIA = [...SHOWN_MEDIA, "input_audio", "document", "video"];
 const RESULTS = ["tool_result", "tool-result"];
 /** States of the AI SDK, which has a call and its result in one part. */
 const STATES: Record<string, string> = {
@@ -36,7 +39,18 @@ export function waitingIn(messages: readonly Message[]): string[] {
 }
 
 export function Parts({ parts }: { parts: readonly Part[] }) {
-  return parts.map((part, index) => <OnePart key={index} part={part} />);
+  return parts.map((part, index) => {
+    const references = "text" in part ? [] : referencesIn(part);
+    const name = nameOf(part);
+    return (
+      <Fragment key={index}>
+        {!(references.length && MEDIA.includes(part.type)) && <OnePart part={part} />}
+        {references.map((reference) => (
+          <Attachment key={reference} reference={reference} name={name} />
+        ))}
+      </Fragment>
+    );
+  });
 }
 
 function OnePart({ part }: { part: Part }) {
@@ -63,7 +77,7 @@ function OnePart({ part }: { part: Part }) {
       <Folded label={`${name || "Result"}`} mark="←" text={textOf(any.output ?? any.content)} />
     );
   }
-  if (["image", "image_url", "file", "audio"].includes(type)) return <Media part={any} />;
+  if (SHOWN_MEDIA.includes(type)) return <Media part={any} />;
   if (type === "step-start") return null;
   return <Folded label={type} text={textOf(part)} />;
 }
@@ -121,7 +135,7 @@ function Media({ part }: { part: Record<string, any> }) {
     .at(0);
   const kind = `${file.media_type ?? file.mediaType ?? part.mimeType ?? part.type}`;
   const isPicture = part.type.startsWith("image") || kind.startsWith("image/");
-  const name = part.filename ?? file.filename ?? part.name;
+  const name = nameOf(part);
   const label = `${name ?? (isPicture ? "Picture" : kind)}`;
   if (url && /^https?:/i.test(url)) {
     return (
@@ -135,7 +149,14 @@ function Media({ part }: { part: Record<string, any> }) {
     const source = url.startsWith("data:") ? url : `data:${type};base64,${url}`;
     if (source.startsWith("data:image/")) return <img src={source} alt={label} loading="lazy" />;
   }
-  return <span class="media">{label}</span>;
+  const data = url && /^data:[^,]*;base64,(.*)/s.exec(url)?.[1];
+  return data ? <InlineFile name={label} base64={data} /> : <span class="media">{label}</span>;
+}
+
+/** The name of the file in a part, if it has one. */
+function nameOf(part: Record<string, any>): string | undefined {
+  const name = part.filename ?? part.file?.filename ?? part.name ?? part.title;
+  return MEDIA.includes(part.type) && typeof name === "string" ? name : undefined;
 }
 
 /** A tool's input or output as text. */

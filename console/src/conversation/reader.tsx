@@ -7,11 +7,14 @@ import type { Message, Side } from "../api.ts";
 import type { Place } from "../place.ts";
 import { count, day, nameOf, number } from "../words.ts";
 import { Branches, Forks, Switcher } from "./branches.tsx";
+import { DetailsButton, Facts } from "./details.tsx";
 import { Parts, Waiting, waitingIn } from "./parts.tsx";
 import { isSeen, type Range, rangesOf, titleOf } from "./ranges.ts";
+import { RetentionButton } from "./retention.tsx";
 import type { Span } from "./span.ts";
 import { type Conversation, isMissing, isPassing, useConversation } from "./state.ts";
 import { TrialButton } from "./trial.tsx";
+import { UsageButton } from "./usage.tsx";
 import { Copy, WindowBar } from "./window_bar.tsx";
 
 interface Props {
@@ -60,7 +63,7 @@ export function Reader({ place, onPlace }: Props) {
           </div>
         )}
         <h1 title={name}>{name}</h1>
-        <p class="quiet">
+        <div class="about quiet">
           {name !== id && <code>{id}</code>}
           {context?.model ? <span>{context.model}</span> : null}
           {context && <span>{policyOf(context.policy)}</span>}
@@ -73,8 +76,10 @@ export function Reader({ place, onPlace }: Props) {
               </span>
             ))}
           {context?.status === "tombstoned" && <span class="unwell">deleted</span>}
+          {context && <UsageButton usage={context.usage} />}
+          {context && <RetentionButton context={context} onChanged={conversation.reload} />}
           {isLost && <span role="status">Reconnecting…</span>}
-        </p>
+        </div>
         {context && <Forks context={context} />}
       </header>
       {isMissing(error) && (
@@ -135,7 +140,12 @@ function History({ conversation, ranges, onVersion }: HistoryProps) {
   const elements = useMemo(() => new WeakMap<Message, VNode>(), [onVersion]);
   const elementOf = (message: Message) => {
     const element = elements.get(message) ?? (
-      <OneMessage key={message.seq} message={message} onVersion={onVersion} />
+      <OneMessage
+        key={message.seq}
+        id={conversation.context!.id}
+        message={message}
+        onVersion={onVersion}
+      />
     );
     elements.set(message, element);
     return element;
@@ -248,11 +258,12 @@ function Note({ range, onVersion }: { range: Range; onVersion: (version: number)
 }
 
 interface MessageProps {
+  id: string;
   message: Message;
   onVersion: (version: number) => void;
 }
 
-function OneMessage({ message, onVersion }: MessageProps) {
+function OneMessage({ id, message, onVersion }: MessageProps) {
   const { inserted_at, parts, pinned, role, seq, window_version } = message;
   const time = new Date(inserted_at);
   return (
@@ -268,7 +279,9 @@ function OneMessage({ message, onVersion }: MessageProps) {
         <Switcher seq={seq} />
       </header>
       <div class="body">
-        <Parts parts={parts} />
+        {message.erased ? <p class="erased">This message was erased.</p> : <Parts parts={parts} />}
+        <Facts message={message} />
+        {!message.erased && <DetailsButton id={id} message={message} />}
         {window_version ? (
           <button class="link seen-then" onClick={() => onVersion(window_version)}>
             What the model saw for this answer

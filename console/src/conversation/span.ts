@@ -48,3 +48,16 @@ export function withLive(span: Span, message: Message): Span {
 function allSiblings({ siblings }: Span, page: Span): Span["siblings"] {
   return Object.keys(page.siblings).length ? { ...siblings, ...page.siblings } : siblings;
 }
+
+/** Replace the messages that were patched or erased. The others stay the same objects. */
+export function withChanged(span: Span, read: readonly Message[]): Span {
+  const stateOf = ({ erased, metadata }: Message) => JSON.stringify([erased, metadata]);
+  const bySeq = new Map(read.map((message) => [message.seq, message]));
+  const messages = span.messages.map((shown) => {
+    const present = bySeq.get(shown.seq);
+    const isOlder = !present?.erased && (present?.revision ?? 0) < (shown.revision ?? 0);
+    if (!present || shown.erased || stateOf(present) === stateOf(shown)) return shown;
+    return isOlder ? { ...shown, metadata: present.metadata } : present;
+  });
+  return messages.some((each, at) => each !== span.messages[at]) ? { ...span, messages } : span;
+}

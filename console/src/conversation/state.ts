@@ -13,7 +13,7 @@ import {
   type WindowResponse,
 } from "../api.ts";
 import type { Place } from "../place.ts";
-import { type Span, withLive, withNewer, withOlder } from "./span.ts";
+import { type Span, withChanged, withLive, withNewer, withOlder } from "./span.ts";
 
 /** Small, so that a page is rendered between two frames while someone scrolls. */
 const PAGE = 30;
@@ -51,6 +51,8 @@ export function useConversation({ id, version, branch }: Place, side: Side): Con
   const [isLost, setLost] = useState(false);
   const [attempt, setAttempt] = useState(0);
   const isLoading = useRef(false);
+  const latest = useRef(span);
+  latest.current = span;
   const wanted = useRef({ version, side });
   const isNew = wanted.current.version !== version;
   if (isNew) wanted.current = { version, side };
@@ -94,6 +96,14 @@ export function useConversation({ id, version, branch }: Place, side: Side): Con
       if (document.hidden) timer = setTimeout(tryAgain, RETRY_MS);
       else reload();
     };
+    /** Read the shown messages again, or one of them. If that fails, the stream is lost too. */
+    const refresh = async (through: number | null, seq?: number) => {
+      const shown = latest.current.messages.filter((each) => !seq || each.seq === seq);
+      if (shown.every((each) => each.erased)) return;
+      const query = { after_seq: shown[0]!.seq - 1, limit: shown.length, through };
+      const page = await getPage(id, query).catch(() => NOTHING);
+      if (!isOver) setSpan((present) => withChanged(present, page.messages));
+    };
     let wasLost = false;
     const begin = async () => {
       const present = chosen === null ? undefined : await getContext(id);
@@ -111,6 +121,8 @@ export function useConversation({ id, version, branch }: Place, side: Side): Con
           if (!other) setSpan((shown) => withLive(shown, message));
           showSoon();
         },
+        changed: (seq) => (refresh(other, seq), showSoon()),
+        opened: () => refresh(other),
         window: showSoon,
         gap: reload,
         lost: (isLost) => {

@@ -1,8 +1,9 @@
 /** A policy, tried on a conversation before it is used. */
 
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 
 import { call, type ContextResponse, type PolicyPreviewResponse } from "../api.ts";
+import { DialogButton } from "../dialog.tsx";
 import { count, number } from "../words.ts";
 
 type Trial = PolicyPreviewResponse["before"];
@@ -23,30 +24,10 @@ interface Props {
 }
 
 export function TrialButton({ context, onUsed }: Props) {
-  const dialog = useRef<HTMLDialogElement>(null);
-  const [isOpen, setOpen] = useState(false);
-  const close = () => dialog.current!.close();
-  const used = () => {
-    close();
-    onUsed();
-  };
-  const open = () => {
-    setOpen(true);
-    dialog.current!.showModal();
-  };
   return (
-    <>
-      <button onClick={open}>Try a policy</button>
-      <dialog ref={dialog} aria-labelledby="trial" onClose={() => setOpen(false)}>
-        <header>
-          <h2 id="trial">Try a policy on this conversation</h2>
-          <button aria-label="Close" onClick={close}>
-            ×
-          </button>
-        </header>
-        {isOpen && <Form context={context} onUsed={used} />}
-      </dialog>
-    </>
+    <DialogButton label="Try a policy" title="Try a policy on this conversation">
+      {(close) => <Form context={context} onUsed={() => (close(), onUsed())} />}
+    </DialogButton>
   );
 }
 

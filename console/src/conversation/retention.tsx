@@ -1,0 +1,50 @@
+/** When an idle conversation is erased. */
+
+import { useState } from "preact/hooks";
+
+import { call, type ContextResponse, pathOf } from "../api.ts";
+import { DialogButton, useAction } from "../dialog.tsx";
+import { moment } from "../words.ts";
+
+interface Props {
+  context: ContextResponse;
+  onChanged: () => void;
+}
+
+export function RetentionButton({ context, onChanged }: Props) {
+  const { expires_at } = context;
+  const label = expires_at ? `expires ${moment(expires_at)}` : "no expiry";
+  return (
+    <DialogButton class="link" label={label} title="Retention">
+      {(close) => <Form context={context} onChanged={() => (close(), onChanged())} />}
+    </DialogButton>
+  );
+}
+
+function Form({ context, onChanged }: Props) {
+  const [given, setGiven] = useState(context.retention ?? "");
+  const { alert, isBusy, run } = useAction();
+  const body = { retention: given.trim() || null };
+  const put = run(() => call("PUT", pathOf(context.id), { body }).then(onChanged));
+  return (
+    <>
+      <p>
+        A conversation is erased for good when nothing was written to it for this time, such as{" "}
+        <code>12h</code> or <code>30d</code>. <code>forever</code> keeps it. Without a value, its
+        named policy or the cluster decides.
+      </p>
+      {context.status === "active" ? (
+        <form class="fields" onSubmit={put}>
+          <label>
+            Idle time
+            <input value={given} onInput={(event) => setGiven(event.currentTarget.value)} />
+          </label>
+          <button disabled={isBusy}>Save</button>
+        </form>
+      ) : (
+        <p class="quiet">This conversation takes no changes.</p>
+      )}
+      {alert}
+    </>
+  );
+}

@@ -1,0 +1,152 @@
+/** The page on which all conversations of a user are exported or erased. */
+
+import { useState } from "preact/hooks";
+
+import { call, send } from "../api.ts";
+import { useAction } from "../dialog.tsx";
+import { save } from "../downloads.ts";
+import { count, number } from "../words.ts";
+import { Audit } from "./audit.tsx";
+
+const IDS_SHOWN = 20;
+
+interface Selector {
+  prefix?: string;
+  metadata: Record<string, string>;
+}
+
+/** The sum of the receipts of one erasure, which may take several requests. */
+interface Receipt {
+  selector: Selector;
+  dry_run: boolean;
+  complete: boolean;
+  request_ids: string[];
+  contexts: number;
+  forks: number;
+  messages: number;
+  ids: string[];
+}
+
+export function PrivacyPage() {
+  const [prefix, setPrefix] = useState("");
+  const [name, setName] = useState("user");
+  const [value, setValue] = useState("");
+  const [receipt, setReceipt] = useState<Receipt>();
+  const [changes, setChanges] = useState(0);
+  const { alert, isBusy, run } = useAction();
+  const selector = { prefix: prefix || undefined, metadata: value ? { [name]: value } : {} };
+  const field = (label: string, text: string, set: (text: string) => void) => (
+    <label>
+      {label}
+      <input
+        value={text}
+        disabled={isBusy}
+        onInput={(event) => (set(event.currentTarget.value), setReceipt(undefined))}
+      />
+    </label>
+  );
+  const audited = (action: () => Promise<unknown>) =>
+    run(() => action().finally(() => setChanges((before) => before + 1)));
+
+  return (
+    <main class="cluster privacy">
+      <a class="back" href="#/" aria-label="All conversations">
+        ←
+      </a>
+      <h1>Export or erase a user</h1>
+      <p class="quiet">
+        Select conversations by a metadata field, by the beginning of their ids, or by both. Their
+        forks and deleted conversations are included.
+      </p>
+      <form class="fields" onSubmit={run(() => erase(selector, true, setReceipt))}>
+        {field("Metadata field", name, setName)}
+        {field("Its value", value, setValue)}
+        {field("Beginning of the id", prefix, setPrefix)}
+        <button disabled={isBusy || !(prefix || value)}>Find</button>
+      </form>
+      {alert}
+      <div role="status">{receipt && <Summary receipt={receipt} />}</div>
+      {receipt?.dry_run && receipt.complete && receipt.contexts > 0 && (
+        <footer>
+          <button disabled={isBusy} onClick={audited(() => download(receipt.selector))}>
+            Export as JSON Lines
+          </button>
+          <button
+            class="danger"
+            disabled={isBusy}
+            onClick={audited(() => erase(receipt.selector, false, setReceipt))}
+          >
+            Erase {count(receipt.contexts, "conversation")} for good
+          </button>
+        </footer>
+      )}
+      {receipt && !receipt.dry_run && (
+        <footer>
+          <button
+            onClick={() => save(new Blob([JSON.stringify(receipt, null, 2)]), "receipt.json")}
+          >
+            Download the receipt
+          </button>
+        </footer>
+      )}
+      <Audit changes={changes} />
+    </main>
+  );
+}
+
+function Summary({ receipt }: { receipt: Receipt }) {
+  const { complete, contexts, dry_run, forks, ids, messages } = receipt;
+  if (dry_run && complete && !contexts) return <p>No conversation matches.</p>;
+  return (
+    <>
+      <p>
+        <b>
+          {dry_run ? "Found" : "Erased"} {count(contexts, "conversation")} with{" "}
+          {count(messages, "message")}
+          {complete ? "." : " so far."}
+        </b>{" "}
+        {forks > 0 && `That includes ${count(forks, "fork")} of them with other ids or metadata. `}
+        {dry_run && "Nothing is erased yet."}
+      </p>
+      <ul class="ids">
+        {ids.slice(0, IDS_SHOWN).map((id) => (
+          <li key={id}>{dry_run ? <a href={`#/${encodeURIComponent(id)}`}>{id}</a> : id}</li>
+        ))}
+        {ids.length > IDS_SHOWN && <li>and {number(ids.length - IDS_SHOWN)} more</li>}
+      </ul>
+    </>
+  );
+}
+
+async function erase(selector: Selector, dry_run: boolean, onProgress: (sum: Receipt) => void) {
+  const counts = { contexts: 0, forks: 0, messages: 0 };
+  let sum: Receipt = { selector, dry_run, complete: false, request_ids: [], ...counts, ids: [] };
+  for (let cursor: string | undefined; !sum.complete;) {
+    const body = { ...selector, dry_run, cursor };
+    const part = await call<Receipt & { request_id: string; next_cursor?: string }>(
+      "POST",
+      "/erasures",
+      { body },
+    );
+    sum = {
+      ...sum,
+      complete: part.complete,
+      request_ids: [...sum.request_ids, part.request_id],
+      contexts: sum.contexts + part.contexts,
+      forks: sum.forks + part.forks,
+      messages: sum.messages + part.messages,
+      ids: [...sum.ids, ...part.ids],
+    };
+    cursor = part.next_cursor;
+    onProgress(sum);
+  }
+  if (!dry_run) dispatchEvent(new Event("contextschanged"));
+}
+
+async function download({ prefix, metadata }: Selector) {
+  const fields = Object.entries(metadata).map(([name, value]) => [`metadata.${name}`, value]);
+  const response = await send("GET", "/export", {
+    query: { prefix, ...Object.fromEntries(fields) },
+  });
+  save(await response.blob(), "conversations.jsonl");
+}
