@@ -17,6 +17,7 @@ from context_node.archive.rows import (
     context_row,
     message_row,
 )
+from context_node.contexts.api.patched_metadata import row_bytes
 from context_node.contexts.shard.commands import Archived
 from context_node.contexts.shard.context import (
     Context,
@@ -25,7 +26,6 @@ from context_node.contexts.shard.context import (
     OpenMessage,
     archived_upto,
 )
-from context_node.contexts.shard.patched_metadata import row_bytes
 from context_node.replication.replica import Replica
 from context_node.service.history import hot_rows
 from context_node.service.patched_metadata import patched_rows

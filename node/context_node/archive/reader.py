@@ -19,10 +19,10 @@ from context_node.archive.errors import ArchiveError, archive_errors
 from context_node.archive.postgres import PostgresOptions
 from context_node.archive.rows import message_data, verified
 from context_node.archive.uris import uri_errors, usable
+from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.shard.audit import AuditEvent
 from context_node.contexts.shard.commands import PolicyRecord
 from context_node.contexts.shard.context import IdRow
-from context_node.contexts.shard.patched_metadata import PatchedRow
 
 CONTEXTS_AT_ONCE: Final = 200
 PAGE_MESSAGES: Final = 1_000

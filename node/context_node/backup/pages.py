@@ -16,10 +16,10 @@ import msgspec
 
 from context_node.backup.errors import BackupRefused
 from context_node.backup.parts import Header, Mark, Part
+from context_node.contexts.api.patched_metadata import PatchedRow, row_bytes
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.context import RESTORING, ContextMeta, read_meta
 from context_node.contexts.shard.file_state import CHUNK_BYTES
-from context_node.contexts.shard.patched_metadata import PatchedRow, row_bytes
 from context_node.storage.state.audit import oldest_first, read_events
 from context_node.storage.state.files import HELD, decode_held
 from context_node.storage.state.mapping import machine_record

@@ -7,13 +7,13 @@ import msgspec
 
 from context_node import formats
 from context_node.contexts.api.errors import accepted
+from context_node.contexts.api.patched_metadata import NO_MEMBERS, PatchedRow, overlaid
 from context_node.contexts.api.requests import PatchMetadata
 from context_node.contexts.apply.patched_metadata import check_has_message
 from context_node.contexts.shard.changes import SEQ_MASK
 from context_node.contexts.shard.commands import PatchMessageMetadata
 from context_node.contexts.shard.context import BodyRow, Context
 from context_node.contexts.shard.idempotency import key_use
-from context_node.contexts.shard.patched_metadata import NO_MEMBERS, PatchedRow, overlaid
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.parts import encode_json
 from context_node.replication.replica import Replica

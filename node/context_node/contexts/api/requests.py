@@ -9,8 +9,8 @@ from typing import Any, Literal
 
 import msgspec
 
+from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.api.usage import TokenUsage
-from context_node.contexts.shard.patched_metadata import PatchedRow
 
 Part = Mapping[str, Any]
 """A JSON object with a string `type`, kept exactly as received."""

@@ -9,13 +9,7 @@ from collections.abc import Iterable
 import msgspec
 
 from context_node.contexts.api.errors import MessageNotFound, TooLarge, Unprocessable
-from context_node.contexts.api.results import CommandResult, Done
-from context_node.contexts.apply.checks import check_active
-from context_node.contexts.shard.commands import PatchMessageMetadata
-from context_node.contexts.shard.context import Context
-from context_node.contexts.shard.erasures import erased_seqs
-from context_node.contexts.shard.idempotency import Found
-from context_node.contexts.shard.patched_metadata import (
+from context_node.contexts.api.patched_metadata import (
     NO_MEMBERS,
     PATCHED_BYTES_MAX,
     PatchedRow,
@@ -23,6 +17,12 @@ from context_node.contexts.shard.patched_metadata import (
     row_bytes,
     with_patch,
 )
+from context_node.contexts.api.results import CommandResult, Done
+from context_node.contexts.apply.checks import check_active
+from context_node.contexts.shard.commands import PatchMessageMetadata
+from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.erasures import erased_seqs
+from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
 from context_node.contexts.window.parts import encode_json
 

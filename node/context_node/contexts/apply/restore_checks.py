@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from context_node.contexts.api.errors import Unprocessable
+from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.api.requests import TOKEN_BUDGET_MAX, RestoredMessage
 from context_node.contexts.api.usage import MODELS_MAX
 from context_node.contexts.compaction.run_state import Run
@@ -27,7 +28,6 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.shard.idempotency import is_id_digest
 from context_node.contexts.shard.past_windows import read_rewrite
-from context_node.contexts.shard.patched_metadata import PatchedRow
 from context_node.contexts.window.extents import (
     BodyWithInfo,
     Edited,

@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
 from context_node.contexts.api.backup_parts import Piece
+from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.shard.audit import AuditEvent
 from context_node.contexts.shard.context import Context, ContextMeta, IdRow, MessageRow
 from context_node.contexts.shard.file_state import FileChanges
-from context_node.contexts.shard.patched_metadata import PatchedRow
 
 Row = TypeVar("Row")
 

@@ -9,10 +9,10 @@ from typing import Any
 import msgspec
 
 from context_node.contexts.api.errors import PolicyDeleted, PolicyNotFound, TooLarge, Unprocessable
+from context_node.contexts.api.patched_metadata import merged
 from context_node.contexts.compaction.plan import derived_trigger
 from context_node.contexts.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
 from context_node.contexts.shard.context import Config
-from context_node.contexts.shard.patched_metadata import merged
 from context_node.contexts.shard.policies import Policy, default_policy, strategy_for
 from context_node.contexts.window.parts import encode_json
 

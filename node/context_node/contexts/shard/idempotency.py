@@ -10,12 +10,12 @@ from hashlib import blake2b
 from struct import Struct
 
 from context_node.contexts.api.errors import IdempotencyConflict
+from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.api.results import Appended, CommandResult
 from context_node.contexts.shard.branches import Tree
 from context_node.contexts.shard.commands import KeyUse, Rules, StoredMessage
 from context_node.contexts.shard.context import Context, IdRow, KeyRow
 from context_node.contexts.shard.erasures import ERASED_DIGEST
-from context_node.contexts.shard.patched_metadata import PatchedRow
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.stored_rows import StoredRows
 

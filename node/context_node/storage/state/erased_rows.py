@@ -3,9 +3,9 @@
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.shard.context import BodyInfoRow
-from context_node.contexts.shard.patched_metadata import PatchedRow
 from context_node.contexts.shard.sources import Source
 from context_node.contexts.window.ranges import Range
 from context_node.storage.state.mapping import decode_result

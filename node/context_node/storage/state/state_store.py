@@ -31,9 +31,9 @@ import apsw.sqlite_extra
 import msgspec
 import zstandard
 
+from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.context import BodyInfoRow, BodyRow, IdRow
-from context_node.contexts.shard.patched_metadata import PatchedRow
 from context_node.contexts.shard.sources import (
     Source,
     message_ranges,

@@ -9,8 +9,6 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from context_node.contexts.window.parts import encode_json
-
 PATCHED_BYTES_MAX: Final = 4 << 20
 """Maximum size of the rows of one context. A fork, a backup and the archive copy them at once."""
 
@@ -49,7 +47,7 @@ def with_patch(appended: Mapping[str, Any], members: bytes, patch: Mapping[str, 
         patched[name] = merged(present.get(name), value)
         if value is None and name not in appended:
             del patched[name]
-    return encode_json(patched)
+    return msgspec.json.encode(patched)
 
 
 def merged(target: Any, patch: Any) -> Any:
