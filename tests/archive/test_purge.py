@@ -9,6 +9,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from context_node.contexts.api.requests import Append, PatchMetadata, PolicyChoice, PutContext
 from context_node.server.metrics import ArchiveMetrics, NodeMetrics
+from support.archive.archive_calls import rows_with
 from support.archive.postgres import PostgresServer
 from support.disks.stored_text import files_with
 from support.nodes.archived_nodes import ArchivedNode, archived_node
@@ -35,29 +36,6 @@ async def fill(node: ArchivedNode) -> None:
     await node.archived()
     assert node.trimmed_seq(name)
     assert (await service.page(name, 1, 20, False)).messages
-
-
-async def rows_with(dsn: str, text: str) -> list[str]:
-    """The tables with a row that contains `text`, also as bytes."""
-    connection = await asyncpg.connect(dsn)
-    try:
-        tables = [
-            row[0]
-            for row in await connection.fetch(
-                "SELECT tablename FROM pg_tables WHERE schemaname = 'contextstore'"
-            )
-        ]
-        found = []
-        for table in tables:
-            statement = (
-                f"SELECT count(*) FROM contextstore.{table} AS one WHERE one::text LIKE $1 OR"
-                " one::text LIKE $2"
-            )
-            if await connection.fetchval(statement, f"%{text}%", f"%{text.encode().hex()}%"):
-                found.append(table)
-        return found
-    finally:
-        await connection.close()
 
 
 @pytest.mark.parametrize("is_unreachable", [False, True], ids=["at once", "postgres is down"])

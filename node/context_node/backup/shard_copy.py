@@ -19,6 +19,10 @@ from context_node.storage.state.rows import PolicyRow
 RESTARTS_MAX: Final = 10
 """How often a context is read again because it, or one of its forks, was purged during the read."""
 
+ROUNDS_MAX: Final = 3
+"""How often a shard is copied while messages are erased. After that, a restore repeats the last of
+these erasures from their records."""
+
 
 class ShardCopy:
     """One shard during a backup. `base` is the shard in an earlier backup, finished or not."""
@@ -53,7 +57,19 @@ class ShardCopy:
 
     async def run(self) -> None:
         """Copy the shard. Raises `BackupDamaged` if the base is, and other `BackupError`s."""
+        # An erasure changes rows that were read already, also those of other contexts. The next
+        # round reads only what has changed.
+        for _ in range(ROUNDS_MAX):
+            if await self._round():
+                return
+
+    async def _round(self) -> bool:
+        """Add one layer. Returns False if a message was erased during that time."""
         uploads = self._uploads
+        if self._result is not None:
+            self._base, self._result = self._result, None
+            self._writer, self._gone, self._replaced = LayerWriter(uploads), [], []
+            self.contexts = self.messages = 0
         self._base = ShardBackup(
             await without_contexts(uploads, self._base.layers, self._base.void)
         )
@@ -73,6 +89,7 @@ class ShardCopy:
             layers, self.contexts, self.messages, start.applied_index, end.clock_ms, end.archive_id
         )
         self.policies, self.share = end.policies, 1.0
+        return end.erased_messages == start.erased_messages
 
     async def _copy(self, listing: Listing, marks: list[Mark | None], below: int) -> None:
         """Copy those of the listed contexts that differ from their marks."""

@@ -16,7 +16,12 @@ from context_node.cli.backup.commands import backup
 from context_node.cli.cluster.commands import cluster
 from context_node.cli.command_group import CommandGroup
 from context_node.cli.keys import keys
-from context_node.cli.privacy import audit_command, erase_command, selector_options
+from context_node.cli.privacy import (
+    audit_command,
+    erase_command,
+    erase_message_command,
+    selector_options,
+)
 from context_node.cli.reading.commands import (
     list_command,
     show_command,
@@ -255,6 +260,7 @@ def export_command(
 
 
 main.add_command(erase_command)
+main.add_command(erase_message_command)
 main.add_command(list_command)
 main.add_command(show_command)
 main.add_command(tail_command)

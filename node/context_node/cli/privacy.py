@@ -1,4 +1,4 @@
-"""The commands `erase` and `audit` with their options and help."""
+"""The commands `erase`, `erase-message` and `audit` with their options and help."""
 
 from collections.abc import Callable
 from typing import Any
@@ -81,6 +81,41 @@ def erase_command(
 
     selector = {"prefix": prefix, "metadata": metadata}
     run_erase(url, key, selector, dry_run=dry_run, is_confirmed=yes, as_json=as_json, quiet=quiet)
+
+
+@click.command("erase-message")
+@click.argument("context_id", metavar="ID")
+@click.argument("seq", type=click.IntRange(1))
+@node_options
+@click.option("--yes", is_flag=True, help="Do not show the message and ask for confirmation.")
+def erase_message_command(context_id: str, seq: int, url: str, key: str | None, yes: bool) -> None:
+    """Erase message SEQ of a context for good, also in summaries, forks and the archive.
+
+    Examples:
+
+    \b
+        contextstore erase-message chat-1 7
+        contextstore erase-message chat-1 7 --yes
+    """
+    from context_node.cli.reading.commands import run
+    from context_node.cli.reading.text import message_text
+    from context_node.cli.remote.client import context_path
+
+    path = f"{context_path(context_id)}/messages"
+
+    async def show(client: Any) -> None:
+        query = f"from_seq={seq}&limit=1&branch=all&media=reference"
+        for message in (await client.call("GET", f"{path}?{query}")).body["messages"]:
+            click.echo(message_text(message, False), err=True)
+
+    async def erase(client: Any) -> None:
+        await client.call("DELETE", f"{path}/{seq}")
+        click.echo(f"Erased message {seq}.")
+
+    if not yes:
+        run(url, key, show)
+        click.confirm(f"Erase message {seq} for good?", abort=True, err=True)
+    run(url, key, erase)
 
 
 @click.command("audit")

@@ -198,7 +198,7 @@ def message_routes() -> tuple[Route, ...]:
             name="eraseMessageById", tag="Messages", scope=Scope.WRITE, confinement=PATH,
             is_write=True, summary="Erase a message by the id that the client gave it",
             handler=message_erasures.erase_by_id,
-            responses={200: responses.ErasedResponse}, errors=READ_ERRORS,
+            responses={200: responses.ErasedResponse}, errors=(*READ_ERRORS, 422),
         ),
         Route(
             method="DELETE", path=CONTEXT + "/messages/{seq}", name="eraseMessage", tag="Messages",
@@ -207,7 +207,7 @@ def message_routes() -> tuple[Route, ...]:
             description="Its seq stays as a tombstone. Its text leaves all windows, the summaries "
             "that covered it, the forks that have it, its files and the archive. A retry is safe.",
             handler=message_erasures.erase,
-            responses={200: responses.ErasedResponse}, errors=READ_ERRORS,
+            responses={200: responses.ErasedResponse}, errors=(*READ_ERRORS, 422),
         ),
         Route(
             method="GET", path=CONTEXT + "/tail", name="getTail", tag="Messages", scope=Scope.READ,

@@ -119,7 +119,7 @@ class Lists(Operations):
             if (context := changes.contexts.get(context_id)) is not None:
                 if wanted.matches(context_id, context.meta):
                     views.append(describe_context(replica, context))
-            elif (meta := _stored_meta(replica, context_id)) and wanted.matches(context_id, meta):
+            elif (meta := stored_meta(replica, context_id)) and wanted.matches(context_id, meta):
                 views.append(context_view(context_id, meta, replica.machine))
         return views
 
@@ -160,7 +160,7 @@ def _stored(
             return False
         if search.is_exact:
             return True
-        meta = _stored_meta(replica, context_id)
+        meta = stored_meta(replica, context_id)
         return meta is not None and wanted.matches(context_id, meta)
 
     streams = replica.store.listings.streams(wanted, search.terms, after, count)
@@ -182,7 +182,8 @@ def _pending(
                 yield found
 
 
-def _stored_meta(replica: Replica, context_id: str) -> ContextMeta | None:
+def stored_meta(replica: Replica, context_id: str) -> ContextMeta | None:
+    """The record of a context as of the last flush; None if it was purged since."""
     if context_id in replica.machine.changes.purged_ids:
         return None
     row = replica.store.context_by_id(context_id)

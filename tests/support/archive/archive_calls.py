@@ -96,3 +96,26 @@ def metric(node: RunningNode, name: str, **labels: str) -> float:
         )
     wanted = [f'{label}="{value}"' for label, value in labels.items()]
     return sum(float(value) for given, value in found if all(one in given for one in wanted))
+
+
+async def rows_with(dsn: str, text: str) -> list[str]:
+    """The tables with a row that contains `text`, also as bytes."""
+    connection = await asyncpg.connect(dsn)
+    try:
+        tables = [
+            row[0]
+            for row in await connection.fetch(
+                "SELECT tablename FROM pg_tables WHERE schemaname = 'contextstore'"
+            )
+        ]
+        found = []
+        for table in tables:
+            statement = (
+                f"SELECT count(*) FROM contextstore.{table} AS one WHERE one::text LIKE $1 OR"
+                " one::text LIKE $2"
+            )
+            if await connection.fetchval(statement, f"%{text}%", f"%{text.encode().hex()}%"):
+                found.append(table)
+        return found
+    finally:
+        await connection.close()

@@ -257,13 +257,7 @@ def _append(
     shard.at_ms += late_ms
     context = shard.context(name)
     named = [
-        Message(
-            each.role,
-            each.parts,
-            f"{message_id}{position}" if message_id else None,
-            each.pinned,
-            each.token_count,
-        )
+        replace(each, id=f"{message_id}{position}" if message_id else None)
         for position, each in enumerate(messages)
     ]
     if_version = context.meta.version - guard if guard is not None and context is not None else None

@@ -2,7 +2,8 @@
 
 A part is a tuple: `("text", 5)`, `("reasoning", 5)`, `("call", "a", 5)`, `("result", "a", 5)`,
 `("failed", "a", 5)` (a result that reports an error), `("running", "a", 5)` (a preliminary result),
-`("ui", "a", "input-available", 5)`, `("opaque", 5)`, `("blank", 1)` and `("mark", 0)` (a blank text
+`("ui", "a", "input-available", 5)`, `("opaque", 5)`, `("compaction", "text", 5)` (a provider's
+summary), `("blank", 1)` and `("mark", 0)` (a blank text
 and a mark of the SDK, which no model gets). Only `("long", 80)` is a text that can be shortened:
 each depth halves its cost. The last member is its cost in tokens. A message has a role and parts,
  and costs 4 tokens more than its parts.
@@ -31,6 +32,8 @@ class Message:
     pinned: bool = False
     token_count: int | None = None
     open: bool = False
+    note: str = ""
+    """A text in its metadata."""
 
     @property
     def tokens(self) -> int:
@@ -67,6 +70,8 @@ def part_json(part: Part) -> dict[str, Any]:
     if kind == "ui":
         ended = {"output": "found"} if part[2] == "output-available" else {}
         return {"type": "tool-search", "toolCallId": part[1], "state": part[2], **ended}
+    if kind == "compaction":
+        return {"type": "compaction", "content": part[1]}
     if kind == "blank":
         return {"type": "text", "text": "\n "}
     if kind == "mark":
@@ -88,6 +93,7 @@ def prepare_one(message: Message) -> PreparedMessage:
     new = NewMessage(
         message.role,
         [part_json(part) for part in message.parts],
+        {"note": message.note} if message.note else {},
         token_count=message.token_count,
         id=message.id,
         pinned=message.pinned,

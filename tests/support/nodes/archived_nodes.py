@@ -76,6 +76,18 @@ async def archived_node(
     made = life(data_dir, has_archive=True)
     made.clock = clock or made.clock
     await made.start()
+    try:
+        async with archiving(made, dsn, tail_keep=tail_keep, cache_bytes=cache_bytes) as archived:
+            yield archived
+    finally:
+        await made.stop()
+
+
+@asynccontextmanager
+async def archiving(
+    made: NodeLife, dsn: str, *, tail_keep: int | None, cache_bytes: int = 1 << 20
+) -> AsyncIterator[ArchivedNode]:
+    """Give a running node its archiver and its reader."""
     node = made.node
 
     def connection() -> Postgres:
@@ -101,7 +113,6 @@ async def archived_node(
     finally:
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
-        await made.stop()
 
 
 async def shown(service: Any, context_id: str) -> bytes:

@@ -15,6 +15,7 @@ from context_node.backup.pages import Query
 from context_node.backup.reader import read_parts
 from context_node.contexts.shard.context import read_meta
 from context_node.replication.shards import SYSTEM_SHARD
+from context_node.storage.state.packing import unpack
 from context_node.storage.state.rows import ContextRow
 from support.nodes.running_nodes import NodeLife
 
@@ -87,6 +88,15 @@ async def backup_rows(destination: Destination, manifest: Manifest) -> AllRows:
             rows.keys.update({row[0]: tuple(row[1:]) for row in part.keys})
             rows.rewrites.update(part.rewrites)
     return found
+
+
+async def backup_texts(destination: Destination, manifest: Manifest) -> bytes:
+    """All that a backup has of its contexts, with the messages decompressed."""
+    texts = []
+    for shard in manifest.shards:
+        async for part in read_parts(destination, shard):
+            texts += [repr(part).encode(), *(unpack(packed)[0] for _, packed in part.messages)]
+    return b"".join(texts)
 
 
 async def node_rows(life: NodeLife) -> AllRows:

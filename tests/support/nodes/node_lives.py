@@ -335,6 +335,7 @@ async def random_write(
         lambda: service.compact(context_id, Compact(rebuild=True)),
         lambda: service.compact(context_id, Compact([short])),
         lambda: service.pin(context_id, seq, rng.random() < 0.7),
+        lambda: service.erase_message(context_id, seq),
         lambda: service.switch_branch(context_id, ChooseBranch("through", seq)),
         lambda: service.switch_branch(context_id, ChooseBranch("before", seq)),
         lambda: service.append(context_id, Append([short], replaces=seq)),

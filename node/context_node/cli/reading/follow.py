@@ -40,6 +40,10 @@ async def follow(
                     elif event == "branch":
                         cursor = msgspec.json.decode(data)["keep_seq"]
                         on_branch(cursor)
+                    elif event == "erased":
+                        click.echo(
+                            f"\n\nMessage #{msgspec.json.decode(data)['seq']} is erased.", err=True
+                        )
                     elif event == "purged":
                         return
         except RetriesExhausted:

@@ -102,6 +102,8 @@ def message_text(message: dict[str, Any], is_unfolded: bool, siblings: Sequence[
         details += f"  {siblings.index(message['seq']) + 1} of {len(siblings)} ({names})"
     if message.get("pinned"):
         details += "  pinned"
+    if message.get("erased"):
+        return f"{title}  {click.style(f'{details}  erased', dim=True)}"
     if usage := message.get("usage"):
         details += f"  {usage_text(usage['model'], usage)}"
     parts = (part for part in message["parts"] if part["type"] != "step-start")

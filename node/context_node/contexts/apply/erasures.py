@@ -21,7 +21,7 @@ from context_node.contexts.shard import previews
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import EraseMessage, StoredMessage
 from context_node.contexts.shard.context import ACTIVE, TOMBSTONED, Context
-from context_node.contexts.shard.erasures import Erasure, all_left, erased_seqs
+from context_node.contexts.shard.erasures import Erasure, all_left, erased_seqs, is_outdated
 from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
 from context_node.contexts.shard.shard_state import Event, ShardState, compaction_event, not_found
@@ -43,11 +43,7 @@ def erase(
     check_seq(context.meta, command.seq)
     assert found.rows is not None
     family = _Family(state, command, found.rows)
-    events = [
-        family.erase_in(each)
-        for each in found.sharing
-        if command.seq not in erased_seqs(each.meta.erasures)
-    ]
+    events = [family.erase_in(each) for each in found.sharing if not family.is_done(each)]
     result = Rewritten(context.meta.version)
     if not events:
         return result, None
@@ -66,6 +62,15 @@ class _Family:
         """(ordinal, seq) of the rows that are done."""
         self._rewrites: set[tuple[int, int]] = set()
         """The same by (ordinal, version)."""
+
+    def is_done(self, context: Context) -> bool:
+        """Whether the message was erased before. A backup that ran during that time may have the
+        record of a fork from after it, and the row of its source from before."""
+        seq, meta = self._command.seq, context.meta
+        if seq not in erased_seqs(meta.erasures):
+            return False
+        rows = self._rows.messages(context.ordinal, [(seq, seq)], meta.sources)
+        return not is_outdated([StoredMessage(*row) for row in rows], meta.erasures)
 
     def erase_in(self, context: Context) -> Event:
         """Erase the message in one context."""

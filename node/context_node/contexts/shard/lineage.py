@@ -21,6 +21,8 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True):
     """The first ancestor, which is no fork itself."""
     ancestors: tuple[bytes, ...]
     """The `ancestor_mark` of each, from the root to the source."""
+    shared_seqs: tuple[int, ...] = ()
+    """For each of `ancestors`, the last message that the fork has from it."""
 
 
 def ancestor_mark(context_id: str, created_at_ms: int) -> bytes:
@@ -33,6 +35,22 @@ def fork_lineage(source_id: str, created_at_ms: int, own: Lineage | None, seq: i
     """The lineage of a fork at `seq`. `created_at_ms` and `own` are those of the source."""
     mark = ancestor_mark(source_id, created_at_ms)
     if own is None:
-        return Lineage(source_id, seq, source_id, (mark,))
+        return Lineage(source_id, seq, source_id, (mark,), (seq,))
     nearest = own.ancestors[1:][2 - ANCESTORS_MAX :]
-    return Lineage(source_id, seq, own.root_id, (*own.ancestors[:1], *nearest, mark))
+    shared = (*own.shared_seqs[:1], *own.shared_seqs[1:][2 - ANCESTORS_MAX :], seq)
+    return Lineage(
+        source_id,
+        seq,
+        own.root_id,
+        (*own.ancestors[:1], *nearest, mark),
+        tuple(min(each, seq) for each in shared),
+    )
+
+
+def appender_mark(context_id: str, created_at_ms: int, own: Lineage | None, seq: int) -> bytes:
+    """The `ancestor_mark` of the context to which message `seq` of this one was appended. Two
+    contexts with the same result have the same message, also if each has a copy of it."""
+    shared = () if own is None else zip(own.ancestors, own.shared_seqs, strict=False)
+    return next((mark for mark, last in shared if seq <= last), None) or ancestor_mark(
+        context_id, created_at_ms
+    )
