@@ -24,7 +24,7 @@ from context_node.service.service import Service
 from support.nodes.running_nodes import BY_HAND, append, life, list_ids, message, run
 
 WIDE = {f"field{number}": number for number in range(FIELDS_MAX)}
-PREFIXES = ["", "a", "a:", "a:b", "a:b:", "a-", "a-1.", "b:"]
+PREFIXES = ["", "a", "a:", "a:b", "a:b:", "a-", "a-1.", "550e8400-", "550e8400-e29b:"]
 
 
 async def fork(service: Service, source_id: str, **request: Any) -> str:

@@ -28,6 +28,7 @@ COLONS_MAX: Final = 3
 separator."""
 
 _SEPARATOR: Final = re.compile(r"[._:~@-]")
+_UUID_START: Final = re.compile(r"[0-9a-f]{8}-")
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(?P<rest>(\.[0-9]+)?([eE][+-]?[0-9]+)?)")
 _NUMBER_CHARS_MAX: Final = 400
 
@@ -51,7 +52,8 @@ def indexed_prefixes(text: str) -> list[str]:
     first = _SEPARATOR.search(text)
     if first is None:
         return []
-    ends, end = {first.end()}, 0
+    # No other context shares the start of a UUID, and its entry would cost a page at each flush.
+    ends, end = set() if _UUID_START.match(text) else {first.end()}, 0
     for _ in range(COLONS_MAX):
         if not (end := text.find(":", end) + 1):
             break
