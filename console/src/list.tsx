@@ -4,7 +4,7 @@ import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 
 import { type ContextResponse, listContexts } from "./api.ts";
-import { addressOf } from "./place.ts";
+import { addressOf } from "./address.ts";
 import { count, day, nameOf } from "./words.ts";
 
 const REFRESH_MS = 3_000;

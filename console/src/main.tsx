@@ -7,7 +7,7 @@ import { key } from "./api.ts";
 import { ClusterLink, ClusterPage, useCluster } from "./cluster.tsx";
 import { KeyForm } from "./key.tsx";
 import { List } from "./list.tsx";
-import { addressOf, type Place, placeOf } from "./place.ts";
+import { addressOf, type Place, placeOf } from "./address.ts";
 import { PrivacyPage } from "./privacy/page.tsx";
 import { Reader } from "./conversation/reader.tsx";
 import { Welcome } from "./welcome.tsx";

@@ -4,7 +4,7 @@ import { createContext } from "preact";
 import { useContext, useEffect, useState } from "preact/hooks";
 
 import { type ContextResponse, listForks } from "../api.ts";
-import { addressOf } from "../place.ts";
+import { addressOf } from "../address.ts";
 import { count, nameOf, number } from "../words.ts";
 import type { Span } from "./span.ts";
 

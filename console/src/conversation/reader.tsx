@@ -4,7 +4,7 @@ import type { RefObject, VNode } from "preact";
 import { useCallback, useEffect, useLayoutEffect, useMemo, useRef } from "preact/hooks";
 
 import type { Message, Side } from "../api.ts";
-import type { Place } from "../place.ts";
+import type { Place } from "../address.ts";
 import { count, day, nameOf, number } from "../words.ts";
 import { Branches, Forks, Switcher } from "./branches.tsx";
 import { DetailsButton, Facts } from "./details.tsx";

@@ -12,7 +12,7 @@ import {
   type Side,
   type WindowResponse,
 } from "../api.ts";
-import type { Place } from "../place.ts";
+import type { Place } from "../address.ts";
 import { type Span, withChanged, withLive, withNewer, withOlder } from "./span.ts";
 
 /** Small, so that a page is rendered between two frames while someone scrolls. */
