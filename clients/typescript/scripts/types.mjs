@@ -13,6 +13,7 @@ const ROOTS = [
   "ContextResponse",
   "ContextsResponse",
   "DryRunResponse",
+  "ErasedResponse",
   "ErasureResponse",
   "FormattedWindow",
   "Message",

@@ -450,6 +450,16 @@ export interface components {
             window?: components["schemas"]["WindowResponse"];
         };
         /**
+         * ErasedResponse
+         * @description The erased message, and the version of the context.
+         */
+        ErasedResponse: {
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            seq: number;
+            /** @description Version of the window. */
+            version: number;
+        };
+        /**
          * ErasureResponse
          * @description The receipt of one request. `contexts` includes the `forks` that do not match themselves.
          *         Unless it is `complete`, send the request again with `next_cursor`.
@@ -659,6 +669,7 @@ export type ForkedFrom = components['schemas']['ForkedFrom'];
 export type CompactionResponse = components['schemas']['CompactionResponse'];
 export type ContextsResponse = components['schemas']['ContextsResponse'];
 export type DryRunResponse = components['schemas']['DryRunResponse'];
+export type ErasedResponse = components['schemas']['ErasedResponse'];
 export type ErasureResponse = components['schemas']['ErasureResponse'];
 export type Message = components['schemas']['Message'];
 export type MessageMetadataResponse = components['schemas']['MessageMetadataResponse'];
