@@ -81,12 +81,19 @@ async def test_large_photos_come_back_until_the_policy_clears_them(
     seen: list[Any] = []
 
     def answer(messages: list[ModelMessage], info: AgentInfo) -> ModelResponse:
-        seen[:] = [each.parts[0].content for each in messages[::2]]  # type: ignore[union-attr]
+        seen[:] = [
+            part.content
+            for each in messages
+            for part in each.parts
+            if part.part_kind == "user-prompt"
+        ]
         return ModelResponse([TextPart("A cat.")])
 
     photo = BinaryContent(b"\xff\xd8\xff" + bytes(range(256)) * 4000, media_type="image/jpeg")
     policy: Any = {"strategy": "clear_media", "config": {"keep_last": 1}}
-    await async_store.context(chat_id, budget=3000, policy=policy).info()
+    await async_store.context(chat_id, budget=3000, policy=policy).append(
+        {"role": "system", "content": "Be brief."}
+    )
     agent: Agent[Any, str] = Agent(FunctionModel(answer))
     for _ in range(3):
         history = ContextStoreHistory(chat_id, async_store)
