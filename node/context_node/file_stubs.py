@@ -31,12 +31,12 @@ SLICE_BYTES: Final = 48 << 10
 """Size of the content that is encoded in one step, in about 0.1 ms."""
 
 _FIELDS = Struct(">32sI??B??5Id")
-HEAD_CHARS: Final = STUB_CHARS - len(SIGN) - KEY_CHARS - 2 * _FIELDS.size - 2
+BEGINNING_CHARS: Final = STUB_CHARS - len(SIGN) - KEY_CHARS - 2 * _FIELDS.size - 2
 
 _SIGN = SIGN.encode()
 _STUB = re.compile(
     rb"([\w+/-]{%d})%b([0-9a-f]{%d})([0-9a-f]{%d})00"
-    % (HEAD_CHARS, _SIGN, KEY_CHARS, 2 * _FIELDS.size)
+    % (BEGINNING_CHARS, _SIGN, KEY_CHARS, 2 * _FIELDS.size)
 )
 _HEADER = re.compile(rb'data:([^,;"\\]{0,200})[^,"\\]{0,200};base64,\Z')
 _HEADER_CHARS_MAX = 420
@@ -73,8 +73,8 @@ class Measures(NamedTuple):
 class Stub(NamedTuple):
     """A stub, taken apart."""
 
-    head: str
-    """The first `HEAD_CHARS` of the file's base64."""
+    beginning: str
+    """The first `BEGINNING_CHARS` of the file's base64."""
     key: str
     digest: bytes
     """The SHA-256 of the content."""
@@ -85,7 +85,7 @@ class Stub(NamedTuple):
     @property
     def text(self) -> str:
         fields = _FIELDS.pack(self.digest, self.size_bytes, *self.spelling, *self.measures)
-        return f"{self.head}{SIGN}{self.key}{fields.hex()}00"
+        return f"{self.beginning}{SIGN}{self.key}{fields.hex()}00"
 
     @property
     def base64_chars(self) -> int:
@@ -93,13 +93,13 @@ class Stub(NamedTuple):
 
     def spelled(self, spelling: Spelling) -> str:
         """The stub of the same content, in a spelling with the standard alphabet."""
-        head = self.head.encode().translate(TO_STANDARD).decode()
-        return self._replace(head=head, spelling=spelling).text
+        beginning = self.beginning.encode().translate(TO_STANDARD).decode()
+        return self._replace(beginning=beginning, spelling=spelling).text
 
 
 def parse_stub(text: str) -> Stub | None:
     """The stub that a text is, whatever its key."""
-    if not text.startswith(SIGN, HEAD_CHARS) or text[STUB_CHARS:].strip():
+    if not text.startswith(SIGN, BEGINNING_CHARS) or text[STUB_CHARS:].strip():
         return None
     match = _STUB.match(text[:STUB_CHARS].encode(errors="replace"))
     return match and _parsed(match)
@@ -113,9 +113,9 @@ def base64_chars(data: str) -> int:
 
 def find_stubs(json: bytes, keys: Container[str] | None = None) -> Iterator[tuple[int, Stub]]:
     """The stubs with one of these keys, or with any, each with its position."""
-    end, sign = 0, json.find(_SIGN, HEAD_CHARS)
+    end, sign = 0, json.find(_SIGN, BEGINNING_CHARS)
     while sign >= 0:
-        match = _STUB.match(json, sign - HEAD_CHARS) if sign - HEAD_CHARS >= end else None
+        match = _STUB.match(json, sign - BEGINNING_CHARS) if sign - BEGINNING_CHARS >= end else None
         if match and (keys is None or match[2].decode() in keys):
             yield match.start(), _parsed(match)
             end = match.end()

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from context_node.file_stubs import HEAD_CHARS, KEY_CHARS, Measures, Spelling, Stub
+from context_node.file_stubs import BEGINNING_CHARS, KEY_CHARS, Measures, Spelling, Stub
 from context_node.formats import FORMATS, ProviderWindow, write_window
 from support.formats.stored_messages import stored
 
@@ -117,7 +117,9 @@ def test_a_screenshot_is_a_picture_for_every_model(format: str) -> None:
 
 
 def test_old_generated_images_give_way_at_the_limit_of_a_request() -> None:
-    stub = Stub("A" * HEAD_CHARS, "0" * KEY_CHARS, bytes(32), 15 << 20, Spelling(), Measures()).text
+    stub = Stub(
+        "A" * BEGINNING_CHARS, "0" * KEY_CHARS, bytes(32), 15 << 20, Spelling(), Measures()
+    ).text
     ask = {"role": "user", "parts": [{"text": "Draw."}]}
     call = {"type": "image_generation_call", "id": "ig", "status": "completed", "result": stub}
     drawn = {"inlineData": {"mimeType": "image/png", "data": stub}, "thoughtSignature": stub}

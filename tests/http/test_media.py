@@ -430,3 +430,20 @@ async def test_a_preview_counts_and_shows_files_that_are_not_stored(tmp_path: Pa
 
     assert preview["used_tokens"] == appended.json["token_estimate"]
     assert preview["window"]["messages"][0]["parts"] == asked(URL)["content"]
+
+
+async def test_a_file_in_the_metadata_of_a_message_survives_a_patch(tmp_path: Path) -> None:
+    async with node_api(tmp_path, shards=1) as api:
+        await append(api, {**ASK, "metadata": {"signature": SIGNATURE}})
+        async with api.session.ws_connect(f"{api.server.url}{CHAT}/stream?cursor=1") as socket:
+            await socket.receive_json(timeout=10)
+            patched = await api.call("PATCH", f"{CHAT}/messages/1/metadata", {"liked": True})
+            assert patched.status == 200, patched.body
+            event = await socket.receive_json(timeout=10)
+
+        page = await read(api, f"{CHAT}/messages?format=openai")
+
+    expected = {"signature": SIGNATURE, "liked": True}
+    assert (
+        patched.json["metadata"] == event["data"]["metadata"] == page["metadata"]["1"] == expected
+    )

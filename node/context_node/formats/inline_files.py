@@ -17,7 +17,7 @@ from functools import cache
 from string import ascii_letters, digits
 from typing import Final, NamedTuple
 
-from context_node.file_stubs import HEAD_CHARS, TO_STANDARD, Spelling
+from context_node.file_stubs import BEGINNING_CHARS, TO_STANDARD, Spelling
 from context_node.formats.media import detect_mime
 
 MEDIA_CHARS_MIN: Final = 16 << 10
@@ -54,7 +54,7 @@ class InlineFile(NamedTuple):
 
     start: int
     end: int
-    head: str
+    beginning: str
     """As in a stub."""
     spelling: Spelling
     content: list[bytes]
@@ -70,7 +70,9 @@ def find_files(json: bytes, rest_bytes_max: int) -> Iterator[InlineFile | None]:
             probe += _PROBE_STEP
             continue
         since = max(position, probe - _PROBE_STEP)
-        dense = since + len(json[since:probe].rstrip(_ALPHABET + b"\\"))
+        dense = position
+        if since > position or not _DENSE.match(json, position):
+            dense = since + len(json[since:probe].rstrip(_ALPHABET + b"\\"))
         start = _end(_WORDS, json, dense)
         end, file = yield from _read(json, start)
         yield file
@@ -86,10 +88,10 @@ def _read(json: bytes, start: int) -> Generator[None, None, tuple[int, InlineFil
     spelling = Spelling()
     if first_line and line_chars % 4 == 0:
         spelling = Spelling(line_chars=line_chars, has_returns=bool(first_line[2]))
-    content, end, head, rest = [], start, b"", b""
+    content, end, beginning, rest = [], start, b"", b""
     is_standard = is_url_safe = False
     for end, text in _lines(json, start, spelling) if spelling.line_chars else _run(json, start):  # noqa: B007
-        head += text[: HEAD_CHARS - len(head)]
+        beginning += text[: BEGINNING_CHARS - len(beginning)]
         is_standard = is_standard or b"+" in text or b"/" in text
         is_url_safe = is_url_safe or b"-" in text or b"_" in text
         text = rest + (text.translate(TO_STANDARD) if is_url_safe else text)
@@ -109,10 +111,10 @@ def _read(json: bytes, start: int) -> Generator[None, None, tuple[int, InlineFil
         else:
             spelling = spelling._replace(is_padded=False)
     chars = sum(map(len, content)) * 4 // 3
-    if chars < MEDIA_CHARS_MIN or (chars < OTHER_CHARS_MIN and not _is_media(head)):
+    if chars < MEDIA_CHARS_MIN or (chars < OTHER_CHARS_MIN and not _is_media(beginning)):
         return end, None
     spelling = spelling._replace(is_url_safe=is_url_safe)
-    return end, InlineFile(start, end, head.decode(), spelling, content)
+    return end, InlineFile(start, end, beginning.decode(), spelling, content)
 
 
 def _run(json: bytes, position: int) -> Iterator[tuple[int, bytes]]:
@@ -156,6 +158,6 @@ def _unescaped(text: bytes) -> bytes:
     return text
 
 
-def _is_media(head: bytes) -> bool:
+def _is_media(beginning: bytes) -> bool:
     """By the content alone, so that a file is one in all formats."""
-    return bool(detect_mime(head.translate(TO_STANDARD).decode(), ""))
+    return bool(detect_mime(beginning.translate(TO_STANDARD).decode(), ""))

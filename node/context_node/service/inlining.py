@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Container, Iterable, Iterator, Sequen
 import msgspec
 
 from context_node.admission.scheduler import in_thread, next_slice
+from context_node.contexts.api.errors import FileNotFound, Unavailable
 from context_node.file_stubs import (
     Speller,
     Stub,
@@ -41,8 +42,8 @@ class Inlining(Files):
         self, pieces: Iterable[tuple[str, bytes]], keys: Container[str]
     ) -> AsyncIterator[bytes]:
         """JSON with the files of the stubs that have one of the keys. Each piece has the id of its
-        context. Raises `FileNotFound` and `Unavailable`: for the first files at once, for later
-        ones in the iterator."""
+        context. Raises `Unavailable` if the first files cannot be read. For later ones the iterator
+        raises an `ApiError`."""
         groups = _groups(
             each if isinstance(each, bytes) else (context_id, each)
             for context_id, piece in pieces
@@ -92,6 +93,10 @@ class Inlining(Files):
         reads = [self.file_piece(name, stub.digest, 0, PIECE_BYTES) for name, stub in files]
         beginnings = []
         for result in await asyncio.gather(*reads, return_exceptions=True):
+            if isinstance(result, FileNotFound):
+                raise Unavailable(
+                    "A message was erased or replaced during the read; retry.", retry_after_s=1
+                )
             if isinstance(result, BaseException):
                 raise result
             beginnings.append(result)

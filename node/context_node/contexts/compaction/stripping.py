@@ -7,11 +7,11 @@ from context_node.contexts.window.items import LIVE, Item, edited
 from context_node.contexts.window.parts import REASONING
 from context_node.contexts.window.units import Analysis
 
-Place = tuple[int, int]
+PartPosition = tuple[int, int]
 """The position of an item, and that of one of its parts."""
 
 
-def find_media(items: Sequence[Item]) -> list[Place]:
+def find_media(items: Sequence[Item]) -> list[PartPosition]:
     """The parts whose media can be replaced by a note, oldest first."""
     return [
         (position, part)
@@ -22,11 +22,13 @@ def find_media(items: Sequence[Item]) -> list[Place]:
     ]
 
 
-def stripped(items: Sequence[Item], analysis: Analysis, places: Iterable[Place]) -> list[Item]:
+def stripped(
+    items: Sequence[Item], analysis: Analysis, chosen: Iterable[PartPosition]
+) -> list[Item]:
     """The items without the media of these parts."""
     parts: dict[int, list[int]] = defaultdict(list)
     thoughts: dict[int, list[int]] = {}
-    for position, part in places:
+    for position, part in chosen:
         parts[position].append(part)
         if items[position].marks[part].type == "image_generation_call":
             # OpenAI refuses reasoning without the item that it led to.
@@ -49,13 +51,13 @@ def without_oldest_files(
 ) -> list[Item] | None:
     """The items without so many of their oldest files that their size falls by `excess`, or as near
     as possible. None if no file can leave."""
-    places: list[Place] = []
+    chosen: list[PartPosition] = []
     for position, part in find_media(items):
         item = items[position]
-        is_new = not places or places[-1][0] != position
+        is_new = not chosen or chosen[-1][0] != position
         if is_new and excess <= 0:
             break
         if item.file_weight and not analysis.unit_of[position].floor:
-            places.append((position, part))
+            chosen.append((position, part))
             excess -= item.file_weight if is_new else 0
-    return stripped(items, analysis, places) if places else None
+    return stripped(items, analysis, chosen) if chosen else None

@@ -16,7 +16,7 @@ from aiohttp import web
 from context_node.admission.scheduler import in_thread
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.views import Page
-from context_node.file_stubs import file_keys, inline_bytes, may_have_files
+from context_node.file_stubs import SIGN, file_keys, inline_bytes, may_have_files
 from context_node.formats.file_members import for_clients
 from context_node.http.environment import ENVIRONMENT
 from context_node.http.responses import json_response
@@ -50,6 +50,14 @@ def window_keys(window: bytes | None) -> set[str]:
     if window is None or not may_have_files(window):
         return set()
     return file_keys(map(bytes, _window(window).messages))
+
+
+async def metadata_keys(service: Service, context_id: str, json: bytes) -> set[str]:
+    """The keys for `{"seq", "metadata"}`: a framework may keep a file in a message's metadata."""
+    if SIGN.encode() not in json:
+        return set()
+    page = await service.page(context_id, _numbered(json).seq, 1, False, None, True)
+    return file_keys(page.messages)
 
 
 def with_fitting_files(

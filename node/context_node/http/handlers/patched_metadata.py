@@ -5,13 +5,13 @@ from aiohttp import web
 from context_node.contexts.api.requests import PatchMetadata
 from context_node.http.environment import ENVIRONMENT
 from context_node.http.handlers.contexts import read_patch
+from context_node.http.handlers.media import media_response, metadata_keys
 from context_node.http.requests import (
     IDENTITY,
     read_context_id,
     read_message_id,
     read_seq,
 )
-from context_node.http.responses import json_response
 from context_node.security.key_format import Scope
 
 
@@ -36,8 +36,7 @@ async def _patch(
     metadata = await service.patch_message_metadata(context_id, seq, patch)
     if Scope.READ not in request[IDENTITY].scopes:
         metadata = b"{}"  # It is content, and an empty patch would return it.
-    return json_response(
-        200,
-        b'{"seq":%d,"metadata":%b}' % (seq, metadata),
-        (("X-Context-Leader", service.leader_name(context_id)),),
-    )
+    json = b'{"seq":%d,"metadata":%b}' % (seq, metadata)
+    keys = await metadata_keys(service, context_id, json)
+    headers = (("X-Context-Leader", service.leader_name(context_id)),)
+    return await media_response(request, context_id, json, keys, headers)

@@ -28,7 +28,7 @@ from context_node.contexts.api.views import Frame
 from context_node.file_stubs import file_keys
 from context_node.http.auth import chosen_protocols
 from context_node.http.environment import ENVIRONMENT, Environment, Slot
-from context_node.http.handlers.media import with_media
+from context_node.http.handlers.media import metadata_keys, with_media
 from context_node.http.requests import (
     IDENTITY,
     TICKET,
@@ -179,11 +179,15 @@ class _Formatted:
 
     async def next(self, timeout_s: float) -> Frame | None:
         frame = await self._subscription.next(timeout_s)
-        if frame is None or frame.event != "message":
+        if frame is None or frame.event not in ("message", "metadata"):
             return frame
-        data, keys = frame.data, file_keys([frame.data])
-        if self._format != "parts":
-            data = await asyncio.to_thread(message_as, data, self._format)
+        data = frame.data
+        if frame.event == "metadata":
+            keys = await metadata_keys(self._service, self._context_id, data)
+        else:
+            keys = file_keys([data])
+            if self._format != "parts":
+                data = await asyncio.to_thread(message_as, data, self._format)
         if keys:
             pieces = await with_media(self._service, self._context_id, data, keys, self._media)
             data = await in_thread(b"".join, [piece async for piece in pieces])

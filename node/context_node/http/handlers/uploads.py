@@ -21,7 +21,7 @@ from context_node.admission.scheduler import in_thread, next_slice
 from context_node.contexts.api.errors import FileNotFound, TooLarge, Unprocessable
 from context_node.contexts.api.requests import NewMessage
 from context_node.file_stubs import (
-    HEAD_CHARS,
+    BEGINNING_CHARS,
     KEY_CHARS,
     STUB_CHARS,
     Spelling,
@@ -92,7 +92,7 @@ class Upload:
         for file in find_files(self.json, limits.batch_bytes_max):
             if file is not None:
                 _check_file(sum(map(len, file.content)), limits)
-                stub = await in_thread(self._add, file.content, file.head, file.spelling)
+                stub = await in_thread(self._add, file.content, file.beginning, file.spelling)
                 pieces += [data[end : file.start], stub.text.encode()]
                 end = file.end
             await next_slice()
@@ -126,8 +126,8 @@ class Upload:
                 content = [piece async for piece in service.file_pieces(context_id, digest)]
             except FileNotFound:
                 raise _unknown_file(digest) from None
-            head = next(written(content, Spelling()))[:HEAD_CHARS].decode()
-            stubs[digest] = await in_thread(self._add, content, head, Spelling())
+            beginning = next(written(content, Spelling()))[:BEGINNING_CHARS].decode()
+            stubs[digest] = await in_thread(self._add, content, beginning, Spelling())
         for member, digest in references:
             put_stub(member, stubs[digest], held[digest].media_type)
         self.json = _encode(body)
@@ -136,12 +136,12 @@ class Upload:
         """JSON with messages of this upload as a client gets it, although nothing was stored."""
         return self._with_contents(without_keys(json, {self._key}), set(self._found))
 
-    def _add(self, pieces: list[bytes], head: str, spelling: Spelling) -> Stub:
+    def _add(self, pieces: list[bytes], beginning: str, spelling: Spelling) -> Stub:
         content = b"".join(pieces)
         digest = sha256(content).digest()
         self._found[digest] = content
         self._key = self._key or secrets.token_hex(KEY_CHARS // 2)
-        return Stub(head, self._key, digest, len(content), spelling, measure_content(content))
+        return Stub(beginning, self._key, digest, len(content), spelling, measure_content(content))
 
     def _stubs(self, json: bytes) -> list[Stub]:
         return [stub for _, stub in find_stubs(json, {self._key})]
