@@ -437,7 +437,9 @@ async def test_a_file_in_the_metadata_of_a_message_survives_a_patch(tmp_path: Pa
         await append(api, {**ASK, "metadata": {"signature": SIGNATURE}})
         async with api.session.ws_connect(f"{api.server.url}{CHAT}/stream?cursor=1") as socket:
             await socket.receive_json(timeout=10)
-            patched = await api.call("PATCH", f"{CHAT}/messages/1/metadata", {"liked": True})
+            patched = await api.call(
+                "PATCH", f"{CHAT}/messages/1/metadata", {"metadata": {"liked": True}}
+            )
             assert patched.status == 200, patched.body
             event = await socket.receive_json(timeout=10)
 

@@ -119,8 +119,10 @@ def _read(json: bytes, start: int) -> Generator[None, None, tuple[int, InlineFil
 
 def _run(json: bytes, position: int) -> Iterator[tuple[int, bytes]]:
     """Base64 without line breaks and padding, in slices, each with its end in the JSON."""
+    start = position
     while True:
-        text = json[position : position + SLICE_CHARS]
+        # The slices grow, because a run may be only a word.
+        text = json[position : position + min(SLICE_CHARS, 256 + 4 * (position - start))]
         if text.translate(None, _ALPHABET):  # Ten times faster than the pattern.
             text = text[: _end(_RUN, text, 0)]
         if not text:
