@@ -48,6 +48,11 @@ async def archive_and_restore(tmp_path: Path, dsn: str) -> None:
         assert await asyncio.to_thread(query, dsn, SIZE) == [(len(shared + purged + draft),)]
         assert await readable(old.service, "a", *contents) == [shared, purged]
         await attach(old.life, "open", final, id="m", open=True)
+        await old.service.erase_message("a", 2)
+        await old.archived()
+        assert await asyncio.to_thread(query, dsn, SIZE) == [(len(shared + final),)]
+        await attach(old.life, "a", purged)
+        await old.archived()
         await old.service.purge_context("a")
         await old.archived()
         assert await asyncio.to_thread(query, dsn, SIZE) == [(len(shared + final),)]

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from context_node.backup.creation import Creation
 from context_node.backup.destination import Destination
 from context_node.backup.manifest import Manifest
+from context_node.backup.objects import read_rows
 from context_node.backup.offline.survivors import open_survivors
 from context_node.backup.reader import read_parts
 from context_node.backup.resharding import plan_restore, restore_id
@@ -60,6 +61,23 @@ async def test_backups_add_only_new_files_and_restore_into_other_shards(
     await other.stop()
 
 
+async def test_the_file_of_an_erased_message_leaves_forks_and_the_next_backup(
+    node: NodeLife,
+) -> None:
+    destination, erased, kept = in_memory(), content(0.5), content(0.5)
+    await attach(node, "a", erased, kept)
+    await attach(node, "a", kept)
+    await node.service.fork_context("a", Fork(), "fork")
+    await back_up(node, destination)
+    await node.service.erase_message("a", 1)
+
+    assert await readable(node.service, "fork", erased, kept) == [kept]
+    assert await stored_bytes(node) == len(kept)
+    shard = (await back_up(node, destination)).shards[0]
+    objects = [await read_rows(destination, one) for layer in shard.layers for one in layer]
+    assert {chunk[0] for one in objects for part in one for chunk in part.chunks} == {digest(kept)}
+
+
 async def test_a_restore_refuses_a_file_that_does_not_match_its_hash(
     node: NodeLife, tmp_path: Path
 ) -> None:
@@ -82,6 +100,7 @@ async def test_a_backup_from_a_data_directory_has_stored_and_logged_files(
 ) -> None:
     stored, logged, destination = content(), content(), in_memory()
     await attach(node, "a", stored)
+    node.node.shards.replica(0).machine.has_trimmed = True  # so the database is copied by rows
     await stored_bytes(node)
     await attach(node, "a", logged, stored)
     await node.kill()

@@ -7,9 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from context_node.admission.fair_queue import Lane
 from context_node.contexts.api.errors import (
     ApiError,
     FileNotFound,
+    StorageLimitExceeded,
     Unavailable,
     VersionConflict,
     accepted,
@@ -74,6 +76,16 @@ async def test_a_refused_append_leaves_nothing(node: NodeLife) -> None:
     assert node.maintenance.vacuum.is_due
     assert await stored_bytes(node) == 0
     assert not files_with(Path(node.options.data_dir), photo[1_000:1_032])
+
+
+async def test_files_count_for_the_storage_limit_together(node: NodeLife) -> None:
+    one, other = content(), content()
+    with await node.node.admission.admit(("key", Lane.UPLOADS)) as request:
+        request.room_bytes = len(one) + 5_000
+        with pytest.raises(StorageLimitExceeded):
+            await attach(node, "a", one, other)
+        assert await stored_bytes(node) == 0
+        await attach(node, "a", one)
 
 
 async def test_an_upload_keeps_a_content_whose_last_message_goes(node: NodeLife) -> None:
