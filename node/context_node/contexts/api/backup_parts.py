@@ -6,8 +6,8 @@ the other, in the form in which a state database stores them.
 
 import msgspec
 
+from context_node.contexts.api.held_files import HeldFile
 from context_node.contexts.api.patched_metadata import PatchedRow, row_bytes
-from context_node.contexts.shard.file_state import HeldFile
 
 ROW_BYTES = 50
 """The usual size of the row of an id or a key."""

@@ -13,6 +13,7 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from context_node.contexts.api.errors import Unavailable
+from context_node.contexts.api.held_files import HeldFile
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.api.usage import Sums, TokenUsage
 from context_node.contexts.compaction.fitting import Fitting
@@ -21,7 +22,6 @@ from context_node.contexts.compaction.run_state import Run
 from context_node.contexts.shard.branches import Branch, Tree
 from context_node.contexts.shard.commands import PolicySpec
 from context_node.contexts.shard.erasures import Erasure
-from context_node.contexts.shard.file_state import HeldFile
 from context_node.contexts.shard.index_terms import index_terms
 from context_node.contexts.shard.lineage import Lineage
 from context_node.contexts.shard.sources import Source

@@ -10,18 +10,10 @@ from typing import Final
 
 import msgspec
 
+from context_node.contexts.api.held_files import HeldFile
+
 CHUNK_BYTES: Final = 128 << 10
 """Size of each chunk of a content but the last. It is part of the format of the state."""
-
-
-class HeldFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A file of a context."""
-
-    size_bytes: int
-    media_type: str
-    """As in the first message that had the file."""
-    seqs: tuple[int, ...]
-    """The messages that have it, ascending; at least one."""
 
 
 class Upload(msgspec.Struct, array_like=True):
