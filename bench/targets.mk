@@ -13,7 +13,7 @@ bench-overload: setup ## Send three times the capacity to one node and to three,
 	$(BIN)/python bench/cluster/overload.py $(ARGS)
 
 bench-uploads: setup ## Measure small appends on three nodes with and without uploads of 10 MB, and count elections (2.5 min)
-	$(BIN)/python bench/cluster/uploads.py $(ARGS)
+	PYTHONPATH=tests:bench/peers $(BIN)/python bench/cluster/uploads.py $(ARGS)
 
 bench-versions: setup ## Compare the speed of this checkout with another commit (REF=COMMIT; needs wrk and Go; 10 min)
 	$(BIN)/python bench/cluster/versions.py $(or $(REF),HEAD) $(ARGS)
