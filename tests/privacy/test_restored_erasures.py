@@ -12,8 +12,10 @@ from context_node.backup import erasures
 from context_node.cli.backup import creation
 from context_node.cli.commands import main
 from context_node.contexts.api.errors import Unavailable
+from context_node.contexts.api.requests import Restore
 from context_node.service import backups
-from support.nodes.running_nodes import Clock
+from support.disks.restored_shard import parts, talk
+from support.nodes.running_nodes import Clock, history
 from support.nodes.served_nodes import Served, served
 
 
@@ -142,3 +144,33 @@ async def test_b4_surviving_disks_have_the_records_and_a_damaged_one_stops_the_r
 
         await new.node.node.expiry.round()
         assert await new.ids() == {"idle"}  # An old backup does not expire at once.
+
+
+async def test_b4_a_context_from_the_archive_is_closed_until_its_messages_are_erased(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, *_, last = requests = [
+        Restore(part.source, part.first_seq, part.messages, part.end, erasures=(2, 3))
+        for part in parts(talk(), "c", [3])
+    ]
+    async with served(tmp_path, shards=1) as one:
+        service = one.node.service
+        erase = service._erase_restored
+
+        async def cut(*arguments: Any) -> None:
+            await erase(*arguments)
+            raise Unavailable("The node has lost its leadership.")
+
+        await service.restore_context("c", first)
+        assert (await one.api.get("/v1/contexts/c/messages")).status == 503
+        with monkeypatch.context() as patch, pytest.raises(Unavailable):
+            patch.setattr(service, "_erase_restored", cut)
+            for request in requests:
+                await service.restore_context("c", request)
+        for part in ("messages", "context", "export"):
+            assert (await one.api.get(f"/v1/contexts/c/{part}")).status == 503
+
+        assert (await service.restore_context("c", last)).is_whole
+
+        assert [each["seq"] for each in await history(service, "c") if "erased" in each] == [2, 3]
+        assert (await service.get_context("c")).status == "active"

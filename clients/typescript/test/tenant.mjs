@@ -29,6 +29,22 @@ assert.deepEqual([prefix, usage.contexts, refused.storage_limit_exceeded], ["ts:
 const request = { message: { id: "long", role: "user", parts: [{ type: "text", text }] } };
 assert.equal((await respond(store.context("page"), request, () => assert.fail())).status, 429);
 
+await chat.update({ metadata: { user: 42 }, retention: "30d" });
+assert.ok((await chat.info()).expires_at);
+const user = { metadata: { user: 42 } };
+const lines = (await (await store.export(user)).text()).trim().split("\n");
+assert.deepEqual(
+  lines.map((line) => JSON.parse(line).messages.length),
+  [1, 1],
+);
+await assert.rejects(store.erase({}), TypeError);
+// @ts-expect-error: JSON would drop the value, and so select all of the prefix.
+await assert.rejects(store.erase({ prefix: "c", metadata: { user: undefined } }), TypeError);
+assert.equal((await store.erase({ ...user, dryRun: true })).forks, 1);
+assert.deepEqual((await store.erase(user)).ids, ["chat", fork.id]);
+const [event] = await take(store.audit({ contextId: "chat" }));
+assert.deepEqual([event?.action, event?.key_name], ["purgeContext", "ts"]);
+
 const slow = new Store({ apiKey: process.env.SLOW_KEY, retryMs: 1000 });
 await slow.key();
 await assert.rejects(slow.key(), RateLimited);

@@ -1,0 +1,70 @@
+"""Erasures and expiry with three nodes."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from context_node.contexts.api.errors import ApiError
+from context_node.contexts.api.requests import Fork, PutContext
+from context_node.contexts.shard.audit import NO_ACTOR, AuditEvent, AuditFilter
+from context_node.contexts.shard.commands import Rules
+from context_node.replication.shards import SYSTEM_SHARD
+from context_node.service import expiry
+from context_node.service.selections import FIRST_PAGE, Selector
+from support.nodes.clusters import TestCluster, cluster_admin, until
+from support.nodes.running_nodes import Clock, append, list_ids, run
+
+pytestmark = pytest.mark.slow
+
+ANA = Selector("", {"user": "ana"})
+
+
+def test_w5_quiesced_shards_expire_alike_and_no_erasure_ends_without_quorum(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(expiry, "ROUND_S", 0.05)
+    monkeypatch.setattr(expiry, "FIRST_KEY_SCAN_S", 0.05)
+    monkeypatch.setattr(expiry, "KEY_SCANS_PER_TTL", 10_000)
+
+    async def check() -> None:
+        clock, rules = Clock(), Rules(keys_ttl_ms=600_000)
+        cluster = TestCluster(tmp_path, clock=clock, shards=2, retention="10m", rules=rules)
+        await cluster.start(3)
+        service = cluster.nodes[1].service
+        replicas = [replica for node in cluster.nodes for replica in node.replicas]
+        for name in ("ana", "bob", "idle", "kept"):
+            retention = None if name == "idle" else "forever"
+            await service.put_context(
+                name, PutContext(metadata={"user": name}, retention=retention)
+            )
+            await append(service, name, "Hello", key="k")
+        fork = Fork(metadata={})
+        await service.fork_context("ana", fork, service.new_fork_id("ana", fork, ""))
+
+        async def are_quiesced() -> bool:
+            return all(one.is_quiesced and not one.has_changes for one in replicas)
+
+        async def have_expired() -> bool:
+            keys = [one.store.query("SELECT 1 FROM keys") for one in replicas]
+            return not any([*keys, *(one.store.context_by_id("idle") for one in replicas)])
+
+        await until(are_quiesced)
+        clock.now_ms += 660_000
+        await until(have_expired)
+        assert len((await service.erase(ANA, FIRST_PAGE, NO_ACTOR)).contexts) == 2
+        await service.record_call(AuditEvent(0, "eraseContexts", NO_ACTOR))
+
+        other = cluster.nodes[2].service
+        assert await list_ids(other) == ["bob", "kept"]
+        events = (await other.audit(AuditFilter(), None, 10)).events
+        assert [event.actor.cause for event in events] == [*["request"] * 3, "retention"]
+        for shard in (0, 1, SYSTEM_SHARD):
+            assert (await cluster_admin(cluster.nodes[0]).compare(shard)).is_equal
+
+        await asyncio.gather(cluster.nodes[0].kill(), cluster.nodes[2].kill())
+        with pytest.raises(ApiError):
+            await service.erase(Selector("bob", {}), FIRST_PAGE, NO_ACTOR)
+        await cluster.stop()
+
+    run(check())
