@@ -1,5 +1,6 @@
 """All contexts of a user are erased or exported, and no others."""
 
+import base64
 import asyncio
 import json
 from pathlib import Path
@@ -138,8 +139,12 @@ async def test_a_selector_that_may_be_a_mistake_erases_nothing(tmp_path: Path) -
 async def test_the_export_of_a_user_comes_back_by_an_import(tmp_path: Path) -> None:
     async with served(tmp_path / "data") as one, AsyncStore(one.url) as store:
         own, others = await fill(one)
-        edit = {"message": {"role": "user", "content": "edited"}, "replaces": 2}
+        photo = base64.b64encode(b"\xff\xd8\xff" + bytes(300_000)).decode()
+        image = {"type": "image_url", "image_url": {"url": f"data:image/jpeg;base64,{photo}"}}
+        edit = {"message": {"role": "user", "content": [image]}, "replaces": 2}
         await one.ask("POST", "/contexts/a-2/messages", edit)
+        await one.ask("PUT", "/contexts/a-2/branch", {"head": 2})
+        await one.ask("PATCH", "/contexts/a-2/messages/2/metadata", {"metadata": {"rating": 1}})
         await one.chat("a-2", retention="30d")
         file = tmp_path / "ana.jsonl"
 
@@ -163,4 +168,6 @@ async def test_the_export_of_a_user_comes_back_by_an_import(tmp_path: Path) -> N
         by_id = {line["id"]: line for line in await exported()}
         assert [line for line in before if line["metadata"] == ANA["metadata"]] == [*by_id.values()]
         assert by_id["a-3"]["deleted"] and by_id["a-2"]["retention"] == "30d"
-        assert by_id["a-2"]["messages"][2]["parent"] == 1
+        _, rated, edited = by_id["a-2"]["messages"]
+        assert (by_id["a-2"]["head_seq"], rated["metadata"]) == (2, {"rating": 1})
+        assert edited["parent"] == 1 and photo in json.dumps(edited)
