@@ -88,6 +88,7 @@ nav:
           - Feedback and cost: design/feedback.md
           - Tokens: design/tokens.md
           - Privacy: design/privacy.md
+          - Erasing a message: design/erasure.md
           - Backups: design/backups.md
           - Archive: design/archive.md
           - Kubernetes: design/kubernetes.md

@@ -147,3 +147,13 @@ async def test_a_stream_reports_an_erasure_also_after_a_new_connection() -> None
             assert (await live.content.readuntil(event)).endswith(event)
         async with api.session.get(url, headers=accept) as later:
             assert event in await later.content.readuntil(b"event: context")
+
+
+async def test_a_policy_can_be_tried_on_a_history_with_a_tombstone() -> None:
+    async with http_api() as api:
+        await talk(api)
+        await api.call("DELETE", f"{CHAT}/messages/3")
+
+        tried = await post(api, "/v1/policies/preview", {"context": "chat", "include_window": True})
+
+        assert "Noted" in str(tried) and SECRET not in str(tried)

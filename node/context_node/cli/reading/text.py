@@ -39,6 +39,7 @@ REASONS = {
     "bytes": "the window had too many bytes",
     "compact": "the app asked for it",
     "rebuild": "the window was built again",
+    "erasure": "a message was erased",
     "pin": "a pinned message needed the room",
     "append": "a newer message took the place",
     "configuration": "the settings changed",
