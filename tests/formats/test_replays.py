@@ -4,13 +4,14 @@ more."""
 import tomllib
 from fnmatch import fnmatchcase
 from importlib import resources
+from random import Random
 
 import pytest
 
 from context_node.formats.names import plain_name
 from formats.replays import ValidationRun, read_made_up
 from formats.replays.shrinking import shrunk
-from formats.replays.talks import made_up
+from formats.replays.talks import made_up, replayed
 from formats.replays.targets import MODELS
 from formats.validators import FORMATS, Submission
 from formats.validators.later import completed
@@ -32,6 +33,29 @@ def test_w7_windows_of_generated_conversations_are_accepted() -> None:
 def test_w7_windows_of_generated_conversations_keep_the_rules_that_no_package_checks() -> None:
     validation = ValidationRun(by_rules)
     read_made_up(range(200), validation)
+    validation.close()
+
+    assert [(each.problem, each.origin) for each in validation.rejections] == []
+
+
+def read_after_erasures(seeds: range, validation: ValidationRun) -> None:
+    for seed in seeds:
+        random, talk = Random(seed), made_up(seed)
+        *_, chat = replayed(talk)
+        for _ in range(3):
+            seq = random.choice([each for each in chat.seqs() if each] or [1])
+            chat.erase(seq)
+            if random.random() < 0.5 or not chat.seqs():
+                chat.say({"role": "user", "content": "Go on."})
+            for format in ("anthropic", "openai-responses", random.choice(FORMATS)):
+                model = random.choice(MODELS[format])
+                validation.add(chat.asked(format, model), (seed, seq))
+
+
+@pytest.mark.generated
+def test_w7_windows_keep_these_rules_after_erasures() -> None:
+    validation = ValidationRun(by_rules)
+    read_after_erasures(range(examples(300)), validation)
     validation.close()
 
     assert [(each.problem, each.origin) for each in validation.rejections] == []

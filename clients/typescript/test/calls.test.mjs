@@ -201,6 +201,21 @@ test("a summary replaces a range, and a pin stays", async () => {
   assert.equal((await chat.unpin(2)).version, version + 1);
 });
 
+test("an erased message leaves pages and windows, and a stream reports it", async () => {
+  const chat = newChat();
+  await chat.append([{ ...QUESTION, id: "q/1" }, ANSWER]);
+  await chat.window("openai");
+  assert.equal((await chat.eraseMessage("q/1")).seq, 1);
+  assert.deepEqual((await chat.window("openai")).messages, [ANSWER]);
+  assert.deepEqual((await chat.page()).erased, [1]);
+  assert.deepEqual((await chat.page({ format: "openai" })).erased, [1]);
+  /** @type {number[]} */
+  const erased = [];
+  for await (const _ of chat.follow({ afterSeq: 1, onErased: (seq) => erased.push(seq) })) break;
+  assert.deepEqual(erased, [1]);
+  await assert.rejects(chat.eraseMessage(3), { name: "NotFound" });
+});
+
 test("contexts are listed by prefix and metadata", async () => {
   const prefix = `list-${Date.now()}-`;
   for (const number of [0, 1, 2]) {

@@ -118,3 +118,18 @@ async def test_with_a_budget_a_session_has_its_window(
     shown = await service.get_session(**names)
     assert shown is not None and 1 <= len(shown.events) < 30
     assert shown.events[-1] == session.events[-1]
+
+
+async def test_an_erased_event_leaves_its_session(async_store: AsyncStore, chat_id: str) -> None:
+    service = ContextStoreSessionService(async_store)
+    names = {"app_name": chat_id, "user_id": "u", "session_id": "s"}
+    session = await service.create_session(**names)
+    for text in ("one", "secret", "three"):
+        await service.append_event(session, said(text))
+    chat = service._chat(session)
+
+    await chat.erase_message((await chat.info()).last_seq - 1)
+
+    found = await service.get_session(**names)
+    assert found is not None
+    assert [event.content.parts[0].text for event in found.events] == ["one", "three"]

@@ -163,3 +163,15 @@ async def test_what_was_popped_stays_out(async_store: AsyncStore, chat_id: str) 
     assert await session.get_items() == [*ITEMS[2:4], {"role": "user", "content": "And on Monday?"}]
     window = await async_store.context(chat_id).window("openai-responses")
     assert "tomorrow" not in str(window.messages)
+
+
+async def test_a_call_whose_result_was_erased_gets_a_marker(
+    async_store: AsyncStore, chat_id: str
+) -> None:
+    session = ContextStoreSession(chat_id, async_store)
+    await session.add_items(ITEMS)
+
+    await async_store.context(chat_id).erase_message(3)
+
+    outputs = [item["output"] for item in await session.get_items() if "output" in item]
+    assert outputs == ["[no result was received for this call]"]

@@ -46,12 +46,12 @@ async def with_blanks(chat: AsyncContext, window: Window) -> list[JsonObject]:
 
 
 async def read(chat: AsyncContext, seqs: Iterable[int]) -> list[JsonObject]:
-    """Messages of the history, in order, with few requests."""
+    """Messages of the history, in order, with few requests. Erased ones are left out."""
     wanted = sorted(seqs)
     found: list[JsonObject] = []
     while wanted:
         near = {seq for seq in wanted if seq < wanted[0] + PAGE}
         page = await chat.page(after_seq=wanted[0] - 1, limit=max(near) - wanted[0] + 1)
-        found += [each for each in page.messages if each["seq"] in near]
+        found += [each for each in page.messages if each["seq"] in near and not each.get("erased")]
         del wanted[: len(near)]
     return found

@@ -276,10 +276,8 @@ async def _read(
     before: int | None = None
     while before != 1:
         page = await chat.page(before_seq=before, limit=PAGE, format=FORMAT)
-        if not page.messages:
-            break
-        before = (before or page.last_seq + 1) - len(page.messages)
-        messages.update(enumerate(page.messages, before))
+        before = page.previous or 1
+        messages.update(zip(page.seqs, page.messages, strict=True))
         snapshot_seq = max((seq for seq, each in messages.items() if SNAPSHOT in each), default=0)
         for first, last in reversed(skipped if snapshot_seq else ()):
             if first < before <= last + 1:

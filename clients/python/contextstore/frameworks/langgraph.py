@@ -222,6 +222,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
         by_id: defaultdict[str, _Saved] = defaultdict(_Saved)
         waiting: deque[_Saved] = deque()
         for message in _newest_first(self._context(thread_id, namespace), first_page):
+            if message.get("erased"):
+                continue
             record = message["parts"][0]["data"]
             saved = by_id[record["id"]]
             if "writes" in record:

@@ -180,14 +180,23 @@ _CHANGED = ("shortened", "cleared", "partial", "skipped")
 
 
 def _is_rewritten(explained: Mapping[str, Any]) -> bool:
-    """Whether the policy has removed or changed a range of an explanation."""
-    return explained["state"] not in ("here", "blank", "replaced", "other_branch")
+    """Whether the policy or an erasure has removed or changed a range of an explanation."""
+    return _is_erasure(explained) or explained["state"] not in (
+        "here",
+        "blank",
+        "replaced",
+        "other_branch",
+    )
+
+
+def _is_erasure(explained: Mapping[str, Any]) -> bool:
+    return explained.get("reason") == "erasure"
 
 
 def _are_originals(window: Window) -> bool:
     """Whether the window has only summaries, and items as they came. The server's conversion drops
     what OpenAI does not know, such as the signatures of other providers."""
-    if any(each["state"] in _CHANGED for each in window.explanation):
+    if any(each["state"] in _CHANGED or _is_erasure(each) for each in window.explanation):
         return False
     if _splits_a_response(window):
         return False
