@@ -203,12 +203,12 @@ class StoredShard:
             ), "a message was written twice with different contents (H1)"
             self.messages[key] = (body, info)
         self.ids.update({(ordinal, name): row for ordinal, name, row in changes.message_ids})
-        for name, row in self.ids.items() if changes.erased_ids else ():
-            if (name[0], row.seq) in changes.erased_ids:
-                self.ids[name] = replace(row, digest=ERASED_DIGEST)
+        for at, row in self.ids.items() if changes.erased_ids else ():
+            if (at[0], row.seq) in changes.erased_ids:
+                self.ids[at] = replace(row, digest=ERASED_DIGEST)
         for ordinal, stored in changes.erased_keys:
-            name = ordinal, stored.decode()
-            self.keys[name] = replace(self.keys[name], digest=ERASED_DIGEST)
+            at = ordinal, stored.decode()
+            self.keys[at] = replace(self.keys[at], digest=ERASED_DIGEST)
         for ordinal, version, record in changes.rewrites:
             self.rewrites[ordinal, version] = record
         for context in changes.contexts.values():

@@ -70,7 +70,7 @@ def erasures_upto(erasures: Iterable[Erasure], seq: int) -> tuple[Erasure, ...]:
 
 def _tombstone(message: StoredMessage) -> StoredMessage:
     old, info = _decode(message.body), info_decoder.decode(message.info)
-    body = {name: old[name] for name in _KEPT if name in old}
+    body: dict[str, Any] = {name: old[name] for name in _KEPT if name in old}
     body |= {"parts": [], "metadata": {}, "erased": True, "token_count": 0}
     body["inserted_at"] = old["inserted_at"]
     info = Info(info.role, 0, (), info.version, info.is_prompt, info.bytes_before)
