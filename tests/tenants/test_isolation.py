@@ -158,7 +158,8 @@ def plant(tenant: Caller) -> None:
         for _ in range(16)
         for role in ("user", "assistant")
     ]
-    turns[0] = {"role": "user", "content": [{"type": "text", "text": text}, IMAGE]}
+    content = [{"type": "text", "text": text}, IMAGE]
+    turns[0] = {"role": "user", "content": content, "token_count": 30}
     tenant.call("POST", f"{path}/messages", {"messages": [*turns, QUESTION, OPEN]})
 
 
