@@ -1,7 +1,7 @@
 """All contexts of a user are erased or exported, and no others."""
 
-import base64
 import asyncio
+import base64
 import json
 from pathlib import Path
 from typing import Any

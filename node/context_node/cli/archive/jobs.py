@@ -18,10 +18,10 @@ from context_node.archive.postgres import PostgresOptions
 from context_node.archive.reader import ArchivedContextRow, ArchiveReader
 from context_node.backup.destination import open_destination
 from context_node.backup.erasures import KnownErasures, load_erasures
+from context_node.backup.errors import BackupError
 from context_node.cli.archive.comparison import HistoryDigest, digest_of_export, digest_of_rows
 from context_node.cli.archive.restorer import ContextFailed, Restorer, RestoreReport, restorable
 from context_node.cli.archive.verifier import FINDINGS_MAX, LATE, Verifier, VerifyReport
-from context_node.cli.backup.results import exit_codes
 from context_node.cli.remote.client import Client, ResponseError, RetriesExhausted, connected
 from context_node.cli.remote.progress import ProgressBar
 from context_node.server.exits import CannotStart, WorkFailed
@@ -92,9 +92,11 @@ async def run_restore(
         if repeats_erasures:
             known.add(archive.cluster_id, await archive.erasures())
             if erasures_from is not None:
-                with exit_codes():
+                try:
                     destination = open_destination(erasures_from, os.environ)
                     await load_erasures(destination, known, [archive.cluster_id])
+                except BackupError as error:
+                    raise CannotStart(str(error)) from None
         with ProgressBar("restore", totals.messages, unit=" messages", quiet=quiet) as progress:
             restorer = Restorer(
                 client, archive, progress, concurrency=concurrency, resume=resume, known=known
