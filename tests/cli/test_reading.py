@@ -45,6 +45,17 @@ def output(node: RunningNode, *arguments: str) -> str:
     return result.stdout.decode()
 
 
+def test_a_conversation_ends_with_its_usage(node: RunningNode) -> None:
+    usage = {"model": "m", "input_tokens": 1200, "cache_read_tokens": 1000, "output_tokens": 5}
+    for text in ("Yes.", "No."):
+        say(node, text, "paid", role="assistant", usage=usage)
+
+    shown = output(node, "show", "paid")
+
+    assert "m: 1,200 tokens in (1,000 cached), 5 out\nNo." in shown
+    assert shown.endswith("Total for m: 2,400 tokens in (2,000 cached), 10 out\n")
+
+
 def test_contexts_are_found_by_id_and_metadata(node: RunningNode) -> None:
     assert "8 messages" in output(node, "list", "ch")
     assert "Orders" in output(node, "list", "--where", "user=42")

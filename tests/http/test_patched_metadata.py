@@ -145,3 +145,16 @@ async def test_a_refused_or_repeated_patch_changes_nothing(
 
         assert [each.status for each in responses] == [200, 409, 413, 413, 404, 404, 400, 400, 409]
         assert await shown(api) == [{"a": large}, {}]
+
+
+async def test_an_answer_on_another_branch_has_its_rating_and_its_cost(tmp_path: Path) -> None:
+    answer = {"role": "assistant", "content": "Yes.", "usage": {"model": "m", "output_tokens": 5}}
+    async with node_api(tmp_path, shards=1) as api:
+        await api.call("POST", f"{PATH}/messages?create=true", {"messages": [QUESTION, answer]})
+        await api.call("POST", f"{PATH}/messages", {"message": answer, "replaces": 2})
+        await patch(api, 2, {"rating": "down"})
+
+        assert await shown(api) == [{}, {}]
+        context = (await api.call("PUT", f"{PATH}/branch", {"through": 2})).json
+        assert await shown(api) == [{}, {"rating": "down"}]
+        assert context["usage"]["m"]["output_tokens"] == 10

@@ -126,8 +126,8 @@ def _answered_call(message: dict[str, Any], format: str) -> str | None:
 
 
 def with_metadata(message: Message, metadata: dict[str, Any]) -> Message:
-    """A stored message with other metadata. In an SDK's format it has them only if it came with
-    metadata, or is a UI message: providers refuse the member."""
+    """A stored message with other metadata. In an SDK's format it has them only if it is a UI
+    message, or has such members of the store already: providers refuse them."""
     changed = {**message, "metadata": metadata}
     if (source := message.get("source")) is not None:
         changed["source"] = _with_member(source, metadata, source["format"] == "ai-sdk")
