@@ -247,7 +247,7 @@ function Note({ range, onVersion }: { range: Range; onVersion: (version: number)
             <Parts parts={summary.parts} />
           </blockquote>
         ))}
-        {state !== "here" && version ? (
+        {state !== "here" && version && !range.messages.every((each) => each.erased) ? (
           <button class="link" onClick={() => onVersion(version - 1)}>
             See the last window with {from === to ? "it" : "them"}
           </button>
