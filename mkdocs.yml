@@ -41,6 +41,7 @@ nav:
       - Self-hosted models: using/self-hosted.md
       - Policies: using/policies.md
       - A whole chat product: using/chat.md
+      - Search and memory: using/memory.md
       - Agents: using/agents.md
       - Python client: clients/python.md
       - TypeScript client: clients/typescript.md
@@ -84,6 +85,7 @@ nav:
           - Requests: design/requests.md
           - Windows: design/windows.md
           - Branches: design/branches.md
+          - Search: design/search.md
           - Formats: design/formats.md
           - Feedback and cost: design/feedback.md
           - Tokens: design/tokens.md

@@ -31,6 +31,8 @@ IMAGE = {"type": "image_url", "image_url": {"url": f"data:image/png;base64,{PHOT
 OPEN = {"id": "open", "role": "assistant", "content": "It is", "open": True}
 REWRITE = {"covers": [1, 2], "replacement": [QUESTION]}
 CHAT = "/v1/contexts/<chat>"
+FILTERED = "/v1/contexts?", "/v1/search?"
+"""The prefix of another tenant selects nothing here, and is not refused."""
 
 REQUESTS: dict[str, list[tuple[str, Any]]] = {
     "putContext": [
@@ -61,6 +63,7 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
     "getMessages": [(CHAT + "/messages", None)],
     "getMessageById": [(CHAT + "/messages/by-id/open", None)],
     "getTail": [(CHAT + "/tail", None)],
+    "searchContext": [(CHAT + "/search?q=secret+hello+question&branch=all", None)],
     "exportContext": [(CHAT + "/export", None)],
     "patchMessageMetadata": [(CHAT + "/messages/1/metadata", {"metadata": {"rating": 1}})],
     "patchMessageMetadataById": [(CHAT + "/messages/by-id/open/metadata", {"metadata": {"a": 1}})],
@@ -104,6 +107,10 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
         ("/v1/erasures", {"prefix": "<chat>"}),
         ("/v1/erasures", {"metadata": {"kind": "chat"}, "dry_run": True}),
         ("/v1/erasures", {"metadata": {"kind": "chat"}}),
+    ],
+    "searchContexts": [
+        (f"/v1/search?q=secret+hello+question&{query}", None)
+        for query in ("", "prefix=acme", "prefix=<chat>", "metadata.kind=chat")
     ],
     "exportContexts": [("/v1/export?prefix=<chat>", None), ("/v1/export?metadata.kind=chat", None)],
     "getAudit": [("/v1/audit", None), ("/v1/audit?context_id=<chat>", None)],
@@ -219,7 +226,7 @@ def test_s6_on_no_route_a_tenant_sees_or_changes_anything_of_another(
         response = sender.send(method, *filled(request, sender.prefix, victim.prefix))
         shown = f"{response.headers}{response.text}"
         assert marker(victim.prefix) not in shown and victim.prefix not in shown, request
-        if "<" in json.dumps(request) and "/v1/contexts?" not in request[0]:
+        if "<" in json.dumps(request) and not request[0].startswith(FILTERED):
             assert response.status_code == 403, request
             absent = sender.send(method, *filled(request, sender.prefix, "absent_"))
             assert (absent.status_code, absent.content) == (403, response.content), request
@@ -249,6 +256,7 @@ def test_s6_the_same_requests_work_for_a_tenants_own_data(
             shown.add(request[0].partition("?")[0].rpartition("/")[2])
 
     assert shown >= {"contexts", "policies", "preview", "stream", "export", "context", "tail"}
+    assert "search" in shown
     assert len(cluster.admin.call("GET", "/v1/contexts?prefix=ctx")["contexts"]) == outside
 
 

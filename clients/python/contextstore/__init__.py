@@ -38,6 +38,7 @@ from contextstore.core.responses import (
     Window,
     WindowChange,
 )
+from contextstore.core.searches import SearchResult, SearchResults
 from contextstore.policies import Policy
 from contextstore.store import Context, Store, Turn
 
@@ -64,6 +65,8 @@ __all__ = [
     "PolicyPreview",
     "RateLimited",
     "Receipt",
+    "SearchResult",
+    "SearchResults",
     "ServerError",
     "StorageLimitExceeded",
     "Store",

@@ -9,7 +9,7 @@ from typing import Any, TypeVar, cast
 import anyio
 import httpx
 
-from contextstore.core import lists
+from contextstore.core import lists, searches
 from contextstore.core.background import AsyncBackground
 from contextstore.core.contexts import (
     ContextCalls,
@@ -50,6 +50,7 @@ from contextstore.core.responses import (
     Window,
     WindowChange,
 )
+from contextstore.core.searches import SearchResults
 from contextstore.core.turns import TurnCalls
 from contextstore.core.windows import CACHE_BYTES
 from contextstore.policies import Policy
@@ -233,6 +234,32 @@ class AsyncStore:
             cursor=cursor,
         )
         return await self._run(steps)
+
+    async def search(
+        self,
+        text: str,
+        *,
+        prefix: str = "",
+        metadata: Mapping[str, Any] | None = None,
+        limit: int = 20,
+        per_context: int = 3,
+    ) -> SearchResults:
+        """The messages of many contexts that match a text, the best first (`GET /search`).
+
+            results = await store.search("refund", metadata={"user": "42"}, per_context=1)
+
+        Args:
+            text: Any text. A message needs only one of its words.
+            prefix: Only contexts whose ids begin with it.
+            metadata: Only contexts whose metadata has these values.
+            limit: Maximum number of results, 1 to 100.
+            per_context: Maximum number of results from one context.
+        """
+        common = self._shared
+        query = {"prefix": common.prefix + prefix, "limit": limit, "per_context": per_context}
+        return await self._run(
+            searches.in_contexts(common.exchange, common.prefix, text, query, metadata)
+        )
 
     async def erase(
         self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None, dry_run: bool = False
@@ -663,6 +690,26 @@ class AsyncContext:
         """
         return await self._store._run(
             self._calls.page(before_seq, after_seq, limit, format, all_branches, media)
+        )
+
+    async def search(
+        self, text: str, *, limit: int = 20, all_branches: bool = False
+    ) -> SearchResults:
+        """The messages of the history that match a text, the best first
+        (`GET /contexts/{id}/search`). A context that has not begun has none.
+
+            for result in await chat.search("order number"):
+                print(result.seq, result.snippet)
+
+        Args:
+            text: Any text. A message needs only one of its words.
+            limit: Maximum number of results, 1 to 100.
+            all_branches: As in `history`.
+        """
+        common = self._store._shared
+        query = {"limit": limit, "branch": "all" if all_branches else "active"}
+        return await self._store._run(
+            searches.in_context(common.exchange, common.prefix, self._calls.path, text, query)
         )
 
     async def follow(

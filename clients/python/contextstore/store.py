@@ -8,7 +8,7 @@ from typing import Any, TypeVar, cast
 
 import httpx
 
-from contextstore.core import lists
+from contextstore.core import lists, searches
 from contextstore.core.background import Background
 from contextstore.core.contexts import (
     ContextCalls,
@@ -49,6 +49,7 @@ from contextstore.core.responses import (
     Window,
     WindowChange,
 )
+from contextstore.core.searches import SearchResults
 from contextstore.core.turns import TurnCalls
 from contextstore.core.windows import CACHE_BYTES
 from contextstore.policies import Policy
@@ -231,6 +232,32 @@ class Store:
             cursor=cursor,
         )
         return self._run(steps)
+
+    def search(
+        self,
+        text: str,
+        *,
+        prefix: str = "",
+        metadata: Mapping[str, Any] | None = None,
+        limit: int = 20,
+        per_context: int = 3,
+    ) -> SearchResults:
+        """The messages of many contexts that match a text, the best first (`GET /search`).
+
+            results = store.search("refund", metadata={"user": "42"}, per_context=1)
+
+        Args:
+            text: Any text. A message needs only one of its words.
+            prefix: Only contexts whose ids begin with it.
+            metadata: Only contexts whose metadata has these values.
+            limit: Maximum number of results, 1 to 100.
+            per_context: Maximum number of results from one context.
+        """
+        common = self._shared
+        query = {"prefix": common.prefix + prefix, "limit": limit, "per_context": per_context}
+        return self._run(
+            searches.in_contexts(common.exchange, common.prefix, text, query, metadata)
+        )
 
     def erase(
         self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None, dry_run: bool = False
@@ -658,6 +685,24 @@ class Context:
         """
         return self._store._run(
             self._calls.page(before_seq, after_seq, limit, format, all_branches, media)
+        )
+
+    def search(self, text: str, *, limit: int = 20, all_branches: bool = False) -> SearchResults:
+        """The messages of the history that match a text, the best first
+        (`GET /contexts/{id}/search`). A context that has not begun has none.
+
+            for result in chat.search("order number"):
+                print(result.seq, result.snippet)
+
+        Args:
+            text: Any text. A message needs only one of its words.
+            limit: Maximum number of results, 1 to 100.
+            all_branches: As in `history`.
+        """
+        common = self._store._shared
+        query = {"limit": limit, "branch": "all" if all_branches else "active"}
+        return self._store._run(
+            searches.in_context(common.exchange, common.prefix, self._calls.path, text, query)
         )
 
     def follow(

@@ -22,6 +22,7 @@ const ROOTS = [
   "PolicyPreviewResponse",
   "Problem",
   "KeyResponse",
+  "SearchResponse",
   "ShardMap",
   "TicketResponse",
   "VersionResponse",

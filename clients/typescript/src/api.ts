@@ -606,6 +606,40 @@ export interface components {
             storage_limit_exceeded: number;
         };
         /**
+         * SearchResponse
+         * @description The results, the best first. `complete` is false if some messages were not searched: there
+         *         are too many contexts, or the index is still being built.
+         */
+        SearchResponse: {
+            results: components["schemas"]["SearchResult"][];
+            complete: boolean;
+        };
+        /**
+         * SearchResult
+         * @description A message that matches. `role`, `snippet` and `inserted_at` are null if only the archive has
+         *         the message, and it cannot be read now.
+         */
+        SearchResult: {
+            context_id: string;
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            seq: number;
+            /** @description Higher is better. Only for this one response. */
+            score: number;
+            role: string | null;
+            /** @description Plain text; escape it for HTML. */
+            snippet: string | null;
+            /** @description The matches in `snippet`, as [start, end) in Unicode code points. */
+            highlights: [
+                number,
+                number
+            ][];
+            /**
+             * Format: date-time
+             * @description RFC 3339, UTC, with milliseconds.
+             */
+            inserted_at: string | null;
+        };
+        /**
          * ShardMap
          * @description The leaders of all shards, as far as one node knows.
          */
@@ -679,6 +713,8 @@ export type PolicyTrialResponse = components['schemas']['PolicyTrialResponse'];
 export type KeyResponse = components['schemas']['KeyResponse'];
 export type KeyUsage = components['schemas']['KeyUsage'];
 export type KeyErrors = components['schemas']['KeyErrors'];
+export type SearchResponse = components['schemas']['SearchResponse'];
+export type SearchResult = components['schemas']['SearchResult'];
 export type ShardMap = components['schemas']['ShardMap'];
 export type MappedNode = components['schemas']['MappedNode'];
 export type TicketResponse = components['schemas']['TicketResponse'];

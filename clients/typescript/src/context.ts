@@ -17,6 +17,7 @@ import { type ContextStoreError, NotFound, Unavailable, WindowNotRead } from "./
 import { newKey, read, type Received, type Request, type RequestOptions } from "./exchange.js";
 import { follow, type FollowOptions } from "./following.js";
 import { encode, extractMessages, withBytes } from "./messages.js";
+import { type SearchResults, searchQuery, toResults } from "./search.js";
 import { differs, fingerprint, toApiFields, type Settings, warnOnce } from "./settings.js";
 import type { Shared } from "./shared.js";
 import { Turn, type TurnOptions } from "./turn.js";
@@ -405,6 +406,28 @@ export class Context {
         head_seq: 0,
         siblings: {},
       });
+    }
+  }
+
+  /**
+   * The messages of the history that match a text, the best first (`GET /contexts/{id}/search`). A
+   * context that has not begun has none.
+   *
+   *     for (const { seq, snippet } of await chat.search("order number")) console.log(seq, snippet);
+   *
+   * @param text - Any text. A message needs only one of its words.
+   * @param options - `limit` is 1 to 100, by default 20. `branch` is as for `page`.
+   */
+  async search(
+    text: string,
+    { limit, branch }: Pick<PageOptions, "limit" | "branch"> = {},
+  ): Promise<SearchResults> {
+    try {
+      const query = { q: searchQuery(text), limit, branch };
+      return toResults(read(await this.send("GET", "/search", { query })), this.shared.prefix);
+    } catch (error) {
+      if (!isMissing(error)) throw error;
+      return toResults({ results: [], complete: true }, "");
     }
   }
 

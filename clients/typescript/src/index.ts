@@ -19,6 +19,7 @@ export type {
   Message,
   Part,
   PolicyPreviewResponse,
+  SearchResult,
   VersionResponse,
 } from "./api.js";
 export type {
@@ -33,6 +34,7 @@ export type { Change, Delta } from "./deltas.js";
 export * from "./errors.js";
 export type * from "./policies.js";
 export type { AuditFilter, Receipt, Selector } from "./privacy.js";
+export type { SearchOptions, SearchResults } from "./search.js";
 export type { Settings } from "./settings.js";
 export { createClient, type ListOptions, Store, type StoreOptions } from "./store.js";
 export type { Tools } from "./tools.js";

@@ -7,6 +7,7 @@ import { Context, buildQuery } from "./context.js";
 import { Exchange, read, type Runtime } from "./exchange.js";
 import { audit, erase, exportContexts } from "./privacy.js";
 import type { AuditFilter, Receipt, Selector } from "./privacy.js";
+import { type SearchOptions, type SearchResults, searchQuery, toResults } from "./search.js";
 import type { Settings } from "./settings.js";
 import { Shared } from "./shared.js";
 
@@ -146,21 +147,37 @@ export class Store {
    */
   async listPage(options: ListOptions = {}): Promise<ContextsResponse> {
     const { shared } = this;
-    const { prefix = "", forkedFrom, status, limit, cursor } = options;
-    const query: Record<string, string | number | undefined> = {
-      prefix: shared.prefix + prefix || undefined,
+    const { forkedFrom, status, limit, cursor } = options;
+    const query = {
+      ...selection(shared, options),
       forked_from: forkedFrom && shared.prefix + forkedFrom,
       order: options.newestFirst ? "-last_message_at" : "id",
       status,
       limit,
       cursor: cursor || undefined,
     };
-    for (const [name, value] of Object.entries(options.metadata ?? {})) {
-      query[`metadata.${name}`] = `${value}`;
-    }
     const path = `/v1/contexts${buildQuery(query)}`;
     const page: ContextsResponse = read(await shared.exchange.send({ method: "GET", path }));
     return { ...page, contexts: page.contexts.map((each) => shared.withoutPrefix(each)) };
+  }
+
+  /**
+   * The messages of many contexts that match a text, the best first (`GET /search`).
+   *
+   *     await store.search("refund", { metadata: { user: "42" }, perContext: 1 });
+   *
+   * @param text - Any text. A message needs only one of its words.
+   */
+  async search(text: string, options: SearchOptions = {}): Promise<SearchResults> {
+    const { shared } = this;
+    const query = buildQuery({
+      q: searchQuery(text),
+      limit: options.limit,
+      per_context: options.perContext,
+      ...selection(shared, options),
+    });
+    const found = await shared.exchange.send({ method: "GET", path: `/v1/search${query}` });
+    return toResults(read(found), shared.prefix);
   }
 
   /**
@@ -209,6 +226,15 @@ export class Store {
 /** The same as `new Store(options)`. */
 export function createClient(options?: StoreOptions): Store {
   return new Store(options);
+}
+
+/** The parameters that select contexts by prefix and metadata. */
+function selection(shared: Shared, { prefix = "", metadata }: SearchOptions) {
+  const query: Record<string, string | undefined> = { prefix: shared.prefix + prefix || undefined };
+  for (const [name, value] of Object.entries(metadata ?? {})) {
+    query[`metadata.${name}`] = `${value}`;
+  }
+  return query;
 }
 
 /** A variable of the environment, where there is one. */

@@ -32,6 +32,7 @@ DERIVED_TABLES: Final = (
     "meta",
     "audit",
     "graves",
+    *("search", "search_config", "search_data", "search_docsize", "search_idx", "search_state"),
     "shares",
     "totals",
     "listings",

@@ -348,6 +348,11 @@ class Settings:
         reason="maximum size of the commands of one shard that wait for the log; above it writes "
         "get 503, which limits latency",
     )
+    search_index: bool = setting(
+        True, group=STORAGE,
+        reason="index the words of messages for search and recall; give all nodes the same value; "
+        "when it is on again, the node indexes the messages that it has on its disk",
+    )
     dirty_bytes_max: int = setting(
         32 * MIB, group=STORAGE, unit="bytes", low=MIB, high=4 * GIB,
         reason="maximum size of applied changes that are not yet in the state databases; it limits "

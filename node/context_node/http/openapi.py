@@ -15,6 +15,7 @@ from context_node.http.routing import Route
 from context_node.http.schema import bodies, examples, fields, queries, responses
 from context_node.http.schema.examples import Example
 from context_node.http.schema.privacy import UserExportQuery
+from context_node.http.schema.searches import ContextsSearchQuery
 
 REF = "#/components/schemas/{name}"
 PROBLEM = {"$ref": REF.format(name="Problem")}
@@ -43,6 +44,7 @@ TAG_TEXT = {
     "Contexts": "A context is one conversation, with its settings.",
     "Messages": "The history of a conversation. It is complete and keeps its order.",
     "Window": "The part of a conversation that a model gets, because it has a token limit.",
+    "Search": "Find messages by their words.",
     "Streams": "A conversation live, while it grows.",
     "Policies": "How windows are kept below their limit.",
     "Privacy": "Erase or export all contexts of a user, and read the audit trail.",
@@ -209,7 +211,7 @@ def _query_parameters(route: Route) -> list[dict[str, Any]]:
                 "schema": schema,
             }
         )
-    if route.query in (queries.ListQuery, UserExportQuery):
+    if route.query in (queries.ListQuery, UserExportQuery, ContextsSearchQuery):
         found.append(dict(METADATA_FILTERS))
     return found
 

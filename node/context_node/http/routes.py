@@ -31,6 +31,7 @@ from context_node.http.routing import Confinement, Route
 from context_node.http.schema import bodies, cluster_bodies, queries, responses
 from context_node.http.schema.compactions import CompactionsQuery, CompactionsResponse
 from context_node.http.schema.keys import KeyResponse, KeysResponse
+from context_node.http.search_routes import search_routes
 from context_node.security.key_format import Scope
 
 READ_ERRORS = (400, 401, 403, 404, 503)
@@ -45,6 +46,7 @@ def all_routes() -> tuple[Route, ...]:
         *context_routes(),
         *message_routes(),
         *window_routes(),
+        *search_routes(),
         *stream_routes(),
         *policy_routes(),
         *privacy_routes(),

@@ -35,6 +35,7 @@ from context_node.server.memory import CacheShares, cache_shares, memory_limit
 from context_node.server.node_options import NodeOptions
 from context_node.service.models import defaults_for
 from context_node.storage.log.log_file import LogOptions
+from context_node.storage.state.state_store import StateOptions
 
 LEADER_WAIT_S_MIN = 3.0
 """Minimum of `ClusterOptions.leader_wait_s`, unless the request timeout is too short for it."""
@@ -173,6 +174,7 @@ def node_options(
             hot_bytes_max=caches.contexts,
         ),
         log=LogOptions(wal_bytes_max=settings.wal_bytes_max),
+        state=StateOptions(has_index=settings.search_index),
         state_cache_bytes=caches.pages,
         window_cache_bytes=caches.windows,
         counting_threads=settings.counting_threads,

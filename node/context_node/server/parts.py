@@ -33,6 +33,7 @@ from context_node.service.operations import ServiceParts
 from context_node.service.policies import PolicyCopier
 from context_node.service.preparation import MessagePreparer
 from context_node.service.routing import OperationRouter
+from context_node.service.searcher import Searcher
 from context_node.service.service import NodeState, Service
 from context_node.service.streams.subscriptions import notify_subscriptions
 from context_node.service.windows.cache import WindowCache
@@ -198,6 +199,7 @@ class NodeParts:
             windows=self.windows,
             open_forms=self.open_forms,
             leases=Leases(self.runs, self.shards),
+            searcher=Searcher(is_on=options.state.has_index),
             router=router,
             rules=options.rules,
             defaults=options.defaults,

@@ -11,6 +11,7 @@ from context_node.service.history import HistoryReader
 from context_node.service.open_forms import OpenForms
 from context_node.service.preparation import MessagePreparer
 from context_node.service.routing import OperationRouter
+from context_node.service.searcher import Searcher
 from context_node.service.windows.cache import WindowCache
 from context_node.storage.worker import Worker
 
@@ -25,6 +26,7 @@ class ServiceParts:
     windows: WindowCache
     open_forms: OpenForms
     leases: Leases
+    searcher: Searcher
     router: OperationRouter | None
     """None on a node without a cluster."""
     rules: Rules

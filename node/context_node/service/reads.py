@@ -51,7 +51,7 @@ class Reads(Operations):
         """Up to `limit` messages of a branch from `from_seq` on. A negative `from_seq` counts from
         the end; None is the first message, or the newest if `descending`."""
         replica, context = await find_context(self._shards, context_id, local)
-        shown = _shown(context.meta, branch)
+        shown = shown_branch(context.meta, branch)
         start = from_seq
         if start is None:
             start = shown.head if descending else 1
@@ -71,7 +71,7 @@ class Reads(Operations):
     ) -> Page:
         """The `limit` messages before the newest `offset` ones, oldest first."""
         replica, context = await find_context(self._shards, context_id, local)
-        shown = _shown(context.meta, branch)
+        shown = shown_branch(context.meta, branch)
         skipped = shown.before(shown.head + 1, offset)
         ranges = shown.before(skipped[0][0] if skipped else shown.head + 1, limit)
         page = await self._page(replica, context, branch, shown, ranges, True)
@@ -158,7 +158,7 @@ class Reads(Operations):
         return [body for _, body in with_patches(replica, context, rows)], rows[-1][0]
 
 
-def _shown(meta: ContextMeta, branch: Shown) -> Branch:
+def shown_branch(meta: ContextMeta, branch: Shown) -> Branch:
     """The messages that a read pages through. Raises `MessageNotFound`."""
     if isinstance(branch, int):
         check_seq(meta, branch)

@@ -8,7 +8,6 @@ from context_node.service.backups import Backups
 from context_node.service.deltas import Deltas
 from context_node.service.forks import Forks
 from context_node.service.inlining import Inlining
-from context_node.service.lists import Lists
 from context_node.service.message_erasures import MessageErasures
 from context_node.service.operations import ServiceParts
 from context_node.service.patched_metadata import MetadataPatches
@@ -16,6 +15,7 @@ from context_node.service.policies import NamedPolicies
 from context_node.service.previews import Previews
 from context_node.service.reads import Reads
 from context_node.service.restores import Restores
+from context_node.service.searches import Searches
 from context_node.service.selections import Selections
 from context_node.service.steps import Steps
 from context_node.service.streams.streams import StreamReads
@@ -56,7 +56,7 @@ class Service(
     BackupRestores,
     MessageErasures,
     Reads,
-    Lists,
+    Searches,
     StreamReads,
     NamedPolicies,
     Workers,
@@ -65,8 +65,8 @@ class Service(
     Audit,
 ):
     """The operations of all groups. `Previews` brings those of `Writes`, and `Steps` those of
-    `Appends`, `Branches` and `WindowReads`. `Inlining` brings those of `Files`. In a cluster it
-    also handles the calls of other nodes."""
+    `Appends`, `Branches` and `WindowReads`. `Inlining` brings those of `Files`, and `Searches`
+    those of `Lists`. In a cluster it also handles the calls of other nodes."""
 
     def __init__(self, parts: ServiceParts, node: NodeState) -> None:
         super().__init__(parts)

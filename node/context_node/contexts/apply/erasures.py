@@ -117,6 +117,8 @@ class _Family:
             if (owner, seq) in self._messages:
                 continue
             self._messages.add((owner, seq))
+            if seq == loss.seq:
+                changes.erased_messages.append(rowid(owner, seq))
             if seq != meta.open_seq:
                 changes.erased_ids.append((owner, seq))
             for row in self._rows.messages(owner, [(seq, seq)]):  # none if it is trimmed

@@ -41,6 +41,10 @@ class Changes:
     messages: list[MessageRow] = field(default_factory=list)
     trimmed: dict[int, list[tuple[int, int]]] = field(default_factory=dict)
     """By ordinal, the ranges of seq to delete, before `messages` are written."""
+    never_stored: list[MessageRow] = field(default_factory=list)
+    """Pending messages that a trim has dropped. The search index still gets them."""
+    erased_messages: list[int] = field(default_factory=list)
+    """Row ids that leave the search index. The message may be trimmed."""
     message_ids: list[tuple[int, str, IdRow]] = field(default_factory=list)
     """(ordinal, id, row)."""
     rewrites: list[tuple[int, int, bytes]] = field(default_factory=list)
@@ -125,11 +129,10 @@ class Changes:
         replaces an earlier one, because each begins at the first message; messages that came back
         in between are pending here."""
         self.trimmed.update(gone)
-        self.messages = [
-            row
-            for row in self.messages
-            if not _is_in(row[0] & SEQ_MASK, gone.get(row[0] >> SEQ_BITS))
-        ]
+        pending, self.messages = self.messages, []
+        for row in pending:
+            is_gone = _is_in(row[0] & SEQ_MASK, gone.get(row[0] >> SEQ_BITS))
+            (self.never_stored if is_gone else self.messages).append(row)
 
     def purge(self, context: Context) -> None:
         """Drop the pending rows of the context and delete its stored ones, except those that forks

@@ -42,6 +42,7 @@ from context_node.http.schema.queries import (
     TailQuery,
     local_version,
 )
+from context_node.http.schema.searches import SearchQuery
 from context_node.security.key_format import Scope
 
 logger = logging.getLogger("contextstore.http")
@@ -174,7 +175,7 @@ async def page(request: web.Request) -> web.Response:
         limit,
         is_descending or before is not None,
         local_version(query),
-        _shown(query),
+        shown_branch(query),
     )
     messages = result.messages if before is None else result.messages[::-1]
     return await _page_response(request, context_id, messages, result, query, before is not None)
@@ -208,12 +209,13 @@ async def tail(request: web.Request) -> web.Response:
         query.offset,
         _limit(query.limit, environment),
         local_version(query),
-        _shown(query),
+        shown_branch(query),
     )
     return await _page_response(request, context_id, result.messages, result, query, True)
 
 
-def _shown(query: PageQuery | TailQuery) -> Shown:
+def shown_branch(query: PageQuery | TailQuery | SearchQuery) -> Shown:
+    """The messages that a read is about. Raises `InvalidRequest`."""
     if query.through is not None and query.branch == "all":
         raise InvalidRequest("Give either through or branch=all, not both.", field="through")
     return query.through or query.branch

@@ -36,6 +36,9 @@ commits looks like a torn write."""
 SWEPT_CHUNKS = 24
 """Number of chunks of files that one round deletes: more than uploads add in that time."""
 
+INDEXED_BYTES = 512 << 10
+"""Size of the messages that one round adds to a search index that was off."""
+
 UPLOAD_INTERVALS = 0.2
 """Intervals between two rounds while files arrive. Many small flushes delay other writes less than
 a few large ones."""
@@ -126,6 +129,7 @@ class Maintenance:
             await self._checkpoint_due()
             await self._truncate_due()
         await self._sweep_files()
+        await self._fill_index()
         self.cache.shrink()
         await self.vacuum.step()
         await self._sync_mark()
@@ -141,6 +145,17 @@ class Maintenance:
                     job = partial(replica.store.sweep_files, SWEPT_CHUNKS)
                     written = await self._worker.run(job)
             if written >= CHUNK_BYTES:
+                self._is_idle = False
+                await self.make_durable(replica)
+                return
+
+    async def _fill_index(self) -> None:
+        """Go on with the first search index that lacks messages."""
+        for replica in self._engine.replicas.values():
+            if replica.store.is_index_due and replica.is_healthy and not replica.is_full:
+                async with replica.storing:
+                    if replica.failure is None:
+                        await self._worker.run(partial(replica.store.fill_index, INDEXED_BYTES))
                 self._is_idle = False
                 await self.make_durable(replica)
                 return

@@ -103,6 +103,8 @@ def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) ->
             for first, last in gone
         ],
         messages=changes.messages,
+        never_stored=changes.never_stored,
+        erased_messages=changes.erased_messages,
         files=changes.files,
         message_ids=[
             (ordinal, message_id, row.seq, row.version, row.estimate, row.digest)

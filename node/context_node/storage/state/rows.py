@@ -128,6 +128,10 @@ class StateChanges:
     delete."""
     messages: list[tuple[int, bytes, bytes]] = field(default_factory=list)
     """(row_id, body as JSON, info)."""
+    never_stored: list[tuple[int, bytes, bytes]] = field(default_factory=list)
+    """As `messages`, but only for the search index: they are trimmed already."""
+    erased_messages: list[int] = field(default_factory=list)
+    """Row ids that leave the search index."""
     message_ids: list[tuple[int, str, int, int, int, bytes]] = field(default_factory=list)
     """(ordinal, id, seq, version, estimate, digest)."""
     keys: list[tuple[int, str, int, int, bytes, bytes]] = field(default_factory=list)

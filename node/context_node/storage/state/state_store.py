@@ -22,7 +22,7 @@ import hashlib
 import os
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -63,7 +63,7 @@ from context_node.storage.sqlite import (
     open_second_connection,
     pages_written,
 )
-from context_node.storage.state import files
+from context_node.storage.state import files, search_index
 from context_node.storage.state import tables as sql
 from context_node.storage.state.audit import add_events
 from context_node.storage.state.listing import Listings
@@ -104,6 +104,8 @@ class StateOptions:
     """OFF exists for the test that shows the loss."""
     exclusive: bool = False
     """See the module's docstring."""
+    has_index: bool = True
+    """Whether new messages are indexed for search."""
     disk: DiskAccess = REAL_DISK
     on_corruption: Callable[[StorageCorrupt], None] = lambda _error: None
     """Called, in any thread, for the first corruption that an open store finds."""
@@ -140,12 +142,17 @@ class StateStore:
         self.dropped_objects: deque[str] = deque(maxlen=_DROPPED_OBJECTS_MAX)
         """Names of objects that may be deleted. A later search for orphans finds forgotten ones."""
         self.listings = Listings(self._all)
+        self.search = search_index.SearchIndex(self._all)
         try:
             self._applied = self._initialize()
             self.shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
             """As of the last flush."""
             self.has_file_graves = bool(self._execute(files.HAS_GRAVES).get)
             """Whether `sweep_files` may have work."""
+            self.is_index_due = (
+                options.has_index and not self._execute(search_index.IS_COMPLETE).get
+            )
+            """Whether `fill_index` has work."""
             self.file_bytes = options.disk.size(path)
             """Size of the database without its WAL, as of the last checkpoint."""
         except (
@@ -312,6 +319,7 @@ class StateStore:
         try:
             with self._transaction(self._database):
                 self._write(changes)
+                search_index.write(self._database, changes, is_on=self._options.has_index)
                 replaced = []
                 if changes.files or changes.deleted_contexts:
                     replaced = files.write(self._database, changes.files, changes.deleted_contexts)
@@ -366,11 +374,22 @@ class StateStore:
             self.dropped_objects += objects
             return (pages_written(connection) - before) * WAL_FRAME_BYTES
 
+    def fill_index(self, bytes_max: int) -> None:
+        """Index about `bytes_max` of the messages that were stored while the index was off. The
+        owner must not flush during the call."""
+        self._check_usable()
+        with self._worker_connection("index") as connection:
+            connection.pragma("secure_delete", True)
+            with self._transaction(connection):
+                is_complete = search_index.add_missing(connection, bytes_max)
+            self.is_index_due = not is_complete
+
     def vacuum(self) -> bool:
         """Remove the bytes of deleted rows from the files; `secure_delete` overwrote them when they
         were freed.
 
-        Returns False if a reader was in the way, or many chunks of files are left. Try again then.
+        Returns False if a reader was in the way, many chunks of files are left, or the disk has no
+        room for a new search index. Try again then.
         """
         self._check_usable()
         if self.has_file_graves:
@@ -383,12 +402,18 @@ class StateStore:
                 while left:
                     with self._transaction(connection):
                         left = sql.sweep(connection, _VACUUM_ROWS)
+                has_deleted_words = True
+                with suppress(apsw.FullError):
+                    if connection.execute(search_index.HAS_DELETED).get:
+                        with self._transaction(connection):
+                            search_index.drop_deleted_words(connection)
+                    has_deleted_words = False
             except apsw.BusyError:
                 return False
             complete = self._mark.checkpoint(connection, truncate=True)
         if complete:
             self._wal_start = written
-        return complete and not self.has_file_graves
+        return complete and not has_deleted_words and not self.has_file_graves
 
     def scrub(self, first: int, count: int) -> int | None:
         """Check pages [first, first + count) of the file, counted from 0. Returns the number of all

@@ -9,7 +9,7 @@ grave `waits` for the forks. `preambles` has the instructions and tools of conte
 row in `contexts` is written at each append. `totals` has one row with the sums over `contexts`.
 `listings` is the index of lists, with an entry for each term of each context. Triggers update both
 at every write of the rows, so they need no scan after a start. `files.py` describes the tables of
-files.
+files, and `search_index.py` those of the search.
 """
 
 from typing import Any, Final
@@ -17,7 +17,9 @@ from typing import Any, Final
 import apsw
 import apsw.ext
 
+from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.erasures import ERASED_DIGEST
+from context_node.storage.state import search_index
 from context_node.storage.state.packing import CHECKSUM_BYTES
 from context_node.storage.state.rows import Applied, ContextRow
 
@@ -95,7 +97,7 @@ CREATE TABLE file_chunks(
     digest BLOB NOT NULL, number INTEGER NOT NULL, data BLOB NOT NULL, UNIQUE(digest, number));
 CREATE TABLE file_objects(digest BLOB PRIMARY KEY, name TEXT NOT NULL) WITHOUT ROWID;
 CREATE TABLE file_graves(digest BLOB PRIMARY KEY) WITHOUT ROWID;
-"""
+{search_index.SCHEMA}"""
 
 CONTEXT_COLUMNS: Final = ", ".join(ContextRow._fields)
 CONTEXTS: Final = f"SELECT {CONTEXT_COLUMNS} FROM contexts"
@@ -234,6 +236,11 @@ def sweep(connection: apsw.Connection, rows_max: int) -> bool:
             left -= connection.changes()
             if left <= 0:
                 return True
+        first, last = rowid(ordinal, seq + 1), rowid(ordinal, SEQ_MASK)
+        cost = search_index.SWEEP_COST
+        left -= cost * search_index.sweep(connection, first, last, -(-left // cost))
+        if left <= 0:
+            return True
         connection.execute(SUSPEND_GRAVE if version >= 0 else DELETE_GRAVE, (ordinal,))
         left -= 1
         if left <= 0:

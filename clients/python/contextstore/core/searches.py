@@ -1,0 +1,89 @@
+"""Searches in one context and in many."""
+
+import json
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import urlencode
+
+from contextstore.core.errors import NotFound
+from contextstore.core.exchange import Exchange, Request, Steps
+from contextstore.core.responses import parse_response
+
+TEXT_CHARS_MAX = 4_000
+"""A node reads only the beginning and the end of a longer text, and a URL has a limit."""
+
+
+@dataclass(frozen=True)
+class SearchResult:
+    """A message that matches. `role`, `snippet` and `inserted_at` are None if only the archive has
+    the message, and it cannot be read now."""
+
+    context_id: str
+    seq: int
+    score: float
+    """Higher is better. Scores of different searches cannot be compared."""
+    role: str | None
+    snippet: str | None
+    """The passage with the matches, as plain text. Escape it for HTML."""
+    highlights: list[tuple[int, int]]
+    """The matches: each is `snippet[start:end]`."""
+    inserted_at: str | None
+    """RFC 3339 in UTC."""
+
+
+class SearchResults(list[SearchResult]):
+    """A list of results, the best first."""
+
+    def __init__(self, results: Iterable[SearchResult] = (), complete: bool = True) -> None:
+        super().__init__(results)
+        self.complete = complete
+        """False if some messages were not searched: there are too many contexts, or the index is
+        still being built."""
+
+
+def in_context(
+    exchange: Exchange, store_prefix: str, path: str, text: str, query: Mapping[str, Any]
+) -> Steps[SearchResults]:
+    """The search in the context with this path. A missing context has no messages."""
+    try:
+        return (yield from _search(exchange, store_prefix, path, text, query))
+    except NotFound as error:
+        if error.code != "context_not_found":
+            raise
+        return SearchResults()
+
+
+def in_contexts(
+    exchange: Exchange,
+    store_prefix: str,
+    text: str,
+    query: Mapping[str, Any],
+    metadata: Mapping[str, Any] | None,
+) -> Steps[SearchResults]:
+    """The search in all contexts that `query` and `metadata` select."""
+    values = {
+        f"metadata.{name}": value if isinstance(value, str) else json.dumps(value)
+        for name, value in (metadata or {}).items()
+    }
+    return _search(exchange, store_prefix, "/v1", text, {**query, **values})
+
+
+def _search(
+    exchange: Exchange, store_prefix: str, path: str, text: str, query: Mapping[str, Any]
+) -> Steps[SearchResults]:
+    if len(text) > TEXT_CHARS_MAX:
+        text = f"{text[: TEXT_CHARS_MAX // 2]} {text[-TEXT_CHARS_MAX // 2 :]}"
+    given = urlencode({"q": text, **query}, errors="replace")
+    body = (yield from exchange.send(Request("GET", f"{path}/search?{given}"))).json()
+    return SearchResults(
+        [_result(each, store_prefix) for each in body["results"]], body["complete"]
+    )
+
+
+def _result(body: Mapping[str, Any], store_prefix: str) -> SearchResult:
+    own = {
+        "context_id": body["context_id"].removeprefix(store_prefix),
+        "highlights": [tuple(each) for each in body["highlights"]],
+    }
+    return parse_response(SearchResult, {**body, **own})

@@ -1,0 +1,37 @@
+/** The options and results of searches. */
+
+import type { SearchResponse, SearchResult } from "./api.js";
+
+/** A node reads only the beginning and the end of a longer text, and a URL has a limit. */
+const TEXT_CHARS_MAX = 4_000;
+
+export interface SearchOptions {
+  /** Only contexts whose ids begin with it. */
+  prefix?: string;
+  /** Only contexts whose metadata has these values. */
+  metadata?: Record<string, string | number | boolean | null>;
+  /** Maximum number of results, up to 100; by default 20. */
+  limit?: number;
+  /** Maximum number of results from one context; by default 3. */
+  perContext?: number;
+}
+
+/**
+ * The results, the best first. `highlights` count code points, as `[...snippet]` does. `complete`
+ * is false if some messages were not searched.
+ */
+export type SearchResults = SearchResult[] & { readonly complete: boolean };
+
+export function searchQuery(text: string): string {
+  const half = TEXT_CHARS_MAX / 2;
+  return text.length > TEXT_CHARS_MAX ? `${text.slice(0, half)} ${text.slice(-half)}` : text;
+}
+
+/** With the ids as the app knows them. */
+export function toResults({ results, complete }: SearchResponse, prefix: string): SearchResults {
+  const own = results.map((each) => ({
+    ...each,
+    context_id: each.context_id.slice(prefix.length),
+  }));
+  return Object.defineProperty(own, "complete", { value: complete }) as SearchResults;
+}

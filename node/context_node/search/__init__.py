@@ -1,0 +1,8 @@
+"""The parts of a search that need no storage: texts, words, scores and snippets.
+
+    found = words.stems(texts.message_text(body))     # what the index has of a message
+    wanted = words.query_words("Which trains?")       # {"which": "Which", "train": "trains"}
+
+`storage/state/search_index.py` stores the words, and `service/searcher.py` runs a search.
+docs/design/search.md has the reasons.
+"""

@@ -1,0 +1,95 @@
+"""Scores messages for a query. The same input gives the same scores on every replica.
+
+    weight = word_weight(messages=600, matching=3)
+    own = bm25({seq: sum of the weights of its words}, sizes)
+    scores = for_window(own, neighbour_scores(own, branch), sizes)
+
+A size is a number of words. A word counts once in a message, however often it is there.
+"""
+
+from bisect import bisect_right
+from collections.abc import Mapping
+from heapq import nlargest
+from itertools import accumulate
+from math import log, sqrt
+from operator import itemgetter
+from typing import Final, TypeVar
+
+from context_node.contexts.shard.branches import Branch
+
+K1, B = 0.9, 0.4
+"""The parameters of BM25, as Anserini has them."""
+
+NEIGHBOUR_SHARE: Final = 0.8
+NEIGHBOUR_REACH: Final = 4
+"""An answer seldom repeats the words of its question. So a message gets a share of the best score
+within this distance, and less with each step."""
+
+SHORT_WORDS: Final = 75
+"""About 100 tokens. A longer message must score more to be worth its room in a window."""
+
+Key = TypeVar("Key")
+
+
+def word_weight(messages: int, matching: float) -> float:
+    """The inverse document frequency of a word that `matching` of the `messages` have; above 0."""
+    return log(1 + (max(0, messages - matching) + 0.5) / (matching + 0.5))
+
+
+def best(scores: Mapping[int, float], count: int) -> list[tuple[int, float]]:
+    """(seq, score) of the best messages, the best first. Of equal ones the newer is better."""
+    if len(scores) <= 8 * count:
+        return sorted(scores.items(), key=itemgetter(1, 0), reverse=True)[:count]
+    return nlargest(count, scores.items(), key=itemgetter(1, 0))
+
+
+def bm25(weights: Mapping[Key, float], sizes: Mapping[Key, int]) -> dict[Key, float]:
+    """The scores of messages, from the summed weights of their words (Robertson and Zaragoza, 2009,
+    section 3.4). A message without a size gets none."""
+    known = [(key, size) for key in weights if (size := sizes.get(key))]
+    if not known:
+        return {}
+    per_word = K1 * B * len(known) / sum([size for _, size in known])
+    base = 1 + K1 * (1 - B)
+    return {key: weights[key] * (K1 + 1) / (base + per_word * size) for key, size in known}
+
+
+def neighbour_scores(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
+    """What messages get from their best neighbour on the branch, which has all seqs of `own`."""
+    firsts = [first for first, _ in branch.ranges]
+    *starts, count = accumulate([last - first + 1 for first, last in branch.ranges], initial=0)
+    shares = [
+        (side * distance, NEIGHBOUR_SHARE**distance)
+        for distance in range(1, NEIGHBOUR_REACH + 1)
+        for side in (-1, 1)
+    ]
+    by_position: dict[int, float] = {}
+    for seq, score in own.items():
+        run = bisect_right(firsts, seq) - 1
+        position = starts[run] + seq - firsts[run]
+        for step, share in shares:
+            if score * share > by_position.get(position + step, 0):
+                by_position[position + step] = score * share
+    found = {}
+    for position, score in by_position.items():
+        if 0 <= position < count:
+            run = bisect_right(starts, position) - 1
+            found[firsts[run] + position - starts[run]] = score
+    return found
+
+
+def for_window(
+    own: Mapping[int, float], near: Mapping[int, float], sizes: Mapping[int, int]
+) -> dict[int, float]:
+    """How much each message is worth in a window, also one that only has good neighbours."""
+    return {
+        seq: (own.get(seq, 0) + near.get(seq, 0)) / sqrt(max(1, size / SHORT_WORDS))
+        for seq in {**own, **near}
+        if (size := sizes.get(seq))
+    }
+
+
+def for_results(own: Mapping[int, float], near: Mapping[int, float]) -> dict[int, float]:
+    """The scores in a list of results. A neighbour adds at most half of a message's own score, so
+    that a common word next to a good match stays behind other good matches."""
+    return {seq: score + min(score / 2, near.get(seq, 0)) for seq, score in own.items()}

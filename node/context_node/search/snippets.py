@@ -1,0 +1,110 @@
+"""Cuts the passage out of a text that has most of a query.
+
+A snippet is plain text, and its matches are offsets. So no text of a message can pass for markup.
+"""
+
+import re
+import unicodedata
+from collections.abc import Iterator, Mapping
+from functools import cache
+from typing import Final, NamedTuple
+
+from context_node.search.words import UNSPACED, stems, stems_with_offsets
+
+SNIPPET_CHARS: Final = 200
+"""Maximum length, without the `…` at each end that is cut."""
+
+CHUNK_CHARS: Final = 8_000
+"""A long text is read in chunks of this size, so that a thread lets others run."""
+
+_LEAD_CHARS: Final = 40
+"""Shown before the first match."""
+_MATCHES_PER_WORD_MAX: Final = 50
+"""In one chunk."""
+
+_Match = tuple[int, int, str]
+"""(start, end, stem)."""
+
+
+class Snippet(NamedTuple):
+    """A passage on one line. `highlights` are ascending [start, end) in code points."""
+
+    text: str
+    highlights: list[tuple[int, int]]
+
+
+def snippet(text: str, weights: Mapping[str, float]) -> Snippet:
+    """The first passage with the highest sum of `weights`, which are by stem. Without a match it is
+    the beginning."""
+    text = " ".join(text.split())
+    start = 0
+    if len(text) > SNIPPET_CHARS:
+        passages = (_best_passage(chunk, at, weights) for at, chunk in _chunks(text))
+        _, first = max(passages, key=lambda passage: passage[0])
+        start = max(0, min(first - _LEAD_CHARS, len(text) - SNIPPET_CHARS))
+        if start:
+            start = text.find(" ", start - 1, min(first, start + _LEAD_CHARS)) + 1 or start
+    end = start + SNIPPET_CHARS
+    if end < len(text) and (blank := text.rfind(" ", end - _LEAD_CHARS // 2, end + 1)) > 0:
+        end = blank
+    shown = f"{'…' if start else ''}{text[start:end]}{'…' if end < len(text) else ''}"
+    highlights: list[tuple[int, int]] = []
+    for low, high, _ in _matches(shown, weights):
+        if highlights and low <= highlights[-1][1]:
+            low, high = highlights[-1][0], max(high, highlights.pop()[1])
+        highlights.append((low, high))
+    return Snippet(shown, highlights)
+
+
+def _chunks(text: str) -> Iterator[tuple[int, str]]:
+    """(offset, chunk). They overlap, so that each passage is whole in one of them."""
+    for start in range(0, len(text), CHUNK_CHARS):
+        yield start, text[start : start + CHUNK_CHARS + SNIPPET_CHARS]
+
+
+def _best_passage(chunk: str, offset: int, weights: Mapping[str, float]) -> tuple[float, int]:
+    """Its weight, and the offset of its first match."""
+    counts = dict.fromkeys(weights, 0)
+    matches = []
+    for match in _matches(chunk, weights):
+        counts[match[2]] += 1
+        if counts[match[2]] <= _MATCHES_PER_WORD_MAX:
+            matches.append(match)
+    found, end = (0.0, 0), 0
+    for position, (start, _, _) in enumerate(matches):
+        end = max(end, position + 1)
+        while end < len(matches) and matches[end][1] - start <= SNIPPET_CHARS - 1.5 * _LEAD_CHARS:
+            end += 1
+        weight = sum(map(weights.__getitem__, sorted({each[2] for each in matches[position:end]})))
+        if weight > found[0]:
+            found = weight, offset + start
+    return found
+
+
+def _matches(text: str, weights: Mapping[str, float]) -> list[_Match]:
+    plain = text.replace("…", ".")
+    if plain.isascii():
+        return [each for each in stems_with_offsets(plain.encode()) if each[2] in weights]
+    # Folding changes offsets, so each word is folded alone.
+    known: dict[str, list[str]] = {}
+    found = []
+    for piece in _pieces().finditer(text):
+        for word in filter(None, (piece[0], piece[1] and piece[0] + piece[1])):
+            if word not in known:
+                own = stems(word)
+                known[word] = [
+                    one for one in (own if word == piece[0] else own[:1]) if one in weights
+                ]
+            found += [(piece.start(), piece.start() + len(word), one) for one in known[word]]
+    return found
+
+
+@cache
+def _pieces() -> re.Pattern[str]:
+    """A word; or a character of a script without spaces, with the next one as group 1."""
+    characters = map(chr, range(0x300, 0x2000))
+    marks = "".join([each for each in characters if unicodedata.category(each)[0] == "M"])
+    return re.compile(
+        rf"(?=[\w{marks}])[{UNSPACED}](?=((?=[\w{marks}])[{UNSPACED}])?)"
+        rf"|(?:(?![{UNSPACED}])(?:[^\W_]|[{marks}\xad\u200d]))+"
+    )

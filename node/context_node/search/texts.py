@@ -1,0 +1,121 @@
+"""The text of a stored message that a person or a model would look for.
+
+It has the text of all parts, calls with their names and arguments, and results. It has no
+reasoning, no summary of a provider, no ids, signatures or files. So it has nothing that the erasure
+of another message would have to remove.
+"""
+
+import re
+from typing import Any, Final
+
+import msgspec
+
+from context_node.contexts.window.parts import PROVIDER_SUMMARY, REASONING, encode_json, part_kind
+
+ENCODED_CHARS_MIN: Final = 200
+"""A longer run of the characters of base64 is data, not a word."""
+
+_DEPTH_MAX: Final = 64
+
+_PAYLOADS: Final = frozenset({"input", "arguments", "args", "output", "result", "value", "json"})
+"""Members with an app's own data, in which every name and value counts."""
+
+_TECHNICAL: Final = re.compile(
+    r"(?i)type|state|status|role|format|detail|kind|provider.*|cache_?(control|point)|citations"
+    r"|annotations|logprobs|approval|.*(signature|metadata|_type|(media|mime)type)|encrypted.*"
+    r"|(.*(_|call|approval|source|use))?id"
+)
+_WRAPPERS: Final = frozenset({"text", "json", "content", "error-text", "error-json"})
+"""The types with which SDKs wrap the output of a tool."""
+
+_ENCODED_BYTES: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/_-"
+_CLASSES: Final = bytes(byte in _ENCODED_BYTES for byte in range(256))
+_ENCODED_RUN: Final = b"\1" * ENCODED_CHARS_MIN
+_ENCODED: Final = re.compile(rf"(?<![\w+/-])[\w+/-]{{{ENCODED_CHARS_MIN},}}=*", re.ASCII)
+
+
+class _Message(msgspec.Struct, gc=False):
+    parts: list[dict[str, Any]] = []
+
+
+_decode_message = msgspec.json.Decoder(_Message).decode
+_decode_json = msgspec.json.Decoder(float_hook=str).decode
+
+
+def message_text(body: bytes) -> str:
+    """The text of the message with this JSON; empty if it has none. Never raises."""
+    pieces: list[str] = []
+    try:
+        for part in _decode_message(body).parts:
+            if len(part) == 2 and part.get("type") == "text":
+                _add_string(part["text"], pieces, 0)
+            elif part_kind(part) not in (REASONING, PROVIDER_SUMMARY):
+                if part["type"].startswith("tool-") and "state" in part:
+                    pieces.append(part["type"].removeprefix("tool-"))
+                _add_block(part, pieces, 0)
+    except (msgspec.DecodeError, AttributeError, KeyError, TypeError, RecursionError):
+        pass  # A flush must not fail because of one message.
+    text = "\n".join(pieces)
+    if len(text) >= ENCODED_CHARS_MIN and _ENCODED_RUN in text.encode().translate(_CLASSES):
+        return _ENCODED.sub("", text)
+    return text
+
+
+def _add_block(value: Any, pieces: list[str], depth: int) -> None:
+    """Add a part, or something in it that an SDK has defined."""
+    if type(value) is str:
+        if not value.startswith("data:"):
+            _add_string(value, pieces, depth)
+    elif depth > _DEPTH_MAX:
+        return
+    elif type(value) is list:
+        for each in value:
+            _add_block(each, pieces, depth + 1)
+    elif type(value) is dict:
+        for name, each in value.items():
+            if name in _PAYLOADS or (name == "data" and type(each) is not str):
+                _add_payload(each, pieces, depth + 1)
+            elif not _TECHNICAL.fullmatch(name):
+                _add_block(each, pieces, depth + 1)
+
+
+def _add_payload(value: Any, pieces: list[str], depth: int) -> None:
+    if type(value) is str:
+        _add_string(value, pieces, depth)
+    elif _is_wrapped(value):
+        _add_block(value, pieces, depth)
+    elif value is not None and value != {}:
+        _add_string(encode_json(value).decode(), pieces, depth)
+
+
+def _is_wrapped(value: Any) -> bool:
+    """Whether it is a wrapper of an SDK, or a list of blocks with a text among them."""
+    if type(value) is list:
+        return all(type(each) is dict and "type" in each for each in value) and any(
+            "text" in each and each["type"] in ("text", "input_text") for each in value
+        )
+    kind = value.get("type") if type(value) is dict else None
+    return type(kind) is str and kind in _WRAPPERS and value.keys() == {"type", "value"}
+
+
+def _add_string(text: str, pieces: list[str], depth: int) -> None:
+    """JSON is decoded if it has escapes: `\\nOslo` and `M\\u00fcnchen` would be other words."""
+    if "\\" in text and depth <= _DEPTH_MAX and text.lstrip().startswith(("{", "[", '"')):
+        try:
+            text = _flat(_decode_json(text), depth + 1)
+        except (msgspec.DecodeError, RecursionError):
+            text = text.replace("\\n", " ")  # It may be JSON that was cut short.
+    if text:
+        pieces.append(text)
+
+
+def _flat(value: Any, depth: int) -> str:
+    if type(value) is dict:
+        return ", ".join([f"{name}: {_flat(each, depth + 1)}" for name, each in value.items()])
+    if type(value) is list:
+        return ", ".join([_flat(each, depth + 1) for each in value])
+    if type(value) is not str:
+        return encode_json(value).decode()
+    pieces: list[str] = []
+    _add_string(value, pieces, depth)
+    return "".join(pieces)

@@ -1,0 +1,116 @@
+"""Splits text into the words of the index, in any script.
+
+    stems("Cafés in 東京")    # ["cafe", "in", "東京", "東", "京"]
+
+`folded` removes case, accents and punctuation outside ASCII, and splits scripts without spaces into
+pairs. SQLite's tokenizer does the rest, with Porter's stemmer for English. Stored messages, pending
+ones and queries pass the same two steps.
+"""
+
+import re
+import threading
+import unicodedata
+from operator import add
+from typing import Final, cast
+
+import apsw
+
+TOKENIZER: Final = "porter ascii"
+"""https://sqlite.org/fts5.html#tokenizers. It takes every character outside ASCII as a letter."""
+
+QUERY_WORDS_MAX: Final = 64
+QUERY_CHARS_MAX: Final = 4_000
+"""Of a longer query, or one with more words, the beginning and the end count."""
+
+_SYLLABLES: Final = "\u3005-\u3007\u3400-\u9fff\uac00-\ud7af\uf900-\ufaff\U00020000-\U000323af"
+"""Han and Hangul, where one character can be a word."""
+UNSPACED: Final = _SYLLABLES + "\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff\u3040-\u30ff\uff66-\uff9f"
+"""Also Thai, Lao, Myanmar, Khmer and kana; as the content of a character class."""
+
+_OTHER_THAN_ASCII: Final = re.compile(r"[^\x00-\x7f]+(?: [^\x00-\x7f]+)*")
+_UNSPACED_RUN: Final = re.compile(f"[{UNSPACED}]+")
+_SYLLABLE: Final = re.compile(f"[{_SYLLABLES}]")
+_ACCENT: Final = re.compile(
+    "[\xad\u0300-\u036f\u0591-\u05bd\u05bf-\u05c7\u0610-\u061a\u0640\u064b-\u065f\u0670\u200d"
+    "\ufe00-\ufe0f]"
+)
+"""Marks that writers may leave out: accents, vowel points of Hebrew and Arabic, invisible ones."""
+_PLAIN: Final = str.maketrans("\u0131łøđħ", "ilodh")
+"""Letters that Unicode does not decompose."""
+_REMEMBERED_MAX: Final = 0x10000
+
+
+def folded(text: str) -> str:
+    """The text as `TOKENIZER` gets it. ASCII stays as it is."""
+    return text if text.isascii() else _OTHER_THAN_ASCII.sub(_fold_run, text)
+
+
+def stems(text: str) -> list[str]:
+    """The words of a text in their order, as the index has them."""
+    found = _sqlite.tokenize(
+        folded(text).encode(),
+        apsw.FTS5_TOKENIZE_DOCUMENT,
+        None,
+        include_offsets=False,
+        include_colocated=False,
+    )
+    return cast(list[str], found)
+
+
+def stems_with_offsets(data: bytes) -> list[tuple[int, int, str]]:
+    """(start, end, stem) of the words of a `folded` text in UTF-8."""
+    found = _sqlite.tokenize(data, apsw.FTS5_TOKENIZE_DOCUMENT, None, include_colocated=False)
+    return cast(list[tuple[int, int, str]], found)
+
+
+def query_words(text: str) -> dict[str, str]:
+    """By stem, a word of the query that has it. The index is asked for the word, because the stem
+    of a stem can be another one."""
+    if len(text) > QUERY_CHARS_MAX:
+        text = f"{text[: QUERY_CHARS_MAX // 2]} {text[-QUERY_CHARS_MAX // 2 :]}"
+    data = folded(text).encode()
+    found = {stem: data[start:end].decode() for start, end, stem in stems_with_offsets(data)}
+    if len(found) <= QUERY_WORDS_MAX:
+        return found
+    ordered = list(found.items())
+    return dict(ordered[: QUERY_WORDS_MAX // 2] + ordered[-QUERY_WORDS_MAX // 2 :])
+
+
+def _fold_run(run: re.Match[str]) -> str:
+    return _UNSPACED_RUN.sub(_pairs, unicodedata.normalize("NFKC", run[0]).translate(_letters))
+
+
+def _pairs(found: re.Match[str]) -> str:
+    run = found[0]
+    words = [*map(add, run, run[1:]), *_SYLLABLE.findall(run)] if len(run) > 1 else [run]
+    return f" {' '.join(words)} "
+
+
+class _Letters(dict[int, str]):
+    """The table of `str.translate`, filled as characters occur."""
+
+    def __missing__(self, code: int) -> str:
+        character = chr(code)
+        if _ACCENT.match(character):
+            plain = ""
+        elif unicodedata.category(character)[0] not in "LMN":
+            plain = " "
+        else:
+            bare = _ACCENT.sub("", unicodedata.normalize("NFD", character.casefold()))
+            plain = unicodedata.normalize("NFC", bare).translate(_PLAIN)
+        if code < _REMEMBERED_MAX:
+            self[code] = plain
+        return plain
+
+
+class _Sqlite(threading.local):
+    """Two threads must not use the same connection at once."""
+
+    def __init__(self) -> None:
+        name, *arguments = TOKENIZER.split()
+        self._connection = apsw.Connection(":memory:")
+        self.tokenize = self._connection.fts5_tokenizer(name, arguments)
+
+
+_letters = _Letters()
+_sqlite = _Sqlite()

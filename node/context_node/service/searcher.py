@@ -1,0 +1,116 @@
+"""Scores the messages of one branch for a text, for search and for recall.
+
+    scores = await searcher.scores(replica, context, "Where did we meet?")    # {41: 7.2, 42: 5.8}
+
+It sees every applied message, needs neither a flush nor the archive, and may be cancelled.
+"""
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from context_node.admission.scheduler import next_slice
+from context_node.contexts.shard.branches import Branch
+from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.erasures import erased_seqs
+from context_node.replication.replica import Replica
+from context_node.search import ranking
+from context_node.search.words import query_words
+from context_node.service.word_matches import Searched, WordCounts, match_words
+
+RECALL_CANDIDATES: Final = 1_000
+RESULT_CANDIDATES: Final = 300
+"""Only the messages with the highest sums of weights get a score of their own."""
+
+_SUMS_PER_SLICE: Final = 4_000
+
+
+class Matches(NamedTuple):
+    """Scores by seq, and the weights of the query's words by stem."""
+
+    scores: dict[int, float]
+    weights: dict[str, float]
+
+
+class Searcher:
+    """The searches of one node in single contexts. Methods raise `Unavailable`."""
+
+    def __init__(self, *, is_on: bool) -> None:
+        self.is_on = is_on
+        """Whether this node keeps the index. If not, nothing has a score."""
+
+    async def scores(
+        self, replica: Replica, context: Context, text: str, branch: Branch | None = None
+    ) -> dict[int, float]:
+        """By seq, how much a message of the branch is worth in a window that ends with `text`;
+        above 0. The default is the active branch."""
+        searched = _searched(context, branch)
+        own, _ = await self._own_scores(replica, context, searched, text, RECALL_CANDIDATES)
+        near = ranking.neighbour_scores(own, searched.branch)
+        sizes = await searched.sizes(replica, own.keys() | near.keys())
+        return _without_erased(replica, context, ranking.for_window(own, near, sizes))
+
+    async def matches(
+        self, replica: Replica, context: Context, text: str, branch: Branch | None = None
+    ) -> Matches:
+        """As `scores`, for a list of results: only messages that match themselves."""
+        searched = _searched(context, branch)
+        own, weights = await self._own_scores(replica, context, searched, text, RESULT_CANDIDATES)
+        scores = ranking.for_results(own, ranking.neighbour_scores(own, searched.branch))
+        return Matches(_without_erased(replica, context, scores), weights)
+
+    async def _own_scores(
+        self, replica: Replica, context: Context, searched: Searched, text: str, count: int
+    ) -> Matches:
+        """The scores of the best `count` messages, without regard to their neighbours."""
+        if not self.is_on:
+            return Matches({}, {})
+        return await self._keyword_scores(replica, searched, text, count)
+
+    async def _keyword_scores(
+        self, replica: Replica, searched: Searched, text: str, count: int
+    ) -> Matches:
+        weights = word_weights(await match_words(replica, [searched], query_words(text)))
+        sums = await best_sums(searched, weights, count)
+        return Matches(ranking.bm25(sums, await searched.sizes(replica, sums)), weights)
+
+
+def word_weights(counts: WordCounts) -> dict[str, float]:
+    """By stem, the weights of the words that some message has."""
+    return {
+        stem: ranking.word_weight(counts.messages, matching)
+        for stem, matching in counts.matching.items()
+        if matching
+    }
+
+
+async def best_sums(
+    searched: Searched, weights: Mapping[str, float], count: int
+) -> dict[int, float]:
+    """By seq, the `count` highest sums of the weights of a message's words."""
+    sums = await searched.summed(weights)
+    if len(sums) <= count:
+        return sums
+    seqs = list(sums)
+    found: dict[int, float] = {}
+    for start in range(0, len(seqs), _SUMS_PER_SLICE):
+        found.update([(seq, sums[seq]) for seq in seqs[start : start + _SUMS_PER_SLICE]])
+        found = dict(ranking.best(found, count))
+        await next_slice()
+    return found
+
+
+def _searched(context: Context, branch: Branch | None) -> Searched:
+    meta = context.meta
+    return Searched(context.ordinal, meta, meta.branch if branch is None else branch, context.tail)
+
+
+def _without_erased(
+    replica: Replica, context: Context, scores: dict[int, float]
+) -> dict[int, float]:
+    """An erasure or a purge may have been applied between two slices."""
+    present = replica.context(context.id)
+    if present is None or present.ordinal != context.ordinal:
+        return {}
+    for seq in erased_seqs(present.meta.erasures):
+        scores.pop(seq, None)
+    return scores
