@@ -56,6 +56,7 @@ nav:
       - Keys on Kubernetes: operating/kubernetes-keys.md
       - Sizing: operating/sizing.md
       - Files: operating/files.md
+      - Embeddings: operating/embeddings.md
       - Backups: operating/backups.md
       - Archive: operating/archive.md
       - Monitoring: operating/monitoring.md
@@ -81,6 +82,7 @@ nav:
           - Cluster: design/cluster.md
           - Storage: design/storage.md
           - Files: design/files.md
+          - Embeddings: design/embeddings.md
           - Corruption: design/corruption.md
           - Requests: design/requests.md
           - Windows: design/windows.md

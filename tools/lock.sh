@@ -24,7 +24,8 @@ resolve() { # output file, then the arguments of uv
 resolve requirements/node.lock pyproject.toml
 resolve requirements/operator.lock --constraints requirements/node.lock --extra operator --extra tracing \
   pyproject.toml
-resolve requirements/dev.lock --constraints requirements/operator.lock --extra dev --group build pyproject.toml
+resolve requirements/dev.lock --constraints requirements/operator.lock --extra dev --extra onnx \
+  --group build pyproject.toml
 resolve requirements/build.lock --constraints requirements/dev.lock --group build
 resolve requirements/rattler.lock --group rattler
 

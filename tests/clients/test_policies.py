@@ -21,6 +21,7 @@ CONFIGS: dict[str, type[msgspec.Struct]] = {
     "clear_tool_results": strategies.ClearToolResultsConfig,
     "clear_media": strategies.ClearMediaConfig,
     "skip_parts": strategies.SkipPartsConfig,
+    "semantic": strategies.SemanticConfig,
     "pipeline": strategies.PipelineConfig,
     "manual": strategies.ManualConfig,
     **COMPACTORS,

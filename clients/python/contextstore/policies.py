@@ -56,6 +56,13 @@ class ClearMediaConfig(StrategyConfig, total=False):
     """Number of newest parts with media that stay; by default 3."""
 
 
+class SemanticConfig(StrategyConfig, total=False):
+    """Removes the turns that are least related to the recent ones, not the oldest."""
+
+    recent_turns: int
+    """Number of newest turns with which the others are compared; 1 to 100, by default 3."""
+
+
 class SkipPartsConfig(StrategyConfig, total=False):
     """Leaves parts out of old messages. Give either `kinds` or its alias."""
 
@@ -146,6 +153,11 @@ class ClearMediaPolicy(TypedDict):
     config: NotRequired[ClearMediaConfig]
 
 
+class SemanticPolicy(TypedDict):
+    strategy: Literal["semantic"]
+    config: NotRequired[SemanticConfig]
+
+
 class SkipPartsPolicy(TypedDict):
     strategy: Literal["skip_parts"]
     config: SkipPartsConfig
@@ -181,7 +193,9 @@ class WorkerPolicy(TypedDict):
     config: NotRequired[CompactorConfig]
 
 
-PipelineStep: TypeAlias = LastNPolicy | ClearToolResultsPolicy | ClearMediaPolicy | SkipPartsPolicy
+PipelineStep: TypeAlias = (
+    LastNPolicy | ClearToolResultsPolicy | ClearMediaPolicy | SkipPartsPolicy | SemanticPolicy
+)
 """The policies that can also be a step of a pipeline."""
 Policy: TypeAlias = (
     PipelineStep

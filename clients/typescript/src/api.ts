@@ -613,6 +613,11 @@ export interface components {
         SearchResponse: {
             results: components["schemas"]["SearchResult"][];
             complete: boolean;
+            /**
+             * @description Whether meanings were compared too. `partial`: not those of all messages. `unavailable`: the model failed or was late.
+             * @enum {string}
+             */
+            embeddings: "complete" | "off" | "partial" | "unavailable";
         };
         /**
          * SearchResult

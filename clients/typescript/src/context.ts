@@ -427,7 +427,7 @@ export class Context {
       return toResults(read(await this.send("GET", "/search", { query })), this.shared.prefix);
     } catch (error) {
       if (!isMissing(error)) throw error;
-      return toResults({ results: [], complete: true }, "");
+      return toResults({ results: [], complete: true, embeddings: "off" }, "");
     }
   }
 

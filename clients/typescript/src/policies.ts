@@ -22,6 +22,7 @@ export type PipelineStep =
   | { strategy: "last_n"; config?: LastNConfig }
   | { strategy: "clear_tool_results"; config?: ClearToolResultsConfig }
   | { strategy: "clear_media"; config?: ClearMediaConfig }
+  | { strategy: "semantic"; config?: SemanticConfig }
   | { strategy: "skip_parts"; config: SkipPartsConfig };
 
 /** The settings of all strategies. */
@@ -58,6 +59,12 @@ export interface ClearToolResultsConfig extends StrategyConfig {
 export interface ClearMediaConfig extends StrategyConfig {
   /** Number of newest parts with media that stay; by default 3. */
   keep_last?: number;
+}
+
+/** Removes the turns that are least related to the recent ones, not the oldest. */
+export interface SemanticConfig extends StrategyConfig {
+  /** Number of newest turns with which the others are compared; 1 to 100, by default 3. */
+  recent_turns?: number;
 }
 
 /** Leaves parts out of old messages. Give either `kinds` or its alias. */

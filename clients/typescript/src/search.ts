@@ -20,7 +20,7 @@ export interface SearchOptions {
  * The results, the best first. `highlights` count code points, as `[...snippet]` does. `complete`
  * is false if some messages were not searched.
  */
-export type SearchResults = SearchResult[] & { readonly complete: boolean };
+export type SearchResults = SearchResult[] & Readonly<Omit<SearchResponse, "results">>;
 
 export function searchQuery(text: string): string {
   const half = TEXT_CHARS_MAX / 2;
@@ -28,10 +28,12 @@ export function searchQuery(text: string): string {
 }
 
 /** With the ids as the app knows them. */
-export function toResults({ results, complete }: SearchResponse, prefix: string): SearchResults {
+export function toResults(response: SearchResponse, prefix: string): SearchResults {
+  const { results, complete, embeddings } = response;
   const own = results.map((each) => ({
     ...each,
     context_id: each.context_id.slice(prefix.length),
   }));
-  return Object.defineProperty(own, "complete", { value: complete }) as SearchResults;
+  const members = { complete: { value: complete }, embeddings: { value: embeddings } };
+  return Object.defineProperties(own, members) as SearchResults;
 }

@@ -31,7 +31,9 @@ class HttpCalls:
         if self._session is not None:
             await self._session.close()
 
-    async def post(self, url: str, body: bytes, headers: Mapping[str, str]) -> tuple[int, bytes]:
+    async def post(
+        self, url: str, body: bytes, headers: Mapping[str, str], bytes_max: int = RESPONSE_BYTES_MAX
+    ) -> tuple[int, bytes]:
         """Send JSON. Returns the status and the response. Raises `RunError`. The caller limits the
         time."""
         if self._session is None:
@@ -43,10 +45,8 @@ class HttpCalls:
                 data = bytearray()
                 async for chunk in response.content.iter_any():
                     data += chunk
-                    if len(data) > RESPONSE_BYTES_MAX:
-                        raise RunError(
-                            "too_long", f"The response has more than {RESPONSE_BYTES_MAX} bytes."
-                        )
+                    if len(data) > bytes_max:
+                        raise RunError("too_long", f"The response has more than {bytes_max} bytes.")
                 return response.status, bytes(data)
         except (aiohttp.ClientError, OSError, ValueError) as error:
             # The error's own text has the address.
@@ -72,12 +72,14 @@ def _find_proxy(url: str) -> str | None:
     return None if proxy_bypass(parts.netloc) else getproxies().get(parts.scheme)
 
 
-def check_status(status: int, data: bytes) -> None:
+def check_status(status: int, data: bytes, advices: Mapping[int, str] | None = None) -> None:
     """Raises `RunError` for any other status than 2xx, with what to do and the endpoint's own code
-    for the error."""
+    for the error. `advices` replace those for a policy."""
     if not 200 <= status < 300:
         code = _error_code(data)
-        advice = "redirects are not followed" if status < 400 else _ADVICE.get(status, "")
+        advice = (
+            "redirects are not followed" if status < 400 else (advices or _ADVICE).get(status, "")
+        )
         text = f"The endpoint responded with status {status}{code and f' ({code})'}"
         raise RunError("status", f"{text}{advice and f'; {advice}'}.")
 

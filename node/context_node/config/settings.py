@@ -36,6 +36,7 @@ CONTEXTS = "Defaults of contexts"
 STREAMS = "Streams"
 STORAGE = "Storage and memory"
 COMPACTION = "Compaction"
+EMBEDDINGS = "Embeddings"
 ARCHIVE = "Archive"
 PROCESS = "Process"
 
@@ -413,6 +414,26 @@ class Settings:
         reason="maximum number of summaries, webhooks and plugins that a node runs at a time",
     )
 
+    embeddings_model: str | None = setting(
+        None, group=EMBEDDINGS, low=1, high=1024, advanced=False,
+        reason="model that lets search, recall and `semantic` compare meanings. Without "
+        "`embeddings_url`, a local ONNX model: a folder, or a name on the Hugging Face Hub such as "
+        "Xenova/all-MiniLM-L6-v2",
+    )
+    embeddings_url: str | None = setting(
+        None, group=EMBEDDINGS, low=8, high=2048, pattern=r"https?://[^\s/@?#]+(/[^\s?#]*)?",
+        reason="base URL of an OpenAI-compatible API, such as https://api.openai.com/v1. It gets "
+        "the text of all messages and queries",
+    )
+    embeddings_key_file: Path | None = setting(
+        None, group=EMBEDDINGS,
+        reason="file with the API key for `embeddings_url`. Read for each call",
+    )
+    embeddings_timeout_s: float = setting(
+        0.5, group=EMBEDDINGS, unit="s", low=0.01, high=60,
+        reason="longest wait for the vector of a query; after it, keywords serve alone",
+    )
+
     archive_postgres_file: Path | None = setting(
         None, group=ARCHIVE, advanced=False,
         reason="file with the connection URI of Postgres; it turns on the archive, an asynchronous "
@@ -518,6 +539,10 @@ class Settings:
             found.append(
                 ("default_target_ratio", f"must be below default_trigger_ratio ({trigger:g})")
             )
+        if self.embeddings_url and not self.embeddings_model:
+            found.append(("embeddings_model", "is missing; embeddings_url needs a model's name"))
+        if self.embeddings_key_file and not self.embeddings_url:
+            found.append(("embeddings_url", "is missing; embeddings_key_file is for an endpoint"))
         if self.join and not self.is_clustered:
             found.append(("join", "needs the cluster secret; add --cluster-secret-file"))
         if (self.tls_cert_file is None) != (self.tls_key_file is None):

@@ -28,6 +28,15 @@ within this distance, and less with each step."""
 SHORT_WORDS: Final = 75
 """About 100 tokens. A longer message must score more to be worth its room in a window."""
 
+MEANING_WORDS: Final = 3
+"""A message that means the same as the query counts as about so many words that only it has."""
+
+CHANCE_CLOSENESS: Final = 0.1
+"""Unrelated messages come this close to a query; see `embeddings.vectors.closeness`."""
+
+LISTED_CLOSENESS: Final = 0.2
+"""A list of results shows a message without any word of the query from this closeness on."""
+
 Key = TypeVar("Key")
 
 
@@ -52,6 +61,21 @@ def bm25(weights: Mapping[Key, float], sizes: Mapping[Key, int]) -> dict[Key, fl
     per_word = K1 * B * len(known) / sum([size for _, size in known])
     base = 1 + K1 * (1 - B)
     return {key: weights[key] * (K1 + 1) / (base + per_word * size) for key, size in known}
+
+
+def with_meanings(
+    scores: Mapping[Key, float],
+    closeness: Mapping[Key, float],
+    messages: int,
+    closeness_min: float = 0,
+) -> dict[Key, float]:
+    """The scores by words, plus what the closeness of vectors adds in a search of so many
+    `messages`. One without a score joins from `closeness_min` on."""
+    weight, joined = MEANING_WORDS * word_weight(messages, 1), dict(scores)
+    for key, close in closeness.items():
+        if close > CHANCE_CLOSENESS and (key in scores or close >= closeness_min):
+            joined[key] = scores.get(key, 0) + weight * (close - CHANCE_CLOSENESS)
+    return joined
 
 
 def neighbour_scores(own: Mapping[int, float], branch: Branch) -> dict[int, float]:

@@ -20,6 +20,7 @@ from context_node.http.app import build_app
 from context_node.security.api_keys import KeyRing
 from context_node.security.cluster_secrets import ClusterSecrets
 from context_node.security.ticket_key import ticket_key
+from context_node.server.embedding_metrics import EmbeddingMetrics
 from context_node.server.exits import CannotStart
 from context_node.server.key_metrics import KeyMetrics
 from context_node.server.memory import memory_limit
@@ -140,6 +141,7 @@ def build_http_api(
     registry.register(HealthMetrics(node))
     registry.register(CompactorMetrics(compactors, node.runs.due))
     registry.register(KeyMetrics(keyring, node.admission.rates, node.shards))
+    registry.register(EmbeddingMetrics(node.embeddings))
     if archive_metrics is not None:
         registry.register(archive_metrics)
     try:

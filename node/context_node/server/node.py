@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 
 from context_node.cluster.membership import StoreRemoved
+from context_node.embeddings.options import remove_vectors
 from context_node.replication.maintenance.loop import Maintenance
 from context_node.replication.maintenance.scrub import Scrub
 from context_node.server.parts import NodeParts
@@ -42,6 +43,12 @@ class Node(NodeParts):
             if self.cluster is None or not self.cluster.options.renews:
                 raise
             await self._open()
+        if self.embeddings is not None:
+            self._lasting_tasks.spawn(self.embeddings.indexer.run(), "embeddings")
+        else:
+            # Erasures would no longer reach the vectors of an earlier run.
+            with suppress(OSError):
+                remove_vectors(self.options.data_dir)
 
     async def _open(self) -> None:
         try:
@@ -102,6 +109,7 @@ class Node(NodeParts):
         if self.cluster is not None and engine is not None and not engine.is_failed:
             await self.cluster.leader_transfers.hand_over()
         self.shards.close("The node is stopping; try another.")
+        await self._lasting_tasks.cancel()
         await self._end_tasks()
         engine = self.store.engine
         if engine is not None and not engine.is_failed:

@@ -6,6 +6,7 @@ from context_node.admission.fair_queue import AdmissionLimits
 from context_node.backup.destination import Destination
 from context_node.cluster.options import ClusterOptions
 from context_node.contexts.shard.commands import NEWEST, Defaults, Rules
+from context_node.embeddings.options import EmbeddingOptions
 from context_node.replication.maintenance.loop import MaintenanceLimits
 from context_node.replication.maintenance.scrub import ScrubOptions
 from context_node.storage.disk import REAL_DISK, DiskAccess
@@ -56,5 +57,7 @@ class NodeOptions:
     """The interpreter's thread switch interval (`sys.setswitchinterval`); None: its default."""
     bucket: Destination | None = None
     """The object storage of files; None keeps them on the nodes."""
+    embeddings: EmbeddingOptions | None = None
+    """None without a model."""
     has_archive: bool = False
     """Whether a purge must erase the context in the archive too."""

@@ -24,6 +24,7 @@ from context_node.cluster.members import address
 from context_node.cluster.options import ClusterOptions
 from context_node.config.settings import Settings
 from context_node.contexts.shard.commands import Defaults, Rules
+from context_node.embeddings.options import EmbeddingOptions
 from context_node.http.limits import HttpLimits
 from context_node.replication.maintenance.loop import MaintenanceLimits
 from context_node.replication.maintenance.scrub import ScrubOptions
@@ -153,6 +154,7 @@ def node_options(
     return NodeOptions(
         bucket=file_bucket(settings),
         has_archive=settings.has_archive,
+        embeddings=embedding_options(settings),
         cluster=cluster_options(settings, secrets, peer_tls),
         version=__version__,
         data_dir=str(settings.data_dir),
@@ -186,6 +188,18 @@ def node_options(
         scrub=ScrubOptions(settings.scrub_interval_s, settings.scrub_rate_bytes),
         disk_reserve_bytes=settings.disk_reserve_bytes,
         switch_interval_s=settings.switch_interval_s,
+    )
+
+
+def embedding_options(settings: Settings) -> EmbeddingOptions | None:
+    """None without a model."""
+    if settings.embeddings_model is None:
+        return None
+    return EmbeddingOptions(
+        settings.embeddings_model,
+        settings.embeddings_url,
+        settings.embeddings_key_file,
+        settings.embeddings_timeout_s,
     )
 
 

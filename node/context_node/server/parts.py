@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from context_node.admission.scheduler import Admission
 from context_node.cluster.consistency_check import note_comparison
@@ -42,6 +43,9 @@ from context_node.storage.log.log_store import LogStore
 from context_node.storage.worker import Worker
 from context_node.transport.mesh import Transport
 
+if TYPE_CHECKING:
+    from context_node.embeddings.embeddings import Embeddings
+
 
 class NodeParts:
     """The parts of a node, connected to each other. None of them runs yet."""
@@ -65,6 +69,8 @@ class NodeParts:
         self.tasks = Tasks(self._loop, self._task_failed)
         """Tasks that the node needs: the process exits if one fails."""
         self._harmless_tasks = Tasks(self._loop, self._harmless_task_failed)
+        self._lasting_tasks = Tasks(self._loop, self._harmless_task_failed)
+        """They go on while the node recovers from a fault of its disk."""
         self._now_ms = now_ms
         self._random_bytes = random_bytes
         self._on_fatal = on_fatal
@@ -84,6 +90,7 @@ class NodeParts:
         self.admin = None if self.cluster is None else self.cluster.admin
         self.overview = self.admin or self._make_overview()
         self.histories = HistoryReader()
+        self.embeddings = self._make_embeddings()
         self._policies = PolicyCopier(self.shards, now_ms)
         self.expiry = Expiry(
             self.shards,
@@ -153,6 +160,19 @@ class NodeParts:
             compare=lambda: {} if self.cluster is None else self.cluster.watch.compare(),
         )
 
+    def _make_embeddings(self) -> "Embeddings | None":
+        if self.options.embeddings is None:
+            return None
+        from context_node.embeddings.embeddings import Embeddings  # It loads NumPy.
+
+        return Embeddings(
+            self.options.embeddings,
+            self.shards,
+            self.histories,
+            data_dir=self.options.data_dir,
+            jitter=lambda: self._random_bytes(1)[0] / 256,
+        )
+
     def _make_overview(self) -> StandaloneStatus:
         return StandaloneStatus(
             self.store,
@@ -199,13 +219,14 @@ class NodeParts:
             windows=self.windows,
             open_forms=self.open_forms,
             leases=Leases(self.runs, self.shards),
-            searcher=Searcher(is_on=options.state.has_index),
+            searcher=Searcher(is_on=options.state.has_index, embeddings=self.embeddings),
             router=router,
             rules=options.rules,
             defaults=options.defaults,
             stream_lag_max=options.stream_lag_max,
             has_archive=options.has_archive,
             bucket=options.bucket,
+            embeddings=self.embeddings,
             worker=self._maintenance_worker,
             cluster_id=lambda: self.store.cluster_id,
             now_ms=self._now_ms,
@@ -265,6 +286,8 @@ class NodeParts:
         if self._archive_note is not None:
             self._archive_note(replica, event)
         self.runs.due.note(replica, event)
+        if self.embeddings is not None:
+            self.embeddings.indexer.note(replica, event)
         notify_subscriptions(replica, event)
 
     def _on_compared(self, replica: Replica, mark: str) -> None:

@@ -28,11 +28,13 @@ from context_node.contexts.shard.context import Config, Context
 from context_node.contexts.shard.idempotency import key_use
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import not_found
+from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
 from context_node.contexts.window.parts import encode_json
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.service.branches import SWITCH_TRIES, Branches, find_seq, is_stale
 from context_node.service.cut_counts import count_open_cuts
+from context_node.service.eviction_orders import eviction_order, may_overflow
 from context_node.service.models import defaults_for
 from context_node.service.preambles import count_policy
 from context_node.service.routing import On, write
@@ -187,6 +189,9 @@ class Appends(Branches):
     ) -> CommandResult:
         """If the command has late results, propose it again with the calls that the window
         lacks."""
+        context = replica.machine.contexts.get(command.context_id)
+        if context is not None and (context.plan is None or context.plan.strategy.recent_turns):
+            command = await self._with_eviction_order(replica, context, command)
         result = await replica.propose(command)
         for _ in range(RETURN_TRIES):
             if type(result) is not ErrorResult or "calls" not in result.details:
@@ -202,6 +207,23 @@ class Appends(Branches):
             command = replace(command, found=(*command.found, *found))
             result = await replica.propose(command)
         return result
+
+    async def _with_eviction_order(
+        self, replica: Replica, context: Context, command: AppendMessages | GrowMessage
+    ) -> AppendMessages | GrowMessage:
+        """The command with the order that the strategy `semantic` needs, if turns may leave."""
+        plan = replica.machine.live_plan(context, self._rules.window_items_max)
+        if not plan.strategy.recent_turns:
+            return command
+        messages = command.messages if isinstance(command, AppendMessages) else (command.message,)
+        tokens = sum([message.tokens + MESSAGE_OVERHEAD_TOKENS for message in messages])
+        if isinstance(command, GrowMessage):
+            seq = context.meta.open_seq
+            tokens -= sum([item.tokens for item in context.window.recent if item.is_message(seq)])
+        if not may_overflow(context, plan, tokens, len(messages)):
+            return command
+        order = await eviction_order(context, plan, messages, self._parts.embeddings)
+        return replace(command, eviction_order=order)
 
 
 def _branch_starts(messages: Sequence[NewMessage]) -> list[int]:

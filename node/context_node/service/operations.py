@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from context_node.backup.destination import Destination
 from context_node.compactors.leases import Leases
@@ -14,6 +15,9 @@ from context_node.service.routing import OperationRouter
 from context_node.service.searcher import Searcher
 from context_node.service.windows.cache import WindowCache
 from context_node.storage.worker import Worker
+
+if TYPE_CHECKING:
+    from context_node.embeddings.embeddings import Embeddings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +45,8 @@ class ServiceParts:
     random_bytes: Callable[[int], bytes]
     bucket: Destination | None = None
     """The object storage of files, if there is one."""
+    embeddings: "Embeddings | None" = None
+    """None without a model."""
 
 
 class Operations:

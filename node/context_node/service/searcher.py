@@ -6,9 +6,10 @@ It sees every applied message, needs neither a flush nor the archive, and may be
 """
 
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from context_node.admission.scheduler import next_slice
+from context_node.contexts.api.searches import Coverage
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.erasures import erased_seqs
@@ -16,6 +17,9 @@ from context_node.replication.replica import Replica
 from context_node.search import ranking
 from context_node.search.words import query_words
 from context_node.service.word_matches import Searched, WordCounts, match_words
+
+if TYPE_CHECKING:
+    from context_node.embeddings.embeddings import Embeddings
 
 RECALL_CANDIDATES: Final = 1_000
 RESULT_CANDIDATES: Final = 300
@@ -29,12 +33,14 @@ class Matches(NamedTuple):
 
     scores: dict[int, float]
     weights: dict[str, float]
+    embeddings: Coverage = "off"
 
 
 class Searcher:
     """The searches of one node in single contexts. Methods raise `Unavailable`."""
 
-    def __init__(self, *, is_on: bool) -> None:
+    def __init__(self, *, is_on: bool, embeddings: "Embeddings | None" = None) -> None:
+        self._embeddings = embeddings
         self.is_on = is_on
         """Whether this node keeps the index. If not, nothing has a score."""
 
@@ -44,7 +50,7 @@ class Searcher:
         """By seq, how much a message of the branch is worth in a window that ends with `text`;
         above 0. The default is the active branch."""
         searched = _searched(context, branch)
-        own, _ = await self._own_scores(replica, context, searched, text, RECALL_CANDIDATES)
+        own = (await self._own_scores(replica, context, searched, text, RECALL_CANDIDATES)).scores
         near = ranking.neighbour_scores(own, searched.branch)
         sizes = await searched.sizes(replica, own.keys() | near.keys())
         return _without_erased(replica, context, ranking.for_window(own, near, sizes))
@@ -54,17 +60,32 @@ class Searcher:
     ) -> Matches:
         """As `scores`, for a list of results: only messages that match themselves."""
         searched = _searched(context, branch)
-        own, weights = await self._own_scores(replica, context, searched, text, RESULT_CANDIDATES)
+        own, weights, coverage = await self._own_scores(
+            replica, context, searched, text, RESULT_CANDIDATES, ranking.LISTED_CLOSENESS
+        )
         scores = ranking.for_results(own, ranking.neighbour_scores(own, searched.branch))
-        return Matches(_without_erased(replica, context, scores), weights)
+        return Matches(_without_erased(replica, context, scores), weights, coverage)
 
     async def _own_scores(
-        self, replica: Replica, context: Context, searched: Searched, text: str, count: int
+        self,
+        replica: Replica,
+        context: Context,
+        searched: Searched,
+        text: str,
+        count: int,
+        closeness_min: float = 0,
     ) -> Matches:
         """The scores of the best `count` messages, without regard to their neighbours."""
         if not self.is_on:
             return Matches({}, {})
-        return await self._keyword_scores(replica, searched, text, count)
+        found = await self._keyword_scores(replica, searched, text, count)
+        if self._embeddings is None:
+            return found
+        close, coverage = await self._embeddings.related(
+            context.id, context.meta, searched.branch, text
+        )
+        scores = ranking.with_meanings(found.scores, close, searched.messages, closeness_min)
+        return Matches(scores, found.weights, coverage)
 
     async def _keyword_scores(
         self, replica: Replica, searched: Searched, text: str, count: int

@@ -16,8 +16,8 @@ import msgspec
 from context_node.admission.scheduler import in_thread, next_slice
 from context_node.contexts.api.errors import ArchiveUnavailable, Unprocessable
 from context_node.contexts.api.requests import ListContexts, Shown
-from context_node.contexts.api.searches import Hit, Hits, SearchContexts
-from context_node.contexts.shard.context import Context, read_meta
+from context_node.contexts.api.searches import Coverage, Hit, Hits, SearchContexts, least_coverage
+from context_node.contexts.shard.context import Context, ContextMeta, read_meta
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.list_filter import ListFilter, Position
 from context_node.replication.replica import Replica
@@ -35,6 +35,9 @@ from context_node.service.word_matches import Searched, WordCounts, match_words,
 CONTEXTS_MAX: Final = 10_000
 """Each shard searches its share of this many contexts: those with the newest messages."""
 
+COMPARED_CONTEXTS_MAX, COMPARED_MESSAGES_MAX = 1_000, 200_000
+"""Each shard compares the vectors of its share of these, in the newest contexts."""
+
 SPARE_CANDIDATES: Final = 7
 """A shard names this many messages of a context more than are wanted, because it knows only its own
 counts."""
@@ -49,7 +52,7 @@ SEARCH_IS_OFF = "Search is turned off on this node; start it without --no-search
 
 
 class Candidate(NamedTuple):
-    """A message with words of the query."""
+    """A message with words of the query, or with a close meaning."""
 
     context_id: str
     incarnation: int
@@ -57,6 +60,7 @@ class Candidate(NamedTuple):
     seq: int
     stems: list[str]
     size: int
+    closeness: float = 0
 
 
 class ShardMatches(msgspec.Struct, frozen=True, array_like=True):
@@ -65,6 +69,7 @@ class ShardMatches(msgspec.Struct, frozen=True, array_like=True):
     counts: WordCounts
     candidates: list[Candidate]
     is_complete: bool
+    embeddings: Coverage = "off"
 
 
 class _Chosen(NamedTuple):
@@ -74,6 +79,7 @@ class _Chosen(NamedTuple):
     incarnation: int
     last_message_at_ms: int
     searched: Searched
+    meta: ContextMeta
 
 
 class _Header(msgspec.Struct):
@@ -96,24 +102,30 @@ class Searches(Lists):
         self._check_search_is_on()
         replica, context = await find_context(self._shards, context_id)
         shown = shown_branch(context.meta, branch)
-        scores, weights = await self._parts.searcher.matches(replica, context, text, shown)
+        scores, weights, coverage = await self._parts.searcher.matches(
+            replica, context, text, shown
+        )
         best = [(context, seq, score) for seq, score in ranking.best(scores, limit)]
         hits = await self._hits(replica, best, weights, ARCHIVE_WAIT_S)
-        return Hits(hits, not replica.store.is_index_due)
+        return Hits(hits, not replica.store.is_index_due, coverage)
 
     async def search_contexts(self, request: SearchContexts) -> Hits:
         """The best messages of many contexts, with all acknowledged writes (H5)."""
         indexes = await self._read_indexes()
         counts, is_complete = WordCounts(), True
         candidates: list[tuple[int, Candidate]] = []
+        coverages: set[Coverage] = set()
         for shard, index in enumerate(indexes):
             found = await self.search_shard(shard, index, request)
             counts.add(found.counts)
             candidates += [(shard, each) for each in found.candidates]
             is_complete &= found.is_complete
+            coverages.add(found.embeddings)
             await next_slice()
         weights = word_weights(counts)
-        best = await _best_candidates([each for _, each in candidates], weights, request)
+        best = await _best_candidates(
+            [each for _, each in candidates], weights, counts.messages, request
+        )
         by_shard: dict[int, list[tuple[Candidate, float]]] = {}
         for number, score in best:
             shard, candidate = candidates[number]
@@ -126,7 +138,9 @@ class Searches(Lists):
             for hit in await self.read_hits(shard, indexes[shard], own, weights, wait_s):
                 hits[hit.context_id, hit.seq] = hit
         order = [(candidates[at][1].context_id, candidates[at][1].seq) for at, _ in best]
-        return Hits([hits[key] for key in order if key in hits], is_complete)
+        return Hits(
+            [hits[key] for key in order if key in hits], is_complete, least_coverage(coverages)
+        )
 
     @read(On.SHARD_REPLICA)
     async def search_shard(self, shard: int, index: int, request: SearchContexts) -> ShardMatches:
@@ -137,8 +151,32 @@ class Searches(Lists):
         chosen, has_all = await _choose_contexts(replica, request, count)
         histories = [each.searched for each in chosen]
         counts = await match_words(replica, histories, query_words(request.text))
-        candidates = await _candidates(replica, chosen, word_weights(counts), request)
-        return ShardMatches(counts, candidates, has_all and not replica.store.is_index_due)
+        close, coverage = await self._close_messages(chosen, request.text)
+        candidates = await _candidates(replica, chosen, counts, close, request)
+        return ShardMatches(
+            counts, candidates, has_all and not replica.store.is_index_due, coverage
+        )
+
+    async def _close_messages(
+        self, chosen: Sequence[_Chosen], text: str
+    ) -> tuple[dict[str, dict[int, float]], Coverage]:
+        """By context and seq, the closeness of the messages whose meaning is near the text."""
+        if (embeddings := self._parts.embeddings) is None:
+            return {}, "off"
+        close: dict[str, dict[int, float]] = {}
+        coverage: Coverage = "complete"
+        left = COMPARED_MESSAGES_MAX // self._shards.count
+        for each in chosen:
+            left -= each.searched.messages
+            if close and (left < 0 or len(close) * self._shards.count >= COMPARED_CONTEXTS_MAX):
+                return close, "partial"
+            close[each.id], own = await embeddings.related(
+                each.id, each.meta, each.searched.branch, text
+            )
+            coverage = least_coverage((coverage, own))
+            if own == "unavailable":
+                break
+        return close, coverage
 
     @read(On.SHARD_REPLICA)
     async def read_hits(
@@ -223,20 +261,25 @@ def _chosen(replica: Replica, context_id: str) -> _Chosen:
         assert row is not None, "a list has just found it"
         ordinal, meta, tail = row.ordinal, read_meta(row.record), []
     searched = Searched(ordinal, meta, meta.branch, tail)
-    return _Chosen(context_id, meta.incarnation, meta.last_message_at_ms, searched)
+    return _Chosen(context_id, meta.incarnation, meta.last_message_at_ms, searched, meta)
 
 
 async def _candidates(
     replica: Replica,
     chosen: Iterable[_Chosen],
-    weights: Mapping[str, float],
+    counts: WordCounts,
+    close: Mapping[str, Mapping[int, float]],
     request: SearchContexts,
 ) -> list[Candidate]:
-    """The best messages of the shard's best contexts, by its own `weights`."""
-    ranked = []
+    """The best messages of the shard's best contexts, by its own `counts`."""
+    ranked, weights = [], word_weights(counts)
     for context in chosen:
         count = min(request.per_context, request.limit) + SPARE_CANDIDATES
-        if sums := await best_sums(context.searched, weights, count):
+        sums = await best_sums(context.searched, weights, count)
+        if near := close.get(context.id):
+            joined = ranking.with_meanings(sums, near, counts.messages, ranking.LISTED_CLOSENESS)
+            sums = dict(ranking.best(joined, count))
+        if sums:
             ranked.append((context, sums))
     ranked.sort(key=lambda each: -max(each[1].values()))  # Of equal ones the newer stay first.
     found = []
@@ -245,12 +288,16 @@ async def _candidates(
         having = {stem: sums.keys() & seqs for stem, seqs in searched.seqs.items()}
         for seq, size in sorted((await searched.sizes(replica, sums)).items()):
             stems = [stem for stem in weights if seq in having.get(stem, ())]
-            found.append(Candidate(*context[:3], seq, stems, size))
+            closeness = close.get(context.id, {}).get(seq, 0)
+            found.append(Candidate(*context[:3], seq, stems, size, closeness))
     return found
 
 
 async def _best_candidates(
-    candidates: Sequence[Candidate], weights: Mapping[str, float], request: SearchContexts
+    candidates: Sequence[Candidate],
+    weights: Mapping[str, float],
+    messages: int,
+    request: SearchContexts,
 ) -> list[tuple[int, float]]:
     """(position, score) of the results, the best first. Of equal ones the newer is better."""
     sums = {}
@@ -258,6 +305,8 @@ async def _best_candidates(
         sums[number] = sum([weights[stem] for stem in each.stems])
         await next_slice()
     scores = ranking.bm25(sums, {number: each.size for number, each in enumerate(candidates)})
+    close = {number: each.closeness for number, each in enumerate(candidates) if each.closeness}
+    scores = ranking.with_meanings(scores, close, messages)
     await next_slice()
     ordered = sorted(
         (

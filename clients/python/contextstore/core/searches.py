@@ -35,9 +35,14 @@ class SearchResult:
 class SearchResults(list[SearchResult]):
     """A list of results, the best first."""
 
-    def __init__(self, results: Iterable[SearchResult] = (), complete: bool = True) -> None:
+    def __init__(
+        self, results: Iterable[SearchResult] = (), complete: bool = True, embeddings: str = "off"
+    ) -> None:
         super().__init__(results)
         self.complete = complete
+        self.embeddings = embeddings
+        """Whether meanings were compared too: `off`, `complete`, `partial` (not those of all
+        messages), or `unavailable` (the model failed or was late)."""
         """False if some messages were not searched: there are too many contexts, or the index is
         still being built."""
 
@@ -77,7 +82,9 @@ def _search(
     given = urlencode({"q": text, **query}, errors="replace")
     body = (yield from exchange.send(Request("GET", f"{path}/search?{given}"))).json()
     return SearchResults(
-        [_result(each, store_prefix) for each in body["results"]], body["complete"]
+        [_result(each, store_prefix) for each in body["results"]],
+        body["complete"],
+        body["embeddings"],
     )
 
 

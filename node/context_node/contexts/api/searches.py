@@ -1,8 +1,18 @@
 """The requests and results of searches."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from typing import Literal, get_args
 
 import msgspec
+
+Coverage = Literal["off", "complete", "partial", "unavailable"]
+"""How vectors took part in a search: the node has no model; all sealed messages were compared; some
+were not; or the model failed or was late, so that only keywords counted."""
+
+
+def least_coverage(parts: Iterable[Coverage]) -> Coverage:
+    """That of a search with these parts."""
+    return max(parts, key=get_args(Coverage).index, default="off")
 
 
 class SearchContexts(msgspec.Struct, frozen=True):
@@ -36,3 +46,4 @@ class Hits(msgspec.Struct, frozen=True):
     results: list[Hit]
     is_complete: bool
     """False if there were too many contexts, or an index still lacks messages."""
+    embeddings: Coverage = "off"

@@ -1,5 +1,6 @@
 """Appends messages to the history and the window, and compacts the window if necessary."""
 
+import dataclasses
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -229,6 +230,8 @@ def _join(
     items = _add_messages(state, context, command, former, late)
     _mark_changes(context, command.messages, former, late)
     plan = state.plan(context, command.rules)
+    if command.eviction_order:
+        plan = dataclasses.replace(plan, eviction_order=command.eviction_order)
     outcome = compact(window, plan)
     for found in command.found:
         bring_back(state, context, found.unit)

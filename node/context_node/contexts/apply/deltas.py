@@ -62,7 +62,12 @@ def grow(
     if context.files and not message.files:  # a delta adds only text
         message = replace(message, files=info_decoder.decode(found.opened.info).files)
     whole = AppendMessages(
-        context.id, command.at_ms, command.rules, (message,), found=command.found
+        context.id,
+        command.at_ms,
+        command.rules,
+        (message,),
+        found=command.found,
+        eviction_order=command.eviction_order,
     )
     result, event = append(state, index, whole, found)
     if event is None:

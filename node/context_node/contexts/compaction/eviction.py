@@ -2,7 +2,8 @@
 
 Earlier turns leave whole, then summaries, then units of the last turn, oldest first. The turn with
 which too little would be left is thinned instead: its middle leaves, and its question and its last
-answer are shortened. Invariant: the floor never leaves (W2, W3).
+answer are shortened. An append may give earlier turns another order (`semantic`).
+Invariant: the floor never leaves (W2, W3).
 """
 
 from collections import Counter, deque
@@ -32,6 +33,8 @@ class Goal:
     count: int | None
     items: int
     size: int
+    order: tuple[int, ...] = ()
+    """The turns with these messages leave first, in this order. Any seqs are valid."""
 
     def is_met(self, window: Window, analysis: Analysis) -> bool:
         return window.tokens - window.prefix_tokens <= self.tokens and self.allows(
@@ -54,7 +57,7 @@ def evict(window: Window, analysis: Analysis, goal: Goal) -> tuple[Range, ...]:
     counted, size = analysis.counted, window.size_bytes
     gone: set[int] = set()
     cuts: Shortening | None = None
-    groups = _eviction_order(items, analysis)
+    groups = _eviction_order(items, analysis, goal.order)
     while groups:
         is_tokens_alone = goal.allows(counted, len(items) - len(gone), size)
         if is_tokens_alone and body <= goal.tokens:
@@ -90,7 +93,9 @@ def evict(window: Window, analysis: Analysis, goal: Goal) -> tuple[Range, ...]:
     return _seqs(items, gone) if gone else ()
 
 
-def _eviction_order(items: Sequence[Item], analysis: Analysis) -> deque[list[Unit]]:
+def _eviction_order(
+    items: Sequence[Item], analysis: Analysis, order: Sequence[int]
+) -> deque[list[Unit]]:
     """The units that may leave, in groups that leave together."""
     turns: dict[tuple[int, int], list[Unit]] = {}
     conversations = _conversations(items)
@@ -111,7 +116,15 @@ def _eviction_order(items: Sequence[Item], analysis: Analysis) -> deque[list[Uni
             turns.setdefault((0, unit.turn), []).append(unit)
         else:
             last.append([unit])
-    return deque([*turns.values(), *summaries, *last])
+    earlier = list(turns.values())
+    if order:
+        ranks = {seq: rank for rank, seq in enumerate(order)}
+        earlier.sort(
+            key=lambda turn: min(
+                ranks.get(items[at].seq, len(order)) for unit in turn for at in unit.positions
+            )
+        )
+    return deque([*earlier, *summaries, *last])
 
 
 def _conversations(items: Sequence[Item]) -> set[int]:

@@ -53,6 +53,8 @@ class Strategy:
     """The client compacts; the store evicts only above the budget."""
     compactor: Compactor | None = None
     """The compactor that does it instead of the client. `manual` is true then too."""
+    recent_turns: int = 0
+    """If not 0, appends carry an order of eviction: by the relation to so many newest turns."""
     keep_first: int | None = 0
     """The number of first messages that belong to the floor; see `analyse`."""
 
@@ -68,6 +70,8 @@ class Plan:
     strategy: Strategy
     items_max: int
     bytes_max: int = WINDOW_BYTES_MAX
+    eviction_order: tuple[int, ...] = ()
+    """As `Goal.order`, for one command."""
 
     def room(self, window: Window) -> int:
         """The part of the budget that the pinned prefix leaves, in tokens."""
@@ -254,7 +258,7 @@ def _goal(window: Window, plan: Plan, analysis: Analysis) -> Goal:
     most = room if plan.strategy.manual else share(room, plan.trigger_ratio)
     floor = sum([unit.tokens for unit in analysis.units if unit.floor and not unit.in_prefix])
     tokens = max(target, min(most, floor + target // RESERVE_DIVISOR))
-    return Goal(tokens, (target + 1) // 2, most, count, items, size)
+    return Goal(tokens, (target + 1) // 2, most, count, items, size, plan.eviction_order)
 
 
 def _reason(window: Window, plan: Plan) -> str:

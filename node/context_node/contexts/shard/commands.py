@@ -135,6 +135,8 @@ class AppendMessages(msgspec.Struct, frozen=True, gc=False, array_like=True, tag
     found: tuple[FoundCall, ...] = ()
     parent: NewHead | None = None
     """The message that the first new one follows, if the request names it."""
+    eviction_order: tuple[int, ...] = ()
+    """If turns must leave, those with these messages go first, in this order."""
 
 
 class GrowMessage(msgspec.Struct, frozen=True, gc=False, array_like=True, tag="grow/1"):
@@ -155,6 +157,8 @@ class GrowMessage(msgspec.Struct, frozen=True, gc=False, array_like=True, tag="g
     has_cut_bounds: bool = False
     """See `ContextMeta`."""
     found: tuple[FoundCall, ...] = ()
+    eviction_order: tuple[int, ...] = ()
+    """As in `AppendMessages`."""
 
 
 class CountCuts(msgspec.Struct, frozen=True, array_like=True, tag="cuts/1"):

@@ -37,4 +37,6 @@ async def in_contexts(request: web.Request) -> web.Response:
 
 def _response(hits: Hits) -> web.Response:
     results = [SearchResult(**msgspec.structs.asdict(hit)) for hit in hits.results]
-    return json_response(200, msgspec.json.encode(SearchResponse(results, hits.is_complete)))
+    return json_response(
+        200, msgspec.json.encode(SearchResponse(results, hits.is_complete, hits.embeddings))
+    )

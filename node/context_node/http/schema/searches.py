@@ -5,6 +5,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
+from context_node.contexts.api.searches import Coverage
 from context_node.http.schema.fields import Count, Seq, Timestamp
 from context_node.http.schema.queries import Branches, Through
 
@@ -50,3 +51,10 @@ class SearchResponse(msgspec.Struct, frozen=True):
 
     results: list[SearchResult]
     complete: bool
+    embeddings: Annotated[
+        Coverage,
+        Meta(
+            description="Whether meanings were compared too. `partial`: not those of all messages."
+            " `unavailable`: the model failed or was late."
+        ),
+    ]

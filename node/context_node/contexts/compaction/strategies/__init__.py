@@ -24,6 +24,7 @@ from context_node.contexts.compaction.strategies.skip_parts import SkipParts
 T = TypeVar("T")
 
 KEEP_FIRST_MAX = 100
+RECENT_TURNS_MAX = 100
 
 
 class LastNConfig(StrategyConfig, frozen=True):
@@ -57,6 +58,12 @@ class ClearMediaConfig(StrategyConfig, frozen=True):
     """The newest `keep_last` parts with media stay."""
 
     keep_last: int = 3
+
+
+class SemanticConfig(StrategyConfig, frozen=True):
+    """The turns that are least related to the newest `recent_turns` leave first; [1, 100]."""
+
+    recent_turns: int = 3
 
 
 class ManualConfig(StrategyConfig, frozen=True):
@@ -194,6 +201,16 @@ def _parse_agent(config: Mapping[str, Any], field: str) -> Strategy:
     return Strategy((shorten_outputs,), keep_first=None)
 
 
+def _parse_semantic(config: Mapping[str, Any], field: str) -> Strategy:
+    count = _convert(SemanticConfig, config, field).recent_turns
+    if not 1 <= count <= RECENT_TURNS_MAX:
+        raise InvalidPolicy(
+            f"{field}.recent_turns must be from 1 to {RECENT_TURNS_MAX}, not {count}.",
+            field=f"{field}.recent_turns",
+        )
+    return Strategy(recent_turns=count)
+
+
 def _parse_manual(config: Mapping[str, Any], field: str) -> Strategy:
     _convert(ManualConfig, config, field)
     return Strategy(manual=True)
@@ -219,6 +236,7 @@ def _parse_pipeline(config: Mapping[str, Any], field: str) -> Strategy:
     return Strategy(
         tuple(edit for step in parsed for edit in step.edits),
         min(limits, default=None),
+        recent_turns=max(step.recent_turns for step in parsed),
         keep_first=max(step.keep_first or 0 for step in parsed),
     )
 
@@ -235,6 +253,7 @@ _PARSERS: dict[str, Callable[[Mapping[str, Any], str], Strategy]] = {
     "skip_parts": _parse_skip_parts,
     "clear_tool_results": _parse_clear,
     "clear_media": _parse_clear_media,
+    "semantic": _parse_semantic,
     "manual": _parse_manual,
     "pipeline": _parse_pipeline,
     **{name: partial(_parse_outside, name) for name in COMPACTORS},

@@ -1,0 +1,169 @@
+"""The file of a node's vectors. One thread uses it.
+
+`contexts` says up to which seq a context is embedded. A message up to there without a row in
+`vectors` has no text, or is erased. A crash may lose the last transactions, which are then
+repeated. Deleted bytes leave the file and its WAL before `delete` returns.
+"""
+
+import json
+import os
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+import apsw
+
+from context_node.contexts.window.ranges import Range
+from context_node.embeddings.options import FILE_NAME, remove_vectors
+from context_node.storage.disk import REAL_DISK
+from context_node.storage.sqlite import connect
+
+SEQ_BITS: Final = 32
+"""The key of a vector is the number of its context, followed by its seq."""
+SEQ_MAX: Final = (1 << SEQ_BITS) - 1
+
+SCHEMA: Final = """
+CREATE TABLE IF NOT EXISTS model(name TEXT NOT NULL, fingerprint BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS contexts(
+    number INTEGER PRIMARY KEY, id TEXT NOT NULL UNIQUE, shard INTEGER NOT NULL,
+    incarnation INTEGER NOT NULL, created_at INTEGER NOT NULL, seq INTEGER NOT NULL,
+    erasures INTEGER NOT NULL);
+CREATE INDEX IF NOT EXISTS contexts_by_shard ON contexts(shard, id);
+CREATE TABLE IF NOT EXISTS vectors(key INTEGER PRIMARY KEY, vector BLOB NOT NULL);
+"""
+
+
+class Progress(NamedTuple):
+    """How far a context is embedded."""
+
+    id: str
+    shard: int
+    incarnation: int
+    created_at_ms: int
+    """With `incarnation`, it tells the context from others that had its id."""
+    seq: int
+    """The last message that is done."""
+    erasures: int
+    """The number of the context's erasures whose vectors have left."""
+
+
+Row = tuple[int, bytes]
+"""The seq of a message and its vector."""
+
+
+class VectorStore:
+    """All methods raise `apsw.Error` and `OSError`."""
+
+    def __init__(self, data_dir: str) -> None:
+        self._data_dir = data_dir
+        self._connection: apsw.Connection | None = None
+
+    @property
+    def _database(self) -> apsw.Connection:
+        if self._connection is None:
+            database = connect(os.path.join(self._data_dir, FILE_NAME), REAL_DISK, statements=16)
+            try:
+                database.pragma("locking_mode", "EXCLUSIVE")
+                database.pragma("journal_mode", "WAL")
+                database.pragma("synchronous", "NORMAL")
+                database.pragma("secure_delete", "ON")
+                database.execute(SCHEMA)
+                database.pragma("wal_checkpoint", "TRUNCATE")
+            except apsw.Error:
+                database.close(force=True)
+                raise
+            self._connection = database
+        return self._connection
+
+    def close(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.close(force=True)
+
+    def reset(self) -> None:
+        """Remove the file. The next call creates an empty one."""
+        self.close()
+        remove_vectors(self._data_dir)
+
+    def model(self) -> tuple[str, bytes]:
+        """The name and the fingerprint of the model that made the vectors; empty without one."""
+        rows = self._database.execute("SELECT name, fingerprint FROM model").fetchall()
+        return (str(rows[0][0]), rows[0][1]) if rows else ("", b"")
+
+    def begin_model(self, name: str, fingerprint: bytes) -> None:
+        """Drop all vectors, for those of another model."""
+        self.reset()
+        self._database.execute("INSERT INTO model VALUES(?, ?)", (name, fingerprint))
+
+    # Each read returns one row, because each further one would wait for the interpreter lock.
+
+    def progress(self, context_ids: Sequence[str]) -> dict[str, Progress]:
+        """The progress of those of the contexts that have any."""
+        text = self._database.execute(
+            "SELECT json_group_array(json_array(id, shard, incarnation, created_at, seq, erasures))"
+            " FROM contexts WHERE id IN (SELECT value FROM json_each(?))",
+            (json.dumps(context_ids),),
+        ).get
+        return {row[0]: Progress(*row) for row in json.loads(text)}
+
+    def ids(self, shard: int, after: str, limit: int) -> list[str]:
+        """The first contexts of a shard with an id above `after`, in order."""
+        text = self._database.execute(
+            "SELECT json_group_array(id)"
+            " FROM (SELECT id FROM contexts WHERE shard=? AND id>? ORDER BY id LIMIT ?)",
+            (shard, after, limit),
+        ).get
+        return sorted(json.loads(text))
+
+    def read(self, context_id: str, ranges: Iterable[Range]) -> tuple[list[int], bytes]:
+        """The messages in these ranges that have a vector, and their vectors one after another."""
+        base = self._base(context_id)
+        if base is None:
+            return [], b""
+        seqs, joined = self._database.execute(
+            "SELECT json_group_array(vectors.key - ?1), CAST(group_concat(vector, '') AS BLOB)"
+            " FROM json_each(?2) AS ranges CROSS JOIN vectors"
+            " ON vectors.key BETWEEN ?1 + (ranges.value ->> 0) AND ?1 + (ranges.value ->> 1)",
+            (base, json.dumps(list(ranges))),
+        ).get
+        return json.loads(seqs), joined or b""
+
+    def rows(self, context_id: str, ranges: Iterable[Range]) -> list[Row]:
+        """`read`, with each vector by itself."""
+        seqs, joined = self.read(context_id, ranges)
+        size = len(joined) // max(1, len(seqs))
+        return [(seq, joined[at * size : (at + 1) * size]) for at, seq in enumerate(seqs)]
+
+    def add(self, batch: Iterable[tuple[Progress, Sequence[Row]]]) -> None:
+        """Store vectors with the progress of their contexts, all or none."""
+        with self._database as database:
+            for progress, rows in batch:
+                base = self._put(progress)
+                keyed = [(base + seq, vector) for seq, vector in rows]
+                database.executemany("INSERT OR REPLACE INTO vectors VALUES(?, ?)", keyed)
+
+    def delete(self, gone: Iterable[str], kept: Iterable[tuple[Progress, Sequence[int]]]) -> None:
+        """Delete the contexts in `gone`. Those in `kept` lose the vectors of the given messages,
+        and all after their progress."""
+        between = "DELETE FROM vectors WHERE key BETWEEN ? AND ?"
+        with self._database as database:
+            for context_id in gone:
+                if (base := self._base(context_id)) is not None:
+                    database.execute(between, (base, base + SEQ_MAX))
+                    database.execute("DELETE FROM contexts WHERE id=?", (context_id,))
+            for progress, seqs in kept:
+                base = self._put(progress)
+                database.execute(between, (base + progress.seq + 1, base + SEQ_MAX))
+                database.executemany(between, [(base + seq, base + seq) for seq in seqs])
+        database.pragma("wal_checkpoint", "TRUNCATE")
+
+    def _put(self, progress: Progress) -> int:
+        number: int = self._database.execute(
+            "INSERT INTO contexts VALUES(NULL, ?, ?, ?, ?, ?, ?) ON CONFLICT(id)"
+            " DO UPDATE SET seq=excluded.seq, erasures=excluded.erasures RETURNING number",
+            progress,
+        ).get
+        return number << SEQ_BITS
+
+    def _base(self, context_id: str) -> int | None:
+        number = self._database.execute("SELECT number FROM contexts WHERE id=?", (context_id,)).get
+        return None if number is None else number << SEQ_BITS
