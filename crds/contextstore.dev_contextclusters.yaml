@@ -197,6 +197,27 @@ spec:
                   x-kubernetes-validations:
                     - rule: "!has(self.tailKeep) || has(self.postgres)"
                       message: archive.tailKeep needs archive.postgres
+                embeddings:
+                  description: >-
+                    An OpenAI-compatible API that lets search, recall and the strategy semantic
+                    compare meanings. It gets the text of all messages and queries. A change restarts
+                    the nodes one by one; a changed Secret does not.
+                  type: object
+                  required: [endpoint, model]
+                  properties:
+                    endpoint:
+                      description: Base URL of the API, such as https://api.openai.com/v1.
+                      type: string
+                      pattern: '^https?://[^\s/@?#]+(/[^\s?#]*)?$'
+                      maxLength: 2048
+                    model: {type: string, minLength: 1, maxLength: 1024, description: Name of the model. With another one the nodes embed all messages again.}
+                    secretRef:
+                      description: Secret with the API key in the entry `key`, or in the one that `key` names.
+                      type: object
+                      required: [name]
+                      properties:
+                        name: {type: string, minLength: 1, maxLength: 253}
+                        key: {type: string, default: key, minLength: 1, maxLength: 253, description: Entry of the Secret with the API key.}
                 backup:
                   description: Backups, on a schedule and for each ContextBackup. A change restarts no node.
                   type: object
@@ -624,7 +645,7 @@ spec:
                   x-kubernetes-validations:
                     - rule: "!has(self.env) || self.env.all(one, !one.name.startsWith('CONTEXTSTORE_'))"
                       message: podTemplate.env must not contain settings of the nodes (CONTEXTSTORE_…); use config, limits or defaults
-                    - rule: "!has(self.volumes) || self.volumes.all(one, !(one.name in ['data', 'keys', 'cluster', 'compactor-keys', 'tmp', 'tls', 'peer-tls', 'archive']))"
+                    - rule: "!has(self.volumes) || self.volumes.all(one, !(one.name in ['data', 'keys', 'cluster', 'compactor-keys', 'embeddings', 'tmp', 'tls', 'peer-tls', 'archive']))"
                       message: podTemplate.volumes must not have a name that the operator uses, such as data, keys, tls or tmp
                     - rule: "(!has(self.containers) || self.containers.all(one, one.name != 'node')) && (!has(self.initContainers) || self.initContainers.all(one, one.name != 'node'))"
                       message: podTemplate cannot have a container with the name node, which the operator uses

@@ -234,6 +234,20 @@ def test_another_secret_of_the_archive_reaches_the_pods_by_a_restart() -> None:
     assert statefulset.restart_hash(one, "i") != statefulset.restart_hash(other, "i")
 
 
+def test_the_nodes_get_the_endpoint_of_embeddings_and_its_key_as_a_file() -> None:
+    asked = {"endpoint": "https://models.example/v1", "model": "small"}
+    one, other = (cluster({"embeddings": asked | {"secretRef": {"name": name}}}) for name in "ab")
+    given, pod = settings.settings(one), statefulset.pod_template(one, "i")["spec"]
+    secret = next(each["secret"] for each in pod["volumes"] if each["name"] == "embeddings")
+    mounts = {each["name"]: each["mountPath"] for each in pod["containers"][0]["volumeMounts"]}
+
+    assert (given["embeddings_url"], given["embeddings_model"]) == tuple(asked.values())
+    assert given["embeddings_key_file"] == f"{mounts['embeddings']}/{secret['items'][0]['path']}"
+    assert secret["secretName"] == "a"
+    assert set(given) <= {field.name for field in dataclasses.fields(Settings)}
+    assert statefulset.restart_hash(one, "i") != statefulset.restart_hash(other, "i")
+
+
 def test_the_nodes_get_the_bucket_of_files_and_its_credentials() -> None:
     bucket = {
         "url": "s3://files/chat",

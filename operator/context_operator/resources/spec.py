@@ -127,6 +127,19 @@ class ArchiveSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     tail_keep: int | None = None
 
 
+class SecretEntry(_SpecPart, frozen=True, rename="camel"):
+    """An entry of a Secret."""
+
+    name: str
+    key: str = "key"
+
+
+class EmbeddingsSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
+    endpoint: str
+    model: str
+    secret_ref: SecretEntry | None = None
+
+
 class IssuerRef(_SpecPart, frozen=True, rename="camel", kw_only=True):
     name: str
     kind: str = "Issuer"
@@ -231,6 +244,7 @@ class ClusterSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     storage: Storage = Storage()
     archive: ArchiveSpec = ArchiveSpec()
     files: FilesSpec = FilesSpec()
+    embeddings: EmbeddingsSpec | None = None
     backup: BackupSpec | None = None
     bootstrap: Bootstrap = Bootstrap()
     auth: Auth = Auth()
@@ -304,13 +318,6 @@ class Backup(_SpecPart, frozen=True, rename="camel", kw_only=True):
     metadata: Meta
     spec: ContextBackupSpec
     status: Object = {}
-
-
-class SecretEntry(_SpecPart, frozen=True, rename="camel"):
-    """An entry of a Secret."""
-
-    name: str
-    key: str = "key"
 
 
 class SummarizeSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from context_operator.resources import buckets, names
+from context_operator.resources import buckets, embeddings, names
 from context_operator.resources.settings import environment as settings_environment
 from context_operator.resources.settings import settings
 from context_operator.resources.spec import Cluster, Object, PodTemplate
@@ -118,6 +118,8 @@ def restart_hash(cluster: Cluster, image: str) -> str:
     }
     if postgres is not None:
         additions["archive"] = [postgres.secret_ref.name, postgres.secret_ref.key]
+    if (entry := embeddings.secret(cluster)) is not None:
+        additions["embeddings"] = [entry.name, entry.key]
     if spec.files.object_storage is not None:
         additions["files"] = msgspec.to_builtins(spec.files.object_storage)
     chosen = {
@@ -193,6 +195,7 @@ def pod_template(cluster: Cluster, image: str, *, assigns_user: bool = False) ->
                 else []
             ),
             *archive_volume(cluster),
+            *embeddings.volumes(cluster),
             *buckets.volumes(spec.files.object_storage),
             *template.volumes,
         ],
@@ -334,6 +337,7 @@ def container(cluster: Cluster, image: str) -> Object:
                 if spec.archive.postgres is not None
                 else []
             ),
+            *embeddings.mounts(cluster),
             *buckets.mounts(bucket),
             *spec.pod_template.volume_mounts,
         ],
