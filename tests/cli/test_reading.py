@@ -62,6 +62,16 @@ def test_contexts_are_found_by_id_and_metadata(node: RunningNode) -> None:
     assert output(node, "list", "--where", "user=43") == ""
 
 
+def test_messages_are_found_in_one_conversation_and_in_many(node: RunningNode) -> None:
+    say(node, "An \x1b[2J order of kiwis", "fruit")
+
+    title, snippet, _ = output(node, "search", "kiwi", "--in", "fruit").splitlines()
+    lines = output(node, "search", "kiwi", "order", "--where", "user=42", "--json").splitlines()
+
+    assert title.startswith("fruit  #1  user") and snippet == "An \\x1b[2J order of kiwis"
+    assert [json.loads(line)["context_id"] for line in lines] == ["chat"] * 3
+
+
 def test_a_fork_without_a_title_is_listed_with_its_first_question(node: RunningNode) -> None:
     call(f"{node.url}/v1/contexts/chat/fork", "POST", {"metadata": {}})
     (line,) = output(node, "list", "--forks-of", "chat").splitlines()

@@ -28,6 +28,7 @@ from context_node.cli.reading.commands import (
     tail_command,
     window_command,
 )
+from context_node.cli.reading.search import search_command
 from context_node.cli.remote.options import interruptible, node_options
 from context_node.cli.strategies import strategy
 from context_node.config.settings import load_settings, setting_options
@@ -262,6 +263,7 @@ def export_command(
 main.add_command(erase_command)
 main.add_command(erase_message_command)
 main.add_command(list_command)
+main.add_command(search_command)
 main.add_command(show_command)
 main.add_command(tail_command)
 main.add_command(window_command)

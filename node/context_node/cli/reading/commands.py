@@ -13,6 +13,12 @@ PAGE = 500
 unfolded = click.option(
     "--full", is_flag=True, help="Show tool calls, their results and reasoning completely."
 )
+where_option = click.option(
+    "--where",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Only contexts with this metadata field. May be repeated.",
+)
 last = click.option(
     "--last",
     type=click.IntRange(0, PAGE),
@@ -26,12 +32,7 @@ last = click.option(
 @click.command("list")
 @click.argument("prefix", default="")
 @node_options
-@click.option(
-    "--where",
-    multiple=True,
-    metavar="KEY=VALUE",
-    help="Only contexts with this metadata field. May be repeated.",
-)
+@where_option
 @click.option("--forks-of", metavar="ID", help="Only the forks of this context.")
 @click.option(
     "--limit",
@@ -54,11 +55,8 @@ def list_command(
     """
     from context_node.cli.reading.text import context_lines
 
-    fields = [field.partition("=") for field in where]
-    if any(not name or not sign for name, sign, _ in fields):
-        raise click.UsageError("--where needs KEY=VALUE, such as user=42.")
     query = {"order": "-last_message_at", "limit": limit, "prefix": prefix}
-    query |= {f"metadata.{name}": value for name, _, value in fields}
+    query |= metadata_query(where)
     query |= {"forked_from": forks_of} if forks_of else {}
 
     async def work(client: Any) -> None:
@@ -196,6 +194,14 @@ def window_command(
             click.echo(text + "\n")
 
     run(url, key, work)
+
+
+def metadata_query(where: tuple[str, ...]) -> dict[str, str]:
+    """The parameters for the values of `--where`. Raises `click.UsageError`."""
+    fields = [field.partition("=") for field in where]
+    if any(not name or not sign for name, sign, _ in fields):
+        raise click.UsageError("--where needs KEY=VALUE, such as user=42.")
+    return {f"metadata.{name}": value for name, _, value in fields}
 
 
 def run(url: str, key: str | None, work: Callable[[Any], Coroutine[Any, Any, None]]) -> None:
