@@ -11,16 +11,18 @@ import pytest
 from context_node.http import openapi
 from context_node.http.routes import all_routes
 from context_node.security.api_keys import create_key
+from contextstore import Context, history_tools
 from support.fault_runs.machines import log_tails
 from support.fault_runs.typescript_run import TypescriptRun
 from support.machine.effort import EFFORT
 from support.machine.missing import skip_outside_ci
-from support.nodes.contextstore_process import running_node
+from support.nodes.contextstore_process import RunningNode, running_node
+from support.nodes.history_calls import MISTAKES, fill
 from support.nodes.typescript_client import CLIENT, build_client, npm
 
 pytestmark = pytest.mark.slow  # npm installs the SDKs that the client is tested with
 
-SIZE_MAX = 15_000
+SIZE_MAX = 16_500
 """Bytes of the client, minified and compressed."""
 
 
@@ -46,6 +48,28 @@ def test_the_client_works_for_a_tenant(tmp_path: Path) -> None:
         script = ("exec", "--", "node", "test/tenant.mjs")
         result = npm(*script, CONTEXTSTORE_URL=node.url, CONTEXTSTORE_PREFIX="ts:app:", **keys)
     assert result.returncode == 0, result.stdout
+
+
+def test_the_history_tools_are_those_of_the_python_client(chat: Context, node: RunningNode) -> None:
+    fill(chat)
+    formats = ["openai", "openai-responses", "anthropic", "gemini", "bedrock", "langchain"]
+    reads = [{"seq": 1}, {"seq": "2"}, {"seq": 3, "offset": 9}, {"seq": 3, "find": "(p-77) IS"}]
+    calls = [
+        *[(name, given) for name, given, _ in MISTAKES],
+        *[("read_message", given) for given in reads],
+        *[("search_history", {"query": query}) for query in ("parcel", "secret")],
+    ]
+    script = f"""
+        import {{ historyTools, runHistoryTool, Store }} from "contextstore-client";
+        const chat = new Store().context("{chat.id}");
+        const results = {json.dumps(calls)}.map((call) => runHistoryTool(chat, ...call));
+        const tools = {json.dumps(formats)}.map(historyTools);
+        console.log(JSON.stringify([tools, await Promise.all(results)]));
+    """
+    command = "exec", "--", "node", "--input-type=module"
+    tools, results = json.loads(npm(*command, stdin=script, CONTEXTSTORE_URL=node.url).stdout)
+    assert tools == [history_tools(format) for format in formats]
+    assert results == [chat.run_history_tool(*call) for call in calls]
 
 
 def test_the_package_has_types_and_works_for_every_kind_of_import() -> None:

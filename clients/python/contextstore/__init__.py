@@ -25,6 +25,7 @@ from contextstore.core.errors import (
     Unavailable,
     WindowNotRead,
 )
+from contextstore.core.history_tools import history_tools
 from contextstore.core.privacy import AuditEvent, Receipt
 from contextstore.core.responses import (
     Appended,
@@ -77,4 +78,5 @@ __all__ = [
     "Window",
     "WindowChange",
     "WindowNotRead",
+    "history_tools",
 ]

@@ -9,7 +9,7 @@ from typing import Any, TypeVar, cast
 import anyio
 import httpx
 
-from contextstore.core import lists, searches
+from contextstore.core import history_tools, lists, searches
 from contextstore.core.background import AsyncBackground
 from contextstore.core.contexts import (
     ContextCalls,
@@ -710,6 +710,25 @@ class AsyncContext:
         query = {"limit": limit, "branch": "all" if all_branches else "active"}
         return await self._store._run(
             searches.in_context(common.exchange, common.prefix, self._calls.path, text, query)
+        )
+
+    async def run_history_tool(
+        self, name: str, input: Any, *, chars_max: int = history_tools.READ_CHARS
+    ) -> str:
+        """Run a call of one of `history_tools`, on the active branch. Returns the text for the
+        model. A wrong call, an unknown name and `Unavailable` give a text that says what to do.
+
+            content = await chat.run_history_tool(call["name"], call["input"])
+
+        Args:
+            name: `search_history` or `read_message`.
+            input: The arguments, as a mapping or as its JSON.
+            chars_max: The most characters of a message in one result.
+        """
+        common = self._store._shared
+        search = partial(searches.in_context, common.exchange, common.prefix, self._calls.path)
+        return await self._store._run(
+            history_tools.run(self._calls, search, name, input, chars_max)
         )
 
     async def follow(

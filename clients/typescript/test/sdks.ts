@@ -6,7 +6,7 @@ import { convertToModelMessages, generateText, streamText, toUIMessageStream } f
 import type { UIMessage } from "ai";
 import OpenAI from "openai";
 
-import { Store } from "contextstore-client";
+import { historyTools, historyToolSet, runHistoryTool, Store } from "contextstore-client";
 
 const chat = new Store().context("chat-42");
 
@@ -47,4 +47,16 @@ export async function aiSdk(message: UIMessage) {
       await chat.append(responseMessage);
     },
   });
+}
+
+export async function history() {
+  const request = { model: "claude-opus-4-5", max_tokens: 1024, messages: [] };
+  const answer = await new Anthropic().messages.create({
+    ...request,
+    tools: historyTools("anthropic"),
+  });
+  for (const block of answer.content) {
+    if (block.type === "tool_use") await runHistoryTool(chat, block.name, block.input);
+  }
+  await generateText({ model: "openai/gpt-5.2", prompt: "Hi", tools: historyToolSet(chat) });
 }

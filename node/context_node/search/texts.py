@@ -17,6 +17,11 @@ ENCODED_CHARS_MIN: Final = 200
 
 _DEPTH_MAX: Final = 64
 
+_LOOKUP: Final = "search_history"
+_LOOKUP_RESULT: Final = "[history: "
+"""One of the clients' two tools for a model, and the beginning of the results of both."""
+_TEXTS: Final = ("text", "value", "output", "result")
+
 _PAYLOADS: Final = frozenset({"input", "arguments", "args", "output", "result", "value", "json"})
 """Members with an app's own data, in which every name and value counts."""
 
@@ -49,7 +54,7 @@ def message_text(body: bytes) -> str:
         for part in _decode_message(body).parts:
             if len(part) == 2 and part.get("type") == "text":
                 _add_string(part["text"], pieces, 0)
-            elif part_kind(part) not in (REASONING, PROVIDER_SUMMARY):
+            elif part_kind(part) not in (REASONING, PROVIDER_SUMMARY) and not _is_lookup(part):
                 if part["type"].startswith("tool-") and "state" in part:
                     pieces.append(part["type"].removeprefix("tool-"))
                 _add_block(part, pieces, 0)
@@ -59,6 +64,19 @@ def message_text(body: bytes) -> str:
     if len(text) >= ENCODED_CHARS_MIN and _ENCODED_RUN in text.encode().translate(_CLASSES):
         return _ENCODED.sub("", text)
     return text
+
+
+def _is_lookup(part: dict[str, Any]) -> bool:
+    """Whether it is a call of `search_history`, or a result of the clients' tools. The call would
+    be its own best match, and the results are copies."""
+    if (output := part.get("output", part.get("content"))) is None:
+        return _LOOKUP in (part.get("name"), part.get("toolName"), part["type"][5:])
+    for _ in range(2):  # SDKs wrap it in a list of blocks, an object, or both.
+        if type(output) is list and output:
+            output = output[0]
+        if type(output) is dict:
+            output = next((output[name] for name in _TEXTS if name in output), None)
+    return type(output) is str and output.startswith(_LOOKUP_RESULT)
 
 
 def _add_block(value: Any, pieces: list[str], depth: int) -> None:

@@ -1,0 +1,175 @@
+"""Two tools with which a model searches its own history, and reads a message of it.
+
+`clients/typescript/src/history-tools.ts` has the same, word for word. The node leaves calls of
+`search_history` and results that begin with `[history: ` out of its index: a search would find
+itself.
+"""
+
+import copy
+import json
+import re
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+from contextstore.core.contexts import ContextCalls
+from contextstore.core.errors import Unavailable
+from contextstore.core.exchange import Steps
+from contextstore.core.searches import SearchResults
+
+SEARCH, READ = "search_history", "read_message"
+RESULTS, RESULTS_MAX = 5, 10
+READ_CHARS = 4_000
+LEAD_CHARS = 200
+"""Shown before the text that a read has to find."""
+
+_FUNCTIONS: list[dict[str, Any]] = [
+    {
+        "name": SEARCH,
+        "description": "Search all earlier messages and tool results of this conversation, also"
+        " those that you no longer see. Returns the seq and a snippet of the best matches.",
+        "parameters": {
+            "type": "object",
+            "properties": {
+                "query": {"type": "string", "description": "Words that the message probably has."},
+                "limit": {"type": "integer", "description": "1 to 10 results; by default 5."},
+            },
+            "required": ["query"],
+        },
+    },
+    {
+        "name": READ,
+        "description": "Read an earlier message or tool result of this conversation as it was"
+        " written, also if you see it shortened or cleared. A long one comes in parts.",
+        "parameters": {
+            "type": "object",
+            "properties": {
+                "seq": {"type": "integer", "description": "Its number, as in #12 or seq 12."},
+                "offset": {"type": "integer", "description": "Characters to skip; by default 0."},
+                "find": {"type": "string", "description": "Begin near this exact text."},
+            },
+            "required": ["seq"],
+        },
+    },
+]
+
+Search = Callable[[str, Mapping[str, Any]], Steps[SearchResults]]
+"""Searches the context, given the text and the other parameters."""
+
+
+class _Mistake(Exception):
+    """A call that cannot be answered. The text tells the model what to do."""
+
+
+def history_tools(format: str = "openai") -> list[dict[str, Any]]:
+    """The definitions of `search_history` and `read_message`. `Context.run_history_tool` runs them.
+
+        chat = store.context("chat-42", model="gpt-5.2", tools=[*own, *history_tools()])
+
+    Args:
+        format: Of the SDK that gets them: `openai`, `openai-responses`, `anthropic`, `gemini`,
+            `bedrock` or `langchain`. The setting `tools` of a context takes any of them.
+
+    Raises:
+        ValueError: It is another format.
+    """
+    tools = []
+    for function in copy.deepcopy(_FUNCTIONS):
+        named = {"name": function["name"], "description": function["description"]}
+        schema = function["parameters"]
+        shapes: dict[str, dict[str, Any]] = {
+            "openai": {"type": "function", "function": function},
+            "openai-responses": {"type": "function", **function, "strict": False},
+            "anthropic": {**named, "input_schema": schema},
+            "gemini": {**named, "parametersJsonSchema": schema},
+            "bedrock": {"toolSpec": {**named, "inputSchema": {"json": schema}}},
+            "langchain": {"type": "function", "function": function},
+        }
+        if format not in shapes:
+            raise ValueError(f"There are no tools for {format!r}; use one of {', '.join(shapes)}.")
+        tools.append(shapes[format])
+    return [{"functionDeclarations": tools}] if format == "gemini" else tools
+
+
+def run(calls: ContextCalls, search: Search, name: str, given: Any, chars_max: int) -> Steps[str]:
+    """The result of a call, as `Context.run_history_tool` describes it."""
+    if chars_max < 1:
+        raise ValueError("chars_max must be positive.")
+    try:
+        if name == SEARCH:
+            return (yield from _search(search, _arguments(given)))
+        if name == READ:
+            return (yield from _read(calls, _arguments(given), chars_max))
+        raise _Mistake("There is no tool with this name. Use one of those that you were given.")
+    except _Mistake as mistake:
+        return f"[history: error] {mistake}"
+    except Unavailable:
+        return "[history: error] The history cannot be read now. Go on without it."
+
+
+def _arguments(given: Any) -> Mapping[str, Any]:
+    try:
+        given = json.loads(given) if isinstance(given, str) else given
+    except ValueError:
+        given = None
+    if not isinstance(given, Mapping):
+        raise _Mistake("The arguments must be a JSON object. Call the tool again.")
+    return given
+
+
+def _number(arguments: Mapping[str, Any], name: str, default: int | None = None) -> int:
+    """Models also write 7.0, "7" and "#7", and null for what they leave out."""
+    value = default if arguments.get(name) is None else arguments[name]
+    if not (match := re.fullmatch(r"#?([0-9]{1,12})(\.0)?", str(value))):
+        raise _Mistake(f"`{name}` must be a whole number, such as 3. Call the tool again.")
+    return int(match[1])
+
+
+def _search(search: Search, arguments: Mapping[str, Any]) -> Steps[str]:
+    query = arguments.get("query")
+    if not isinstance(query, str) or not query.strip():
+        raise _Mistake("`query` must be a text with the words to look for. Call the tool again.")
+    limit = min(max(_number(arguments, "limit", RESULTS), 1), RESULTS_MAX)
+    results = yield from search(query, {"limit": limit})
+    note = "" if results.complete else " Some messages could not be searched yet."
+    if not results:
+        return f"[history: no match] Try other or fewer words.{note}"
+    lines = [
+        f"#{each.seq} {each.role}, {each.inserted_at[:10]}: {each.snippet}"
+        if each.inserted_at
+        else f"#{each.seq} cannot be read now."
+        for each in results
+    ]
+    return "\n".join([f"[history: best matches first] {READ} gives a whole one.{note}", *lines])
+
+
+def _read(calls: ContextCalls, arguments: Mapping[str, Any], chars_max: int) -> Steps[str]:
+    seq, start = _number(arguments, "seq"), _number(arguments, "offset", 0)
+    # Every stored shape can be read in this format, and a page has only the active branch.
+    page = yield from calls.page(None, max(0, seq - 1), 1, "openai", media="reference")
+    if seq in page.erased:
+        raise _Mistake(f"Message #{seq} was erased. Go on without it.")
+    messages = [each for each, its in zip(page.messages, page.seqs, strict=True) if its == seq]
+    text = "\n".join(piece for message in messages for piece in _pieces(message))
+    if not text:
+        raise _Mistake(f"This conversation has no message #{seq} with text. Use {SEARCH}.")
+    if start >= len(text):
+        raise _Mistake(f"Message #{seq} has only {len(text)} characters. Use a smaller `offset`.")
+    if find := arguments.get("find"):
+        found = re.compile(re.escape(str(find)), re.IGNORECASE).search(text, start)
+        if not found:
+            raise _Mistake(f"`find` is not in message #{seq} after offset {start}. Try one word.")
+        start = max(start, found.start() - min(LEAD_CHARS, chars_max // 4))
+    end = min(start + chars_max, len(text))
+    part = f", characters {start} to {end} of {len(text)}" if end - start < len(text) else ""
+    more = f" Continue with offset {end}." if end < len(text) else ""
+    return f"[history: #{seq} {messages[0]['role']}{part}]{more}\n{text[start:end]}"
+
+
+def _pieces(message: Mapping[str, Any]) -> Iterator[str]:
+    """The texts of a message of OpenAI. A file is only named."""
+    content = message.get("content") or message.get("refusal") or []
+    for part in [{"text": content}] if isinstance(content, str) else content:
+        yield part.get("text", part.get("refusal", f"[{part.get('type')}]"))
+    for call in message.get("tool_calls") or ():
+        function = call.get("function") or call.get("custom") or {}
+        yield f"{function.get('name')}({function.get('arguments', function.get('input', ''))})"

@@ -1,0 +1,203 @@
+/**
+ * Two tools with which a model searches its own history, and reads a message of it.
+ *
+ * The Python client has the same, word for word. The node leaves calls of
+ * `search_history` and results that begin with `[history: ` out of its index: a search would find
+ * itself.
+ */
+
+import type { Context } from "./context.js";
+import { Unavailable } from "./errors.js";
+import { toToolSet } from "./tools.js";
+import type { Format } from "./window.js";
+
+const SEARCH = "search_history";
+const READ = "read_message";
+const AGAIN = "Call the tool again.";
+/** Characters that are shown before the text that a read has to find. */
+const LEAD = 200;
+
+export interface HistoryToolOptions {
+  /** The most characters of a message in one result; by default 4,000. */
+  charsMax?: number;
+}
+
+/** A call that cannot be answered. The text tells the model what to do. */
+class Mistake extends Error {}
+
+/**
+ * The definitions of `search_history` and `read_message`. `runHistoryTool` runs them.
+ *
+ *     const chat = store.context("chat-42", { model, tools: [...own, ...historyTools()] });
+ *
+ * @param format - Of the SDK that gets them. The setting `tools` of a context takes any. For the AI
+ *   SDK, use `historyToolSet`.
+ */
+export function historyTools(
+  format: Exclude<Format, "parts" | `ai-sdk${string}`> = "openai",
+): any[] {
+  const shaped = functions().map(({ parameters, ...named }) => {
+    const chat = { type: "function", function: { ...named, parameters } };
+    const tool = {
+      openai: chat,
+      langchain: chat,
+      "openai-responses": { type: "function", ...named, parameters, strict: false },
+      anthropic: { ...named, input_schema: parameters },
+      gemini: { ...named, parametersJsonSchema: parameters },
+      bedrock: { toolSpec: { ...named, inputSchema: { json: parameters } } },
+    }[format];
+    if (!tool) throw new TypeError(`There are no tools in the format ${format}; use "openai".`);
+    return tool;
+  });
+  return format === "gemini" ? [{ functionDeclarations: shaped }] : shaped;
+}
+
+/**
+ * Both tools as a `ToolSet` of the AI SDK, which runs them.
+ *
+ *     streamText({ model, messages, tools: { ...own, ...historyToolSet(chat) } });
+ */
+export function historyToolSet(chat: Context, options?: HistoryToolOptions): Record<string, any> {
+  const tools = functions().map(({ name, description, parameters }) => {
+    const execute = (input: unknown) => runHistoryTool(chat, name, input, options);
+    return [name, { description, inputSchema: parameters, execute }];
+  });
+  return toToolSet(Object.fromEntries(tools));
+}
+
+/**
+ * Run a call of one of `historyTools`, on the active branch. Returns the text for the model. A
+ * wrong call, an unknown name and `Unavailable` give a text that tells the model what to do.
+ *
+ *     const content = await runHistoryTool(chat, call.name, call.input);
+ *
+ * @param input - The arguments, as an object or as its JSON.
+ */
+export async function runHistoryTool(
+  chat: Context,
+  name: string,
+  input: unknown,
+  { charsMax = 4000 }: HistoryToolOptions = {},
+): Promise<string> {
+  if (!(charsMax >= 1)) throw new RangeError("charsMax must be positive.");
+  try {
+    if (name === SEARCH) return await search(chat, parsed(input));
+    if (name === READ) return await read(chat, parsed(input), charsMax);
+    throw new Mistake("There is no tool with this name. Use one of those that you were given.");
+  } catch (error) {
+    if (error instanceof Mistake) return `[history: error] ${error.message}`;
+    if (!(error instanceof Unavailable)) throw error;
+    return "[history: error] The history cannot be read now. Go on without it.";
+  }
+}
+
+function functions() {
+  const text = (description: string) => ({ type: "string", description });
+  const integer = (description: string) => ({ type: "integer", description });
+  const schema = (required: string, properties: object) => ({
+    type: "object",
+    properties,
+    required: [required],
+  });
+  return [
+    {
+      name: SEARCH,
+      description:
+        "Search all earlier messages and tool results of this conversation, also those that you" +
+        " no longer see. Returns the seq and a snippet of the best matches.",
+      parameters: schema("query", {
+        query: text("Words that the message probably has."),
+        limit: integer("1 to 10 results; by default 5."),
+      }),
+    },
+    {
+      name: READ,
+      description:
+        "Read an earlier message or tool result of this conversation as it was written, also if" +
+        " you see it shortened or cleared. A long one comes in parts.",
+      parameters: schema("seq", {
+        seq: integer("Its number, as in #12 or seq 12."),
+        offset: integer("Characters to skip; by default 0."),
+        find: text("Begin near this exact text."),
+      }),
+    },
+  ];
+}
+
+type Arguments = Record<string, unknown>;
+
+function parsed(input: unknown): Arguments {
+  try {
+    const value = typeof input === "string" ? JSON.parse(input) : input;
+    if (value && typeof value === "object" && !Array.isArray(value)) return value;
+  } catch {
+    // The same mistake.
+  }
+  throw new Mistake(`The arguments must be a JSON object. ${AGAIN}`);
+}
+
+/** Models also write "7" and "#7", and null for what they leave out. */
+function whole(input: Arguments, name: string, fallback?: number): number {
+  const match = /^#?(\d{1,12})(\.0)?$/.exec(`${input[name] ?? fallback}`);
+  if (!match) throw new Mistake(`\`${name}\` must be a whole number, such as 3. ${AGAIN}`);
+  return Number(match[1]);
+}
+
+async function search(chat: Context, input: Arguments): Promise<string> {
+  const { query } = input;
+  if (typeof query !== "string" || !query.trim()) {
+    throw new Mistake(`\`query\` must be a text with the words to look for. ${AGAIN}`);
+  }
+  const limit = Math.min(Math.max(whole(input, "limit", 5), 1), 10);
+  const results = await chat.search(query, { limit });
+  const note = results.complete ? "" : " Some messages could not be searched yet.";
+  if (!results.length) return `[history: no match] Try other or fewer words.${note}`;
+  const lines = results.map(({ seq, role, inserted_at, snippet }) =>
+    inserted_at
+      ? `#${seq} ${role}, ${inserted_at.slice(0, 10)}: ${snippet}`
+      : `#${seq} cannot be read now.`,
+  );
+  return [`[history: best matches first] ${READ} gives a whole one.${note}`, ...lines].join("\n");
+}
+
+async function read(chat: Context, input: Arguments, charsMax: number): Promise<string> {
+  const seq = whole(input, "seq");
+  let start = whole(input, "offset", 0);
+  // Every stored shape can be read in this format, and a page has only the active branch.
+  const afterSeq = Math.max(0, seq - 1);
+  const page = await chat.page({ afterSeq, limit: 1, format: "openai", media: "reference" });
+  if (page.erased.includes(seq)) throw new Mistake(`Message #${seq} was erased. Go on without it.`);
+  const messages = page.messages.filter((_, at) => page.seqs[at] === seq);
+  // In code points, so that no part ends with half a character.
+  const text = [...messages.flatMap(pieces).join("\n")];
+  const { length } = text;
+  if (!length) {
+    throw new Mistake(`This conversation has no message #${seq} with text. Use ${SEARCH}.`);
+  }
+  if (start >= length) {
+    throw new Mistake(`Message #${seq} has only ${length} characters. Use a smaller \`offset\`.`);
+  }
+  if (input.find) {
+    const rest = text.slice(start).join("");
+    const at = rest.search(new RegExp(`${input.find}`.replace(/[$(-+.?[-^{-}]/g, "\\$&"), "iu"));
+    if (at < 0) {
+      throw new Mistake(`\`find\` is not in message #${seq} after offset ${start}. Try one word.`);
+    }
+    start += Math.max(0, [...rest.slice(0, at)].length - Math.min(LEAD, charsMax >> 2));
+  }
+  const end = Math.min(start + charsMax, length);
+  const part = end - start < length ? `, characters ${start} to ${end} of ${length}` : "";
+  const more = end < length ? ` Continue with offset ${end}.` : "";
+  return `[history: #${seq} ${messages[0].role}${part}]${more}\n${text.slice(start, end).join("")}`;
+}
+
+/** The texts of a message of OpenAI. A file is only named. */
+function pieces(message: any): string[] {
+  const content = message.content || message.refusal || [];
+  const parts: any[] = typeof content === "string" ? [{ text: content }] : content;
+  const calls: any[] = (message.tool_calls ?? []).map((call: any) => call.function ?? call.custom);
+  return [
+    ...parts.map((part) => part.text ?? part.refusal ?? `[${part.type}]`),
+    ...calls.map((call) => `${call?.name}(${call?.arguments ?? call?.input ?? ""})`),
+  ];
+}

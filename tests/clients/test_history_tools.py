@@ -1,0 +1,67 @@
+"""The two tools with which a model searches and reads its history."""
+
+import re
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from context_node.formats.tools import write_tools
+from context_node.formats.turns import Omissions
+from contextstore import Context, Store, history_tools
+from support.nodes.contextstore_process import RunningNode
+from support.nodes.history_calls import LOG, MISTAKES, fill
+
+
+@pytest.fixture(scope="module")
+def filled(node: RunningNode) -> Iterator[Context]:
+    with Store(node.url) as store:
+        chat = store.context("filled", budget=300)
+        fill(chat)
+        yield chat
+
+
+@pytest.mark.parametrize("format", ["openai", "anthropic", "gemini", "bedrock", "langchain"])
+def test_the_definitions_are_those_that_a_window_would_have(format: str) -> None:
+    written = write_tools(history_tools("openai-responses"), format, Omissions())
+    assert history_tools(format) == written.get("toolConfig", written)["tools"]
+
+
+def test_a_search_leads_to_the_passage_of_a_long_result(filled: Context) -> None:
+    _, line = filled.run_history_tool("search_history", '{"query": "evora"}').split("\n")
+    assert line.startswith("#3 ") and "is in Évora" in line
+    read = filled.run_history_tool("read_message", {"seq": "#3", "find": "(p-77) is in évora"})
+    assert "Parcel (P-77)" in read[:400] and len(read) < 4_200
+
+
+def test_the_parts_of_a_message_make_up_the_whole(filled: Context) -> None:
+    parts, offset = [], None
+    while not parts or offset:
+        given = {"seq": 3.0, "offset": offset}
+        title, _, text = filled.run_history_tool("read_message", given).partition("\n")
+        parts.append(text)
+        offset = (found := re.search(r"with offset (\d+)", title)) and found[1]
+    assert "".join(parts) == LOG and max(map(len, parts)) == 4_000
+
+
+def test_a_call_is_read_with_its_arguments_and_a_file_is_only_named(filled: Context) -> None:
+    first, second = (filled.run_history_tool("read_message", {"seq": seq}) for seq in (1, 2))
+    assert first == "[history: #1 user]\nWhere is my parcel?\n[image_url]"
+    assert second == '[history: #2 assistant]\ntrack({"id":"P-77"})'
+
+
+def test_a_search_finds_nothing_erased_and_no_other_branch(filled: Context) -> None:
+    assert "no match" in filled.run_history_tool(
+        "search_history", {"query": "secret", "limit": 500}
+    )
+
+
+@pytest.mark.parametrize(("name", "given", "said"), MISTAKES)
+def test_a_mistake_is_told_to_the_model(filled: Context, name: str, given: Any, said: str) -> None:
+    result = filled.run_history_tool(name, given)
+    assert result.startswith("[history: error] ") and said in result
+
+
+def test_a_model_goes_on_without_a_store_that_does_not_respond() -> None:
+    with Store("http://127.0.0.1:1", retry_s=0) as store:
+        assert "Go on without" in store.context("a").run_history_tool("read_message", {"seq": 1})
