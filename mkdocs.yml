@@ -88,6 +88,7 @@ nav:
           - Windows: design/windows.md
           - Branches: design/branches.md
           - Search: design/search.md
+          - Recall: design/recall.md
           - Formats: design/formats.md
           - Feedback and cost: design/feedback.md
           - Tokens: design/tokens.md

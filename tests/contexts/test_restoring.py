@@ -139,7 +139,9 @@ def test_a_restored_shard_equals_the_old_one_and_behaves_like_it(
     restored = set(new.rewrites)
     for step in after:
         step = without_key(step)
-        if step.name in ("policy", "switch", "edit"):
+        if step.name in ("policy", "switch", "edit") or (
+            step.name == "ask" and step.arguments["back"]
+        ):
             continue  # An archive has neither generations nor the windows of other branches.
         # Ordinals and incarnations differ between the shards, but no result contains them.
         assert perform(new, step) == perform(old, step), step

@@ -433,6 +433,7 @@ class AsyncContext:
         key: str | None = None,
         parent: MessageName | None = None,
         replaces: MessageName | None = None,
+        recall: bool | None = None,
     ) -> Appended:
         """Append messages, all or none (`POST /contexts/{id}/messages`).
 
@@ -450,6 +451,8 @@ class AsyncContext:
                 continue the active branch. Their branch becomes the active one.
             replaces: The seq or id of a message, such as the question that the user has edited.
                 They become an alternative to it. It stays in the history, on another branch.
+            recall: Whether a question gets the earlier messages that match it. By default the
+                policy decides.
 
         Raises:
             NotFound: There is no message `parent` or `replaces`.
@@ -467,6 +470,7 @@ class AsyncContext:
                 key=key,
                 parent=parent,
                 replaces=replaces,
+                recall=recall,
             )
         )
 
@@ -518,6 +522,7 @@ class AsyncContext:
         key: str | None = None,
         parent: MessageName | None = None,
         replaces: MessageName | None = None,
+        recall: bool | None = None,
     ) -> Window:
         """`append` and then `window`, in one request (`POST /contexts/{id}/messages`).
 
@@ -543,6 +548,7 @@ class AsyncContext:
                 key=key,
                 parent=parent,
                 replaces=replaces,
+                recall=recall,
             )
         )
 
@@ -599,6 +605,7 @@ class AsyncContext:
         answer_s: float = 120.0,
         replaces: MessageName | None = None,
         regenerate: str | None = None,
+        recall: bool | None = None,
     ) -> "AsyncTurn":
         """Begin a turn of a chat, or return to it. If another worker is answering, this waits for
         its answer. `AsyncTurn` shows the call.
@@ -611,12 +618,13 @@ class AsyncContext:
             replaces: The seq or id of the question that this one edits. It needs a new id.
             regenerate: Asks for a further answer to a stored question. It is an id for that answer,
                 which stays the same when the request is sent again.
+            recall: As in `append`.
 
         Raises:
             ValueError: The question has no id, or `answer_s` is not positive.
             Conflict: The id was used for another message.
         """
-        calls = TurnCalls(self._calls, question, answer_s, replaces, regenerate)
+        calls = TurnCalls(self._calls, question, answer_s, replaces, regenerate, recall)
         turn = AsyncTurn(self._store, calls, self._model)
         try:
             await self._store._run(turn._calls.begin())

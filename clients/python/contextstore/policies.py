@@ -133,62 +133,79 @@ class PluginConfig(CompactorConfig, total=False):
     """Settings for the function."""
 
 
-class LastNPolicy(TypedDict):
+class Recall(TypedDict, total=False):
+    """Brings back messages that have left the window, as a block before a user's message."""
+
+    when: Literal["asked", "auto", "always"]
+    """By default `auto`. With `asked`, only for an append with `recall=True`."""
+    tokens: int
+    """Maximum size of a block, 64 to 32,000; by default it follows the budget."""
+    ratio: float
+    """`auto` recalls if the best match outside the window scores more than so many times as much as
+    the best one in it. By default it is 1.5, and 1 from a budget of 8,000 on."""
+
+
+class _WithRecall(TypedDict, total=False):
+    recall: Recall
+    """Not in the step of a pipeline."""
+
+
+class LastNPolicy(_WithRecall):
     strategy: Literal["last_n"]
     config: NotRequired[LastNConfig]
 
 
-class AgentPolicy(TypedDict):
+class AgentPolicy(_WithRecall):
     strategy: Literal["agent"]
     config: NotRequired[AgentConfig]
 
 
-class ClearToolResultsPolicy(TypedDict):
+class ClearToolResultsPolicy(_WithRecall):
     strategy: Literal["clear_tool_results"]
     config: NotRequired[ClearToolResultsConfig]
 
 
-class ClearMediaPolicy(TypedDict):
+class ClearMediaPolicy(_WithRecall):
     strategy: Literal["clear_media"]
     config: NotRequired[ClearMediaConfig]
 
 
-class SemanticPolicy(TypedDict):
+class SemanticPolicy(_WithRecall):
     strategy: Literal["semantic"]
     config: NotRequired[SemanticConfig]
 
 
-class SkipPartsPolicy(TypedDict):
+class SkipPartsPolicy(_WithRecall):
     strategy: Literal["skip_parts"]
     config: SkipPartsConfig
 
 
-class PipelinePolicy(TypedDict):
+class PipelinePolicy(_WithRecall):
     strategy: Literal["pipeline"]
     config: PipelineConfig
 
 
-class ManualPolicy(TypedDict):
+class ManualPolicy(_WithRecall):
     strategy: Literal["manual"]
     config: NotRequired[ManualConfig]
 
 
-class SummarizePolicy(TypedDict):
+class SummarizePolicy(_WithRecall):
     strategy: Literal["summarize"]
     config: SummarizeConfig
 
 
-class WebhookPolicy(TypedDict):
+class WebhookPolicy(_WithRecall):
     strategy: Literal["webhook"]
     config: WebhookConfig
 
 
-class PluginPolicy(TypedDict):
+class PluginPolicy(_WithRecall):
     strategy: Literal["plugin"]
     config: PluginConfig
 
 
-class WorkerPolicy(TypedDict):
+class WorkerPolicy(_WithRecall):
     strategy: Literal["worker"]
     config: NotRequired[CompactorConfig]
 

@@ -429,6 +429,7 @@ class Context:
         key: str | None = None,
         parent: MessageName | None = None,
         replaces: MessageName | None = None,
+        recall: bool | None = None,
     ) -> Appended:
         """Append messages, all or none (`POST /contexts/{id}/messages`).
 
@@ -446,6 +447,8 @@ class Context:
                 continue the active branch. Their branch becomes the active one.
             replaces: The seq or id of a message, such as the question that the user has edited.
                 They become an alternative to it. It stays in the history, on another branch.
+            recall: Whether a question gets the earlier messages that match it. By default the
+                policy decides.
 
         Raises:
             NotFound: There is no message `parent` or `replaces`.
@@ -463,6 +466,7 @@ class Context:
                 key=key,
                 parent=parent,
                 replaces=replaces,
+                recall=recall,
             )
         )
 
@@ -514,6 +518,7 @@ class Context:
         key: str | None = None,
         parent: MessageName | None = None,
         replaces: MessageName | None = None,
+        recall: bool | None = None,
     ) -> Window:
         """`append` and then `window`, in one request (`POST /contexts/{id}/messages`).
 
@@ -539,6 +544,7 @@ class Context:
                 key=key,
                 parent=parent,
                 replaces=replaces,
+                recall=recall,
             )
         )
 
@@ -595,6 +601,7 @@ class Context:
         answer_s: float = 120.0,
         replaces: MessageName | None = None,
         regenerate: str | None = None,
+        recall: bool | None = None,
     ) -> "Turn":
         """Begin a turn of a chat, or return to it. If another worker is answering, this waits for
         its answer. `Turn` shows the call.
@@ -607,12 +614,13 @@ class Context:
             replaces: The seq or id of the question that this one edits. It needs a new id.
             regenerate: Asks for a further answer to a stored question. It is an id for that answer,
                 which stays the same when the request is sent again.
+            recall: As in `append`.
 
         Raises:
             ValueError: The question has no id, or `answer_s` is not positive.
             Conflict: The id was used for another message.
         """
-        calls = TurnCalls(self._calls, question, answer_s, replaces, regenerate)
+        calls = TurnCalls(self._calls, question, answer_s, replaces, regenerate, recall)
         turn = Turn(self._store, calls, self._model)
         try:
             self._store._run(turn._calls.begin())

@@ -30,8 +30,20 @@ export interface components {
             forced?: true;
             /** @enum {unknown} */
             repaired?: true;
+            recall?: components["schemas"]["RecallResponse"];
             window?: components["schemas"]["WindowResponse"] | components["schemas"]["FormattedWindow"];
             window_error?: components["schemas"]["Problem"];
+        };
+        /**
+         * RecallResponse
+         * @description The messages that were recalled for the question, and the size of their block. If there are
+         *         none, `skipped` says why. Only for a key with the scope `read`.
+         */
+        RecallResponse: {
+            seqs: number[];
+            tokens: number;
+            /** @enum {string} */
+            skipped?: "archive_unavailable" | "no_match" | "no_room" | "not_needed" | "search_failed" | "search_off" | "timeout";
         };
         /**
          * WindowResponse
@@ -93,7 +105,8 @@ export interface components {
         /**
          * Explained
          * @description What became of a range of messages. `version` is that of the rewrite which led to this state,
-         *         `reason` the limit that the window exceeded, or the kind of the request.
+         *         `reason` the limit that the window exceeded, or the kind of the request. A `recalled` message
+         *         is quoted in the block before the message `question_seq`.
          */
         Explained: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -101,15 +114,17 @@ export interface components {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
             to_seq: number;
             /** @enum {string} */
-            state: "blank" | "cleared" | "evicted" | "here" | "other_branch" | "partial" | "replaced" | "shortened" | "skipped" | "summarized" | "unknown";
+            state: "blank" | "cleared" | "evicted" | "here" | "other_branch" | "partial" | "recalled" | "replaced" | "shortened" | "skipped" | "summarized" | "unknown";
             /** @description Version of the window. */
             version?: number;
             reason?: string;
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            question_seq?: number;
         };
         /**
          * WindowItem
-         * @description A message of the window. `seq` is null for summaries, which have `covers`, and for markers of
-         *         missing tool results.
+         * @description A message of the window. `seq` is null for summaries, which have `covers`, for markers of
+         *         missing tool results, and for blocks of recalled messages, which have `metadata.recalled`.
          */
         WindowItem: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -376,6 +391,20 @@ export interface components {
             ref?: string;
             generation?: number;
             deleted?: boolean;
+            recall?: components["schemas"]["Recall"];
+        };
+        /**
+         * Recall
+         * @description Brings back messages that have left the window, as a block of at most `tokens` before a
+         *         user's message. `when` is `always`, `asked` (only for an append with `recall=true`) or `auto`,
+         *         the default: if the best match outside the window scores more than `ratio` times as much as
+         *         the best one in it. By default `tokens` follows the budget, and `ratio` is 1.5, or 1 from a
+         *         budget of 8,000 on.
+         */
+        Recall: {
+            when?: ("always" | "asked" | "auto") | null;
+            tokens?: number | null;
+            ratio?: number | null;
         };
         /**
          * UsageSum
@@ -689,6 +718,7 @@ export interface components {
     pathItems: never;
 }
 export type AppendResponse = components['schemas']['AppendResponse'];
+export type RecallResponse = components['schemas']['RecallResponse'];
 export type WindowResponse = components['schemas']['WindowResponse'];
 export type Segment = components['schemas']['Segment'];
 export type Explained = components['schemas']['Explained'];
@@ -703,6 +733,7 @@ export type AuditResponse = components['schemas']['AuditResponse'];
 export type AuditEventResponse = components['schemas']['AuditEventResponse'];
 export type ContextResponse = components['schemas']['ContextResponse'];
 export type PolicyResponse = components['schemas']['PolicyResponse'];
+export type Recall = components['schemas']['Recall'];
 export type UsageSum = components['schemas']['UsageSum'];
 export type ForkedFrom = components['schemas']['ForkedFrom'];
 export type CompactionResponse = components['schemas']['CompactionResponse'];

@@ -49,6 +49,8 @@ export interface AppendOptions {
   parent?: number | string;
   /** The seq or id of a message, such as an edited question. They become an alternative to it. */
   replaces?: number | string;
+  /** Whether a question gets the earlier messages that match it. By default the policy decides. */
+  recall?: boolean;
 }
 
 /** A branch, by one seq or message id. */
@@ -193,7 +195,7 @@ export class Context {
   ): Promise<AppendResponse> {
     const found = extractMessages(messages);
     const { window, format, ifVersion, ifSeq, key = newKey(), tokenCount, ...rest } = options;
-    const { parent, replaces, ...others } = rest;
+    const { parent, replaces, recall, ...others } = rest;
     for (const name in others) {
       throw new TypeError(`append has no option ${name}. Several messages are a list: [one, two].`);
     }
@@ -203,7 +205,7 @@ export class Context {
     await this.configure(true);
     const request = this.request("POST", "/messages", {
       // With settings, only `configure` may create it.
-      query: { create: hasAny(this.settings) ? undefined : "true", format },
+      query: { create: hasAny(this.settings) ? undefined : "true", format, recall },
       body: {
         ...(found.length > 1 ? { messages: found } : { message: next?.form ?? first }),
         window_version: window?.version,

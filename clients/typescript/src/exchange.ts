@@ -31,7 +31,7 @@ export interface Request {
 
 /** The parts of a request before they are encoded. */
 export interface RequestOptions {
-  query?: Record<string, string | number | undefined>;
+  query?: Record<string, string | number | boolean | undefined>;
   body?: object;
   key?: string;
 }

@@ -6,8 +6,20 @@
  * The server checks the values. A wrong one throws `InvalidRequest`.
  */
 
-/** How a window is compacted. */
-export type Policy =
+/** How a window is compacted, and what returns to it. */
+export type Policy = Strategy & { recall?: Recall };
+
+/** Brings back messages that have left the window, as a block before a user's message. */
+export interface Recall {
+  /** By default `auto`. With `asked`, only for an append with `recall: true`. */
+  when?: "asked" | "auto" | "always";
+  /** Maximum size of a block, 64 to 32,000; by default it follows the budget. */
+  tokens?: number;
+  /** By what factor an older match must beat the window's for `auto`: 1.5, or 1 in large budgets. */
+  ratio?: number;
+}
+
+type Strategy =
   | PipelineStep
   | { strategy: "agent"; config?: AgentConfig }
   | { strategy: "pipeline"; config: PipelineConfig }

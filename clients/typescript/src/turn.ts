@@ -28,6 +28,7 @@ export interface TurnOptions {
   answerMs?: number;
   replaces?: number | string;
   regenerate?: string;
+  recall?: boolean;
 }
 
 export interface TurnAppendOptions {
@@ -95,7 +96,7 @@ export class Turn {
   }
 
   /** @internal Store the question, and wait while another worker answers it. */
-  async begin(given: unknown, { replaces, regenerate }: TurnOptions = {}): Promise<this> {
+  async begin(given: unknown, { replaces, regenerate, recall }: TurnOptions = {}): Promise<this> {
     const [question, ...others] = extractMessages(given);
     this.id = question!.id;
     if (typeof this.id !== "string" || !this.id || others.length) {
@@ -105,7 +106,7 @@ export class Turn {
     if (this.mustSwitch) this.id += ` ${regenerate}`;
     const hash = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(this.id));
     this.name = `turn-${toHex(new Uint8Array(hash, 0, 12))}`;
-    this.readSeq = (await this.context.append(question!, { replaces })).seq - 1;
+    this.readSeq = (await this.context.append(question!, { replaces, recall })).seq - 1;
     await this.poll();
     while (this.answer === undefined && !(await this.isClaimed())) {
       await this.sleep(POLL_INTERVAL_MS);

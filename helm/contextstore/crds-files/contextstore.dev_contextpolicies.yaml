@@ -119,6 +119,26 @@ spec:
                       properties:
                         name: {type: string, minLength: 1, maxLength: 253}
                         key: {type: string, minLength: 1, maxLength: 253, default: key, description: Entry of the Secret.}
+                recall:
+                  description: Brings back messages that have left the window, as a block before a user's message. Described in docs/using/memory.md.
+                  type: object
+                  properties:
+                    when:
+                      description: For which messages. With asked, only for appends that ask for it.
+                      type: string
+                      enum: [asked, auto, always]
+                      default: auto
+                    tokens:
+                      description: Maximum size of a block. The default follows the budget.
+                      type: integer
+                      format: int64
+                      minimum: 64
+                      maximum: 32000
+                    ratio:
+                      description: With auto, the best match outside the window must score more than so many times as much as the best one in it. The default is 1.5, and 1 from a budget of 8,000 on.
+                      type: number
+                      minimum: 0
+                      maximum: 100
                 tokenBudget:
                   description: Token budget of contexts without their own; by default that of the cluster.
                   type: integer

@@ -309,6 +309,11 @@ class Settings:
         10_000, group=CONTEXTS, unit="items", low=10, high=100_000,
         reason="maximum number of items in a window; it keeps rewrites fast if messages are tiny",
     )
+    recall_timeout_ms: int = setting(
+        1_000, group=CONTEXTS, unit="ms", low=1, high=60_000,
+        reason="maximum time that an append waits for the search of its recall; then it succeeds "
+        "without it",
+    )
     retention: str | None = setting(
         None, group=CONTEXTS, pattern="forever|([1-9][0-9]{0,8}[smhdw]){1,5}", advanced=False,
         reason="time without a write after which a context is purged, such as `90d`, unless it or "

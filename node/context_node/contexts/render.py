@@ -8,7 +8,14 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 
 from context_node.contexts.compaction.plan import Plan, needs_compaction, over_budget_reason
-from context_node.contexts.window.extents import Edited, Extent, Marker, Summary, to_extents
+from context_node.contexts.window.extents import (
+    Edited,
+    Extent,
+    Marker,
+    Recalled,
+    Summary,
+    to_extents,
+)
 from context_node.contexts.window.items import Item
 from context_node.contexts.window.parts import encode_json
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
@@ -98,7 +105,7 @@ def segments(extents: Sequence[Extent], last_seq: int) -> list[dict[str, object]
         if isinstance(extent, Summary):
             if extent.last >= extent.first > 0:
                 summaries.add((extent.first, extent.last))
-        elif not isinstance(extent, Marker):
+        elif not isinstance(extent, Marker | Recalled):
             first, last = (
                 (extent.seq, extent.seq)
                 if isinstance(extent, Edited)

@@ -148,6 +148,12 @@ class NodeMetrics(Collector):
             "Reads that wrote a whole window: the first, and after a rewrite or an eviction.",
             windows.writes_from_nothing,
         )
+        yield by_cause(
+            "recalls",
+            "Questions with recall: recalled, or why it was skipped.",
+            node.recalls.outcomes,
+        )
+        yield counter("recalled_tokens", "Tokens of the blocks of recalls.", node.recalls.tokens)
         yield counter("window_patches", "Windows that were sent as patches.", windows.patches)
         yield counter(
             "windows_evicted", "Written windows that were dropped to make room.", windows.evictions

@@ -39,6 +39,7 @@ class NodeOptions:
     """Cache that all state databases share."""
     queued_bytes_per_shard_max: int = 8 << 20
     """Maximum size of the pending proposals of one shard."""
+    recall_timeout_s: float = 1.0
     stream_lag_max: int = 1_000
     """Number of messages that a stream may be behind; above it, it gets a gap."""
     counting_threads: int = 2

@@ -33,6 +33,7 @@ from context_node.service.open_forms import OpenForms
 from context_node.service.operations import ServiceParts
 from context_node.service.policies import PolicyCopier
 from context_node.service.preparation import MessagePreparer
+from context_node.service.recalls import RecallCounts, Recaller
 from context_node.service.routing import OperationRouter
 from context_node.service.searcher import Searcher
 from context_node.service.service import NodeState, Service
@@ -80,6 +81,7 @@ class NodeParts:
         self._archive_health: Callable[[], ArchiveView | None] = lambda: None
         self.windows = WindowCache(options.window_cache_bytes)
         self.open_forms = OpenForms()
+        self.recalls = RecallCounts()
         self.store = self._make_store()
         self.shards = self.store.shards
         self.health = self._make_health()
@@ -212,14 +214,19 @@ class NodeParts:
             router = OperationRouter(
                 self.shards, cluster.members, cluster.reports, cluster.endpoint, self.admission
             )
+        preparer = MessagePreparer(options.counting_threads)
+        searcher = Searcher(is_on=options.state.has_index, embeddings=self.embeddings)
         parts = ServiceParts(
             shards=self.shards,
             histories=self.histories,
-            preparer=MessagePreparer(options.counting_threads),
+            preparer=preparer,
             windows=self.windows,
             open_forms=self.open_forms,
             leases=Leases(self.runs, self.shards),
-            searcher=Searcher(is_on=options.state.has_index, embeddings=self.embeddings),
+            searcher=searcher,
+            recaller=Recaller(
+                searcher, self.histories, preparer, self.recalls, options.recall_timeout_s
+            ),
             router=router,
             rules=options.rules,
             defaults=options.defaults,

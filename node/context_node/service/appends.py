@@ -26,6 +26,7 @@ from context_node.contexts.shard.commands import (
 from context_node.contexts.shard.configuration import first_config
 from context_node.contexts.shard.context import Config, Context
 from context_node.contexts.shard.idempotency import key_use
+from context_node.contexts.shard.policies import recall_for
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
@@ -64,7 +65,7 @@ class Appends(Branches):
             return await self._append_branch(replica, context_id, request)
         # Each branch needs the window of its parent, so it is a command of its own.
         messages = request.messages
-        part = replace(request, messages=messages[: starts[0]])
+        part = replace(request, messages=messages[: starts[0]], recall=False)
         whole = await self._append_branch(replica, context_id, part)
         for start, end in pairwise([*starts, len(messages)]):
             first, parent = messages[start], messages[start].parent or 0
@@ -72,6 +73,7 @@ class Appends(Branches):
                 parent = max(0, parent + whole.last_seq + 1 - first.seq)
             key = request.key and f"{request.key} {start}"
             part = Append(messages[start:end], True, None, whole.last_seq, key=key, parent=parent)
+            part = replace(part, recall=end == len(messages) and request.recall)
             result = await self._append_branch(replica, context_id, part)
             whole = replace(
                 whole,
@@ -79,6 +81,7 @@ class Appends(Branches):
                 version=result.version,
                 token_estimate=whole.token_estimate + result.token_estimate,
                 forced=result.forced,
+                recall=result.recall,
             )
         return whole
 
@@ -113,8 +116,12 @@ class Appends(Branches):
         if _may_name_parent(request, context):
             result = await self._propose_with_parent(replica, command, request)
         else:
+            if request.recall or recall_for(config.policy, replica.machine.policies):
+                command = await self._parts.recaller.with_candidates(replica, command, request)
             result = await self._propose_append(replica, command)
         appended = cast(Appended, accepted(result))
+        if appended.recall is not None:
+            self._parts.recaller.counts.add(appended.recall)
         if create is None:
             return appended
         context = replica.context(context_id)
@@ -161,7 +168,9 @@ class Appends(Branches):
                     head = NewHead(seq, context.meta.incarnation)
                 else:
                     head = await self._new_head(replica, context, seq)
-            result = await self._propose_append(replica, replace(command, parent=head))
+            placed = replace(command, parent=head)
+            placed = await self._parts.recaller.with_candidates(replica, placed, request)
+            result = await self._propose_append(replica, placed)
             if not is_stale(result):
                 break
         return result
@@ -220,6 +229,8 @@ class Appends(Branches):
         if isinstance(command, GrowMessage):
             seq = context.meta.open_seq
             tokens -= sum([item.tokens for item in context.window.recent if item.is_message(seq)])
+        elif command.recall is not None and command.recall.quotes:
+            tokens += command.recall.tokens_max
         if not may_overflow(context, plan, tokens, len(messages)):
             return command
         order = await eviction_order(context, plan, messages, self._parts.embeddings)

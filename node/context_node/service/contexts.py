@@ -145,4 +145,6 @@ def _policy_view(spec: PolicySpec, policies: dict[str, Policy]) -> PolicyView:
         )
     if spec.strategy is None:
         return PolicyView(strategy="last_n", config={})
-    return PolicyView(strategy=spec.strategy, config=msgspec.json.decode(spec.config))
+    return PolicyView(
+        strategy=spec.strategy, config=msgspec.json.decode(spec.config), recall=spec.recall
+    )

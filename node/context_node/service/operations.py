@@ -11,6 +11,7 @@ from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.history import HistoryReader
 from context_node.service.open_forms import OpenForms
 from context_node.service.preparation import MessagePreparer
+from context_node.service.recalls import Recaller
 from context_node.service.routing import OperationRouter
 from context_node.service.searcher import Searcher
 from context_node.service.windows.cache import WindowCache
@@ -31,6 +32,7 @@ class ServiceParts:
     open_forms: OpenForms
     leases: Leases
     searcher: Searcher
+    recaller: Recaller
     router: OperationRouter | None
     """None on a node without a cluster."""
     rules: Rules

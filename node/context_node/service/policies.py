@@ -81,6 +81,7 @@ class NamedPolicies(Operations):
             0,
             preamble=preamble,
             retention=request.retention,
+            recall=request.recall,
         )
         system = self._shards.replica(SYSTEM_SHARD)
         accepted(await system.propose(PutPolicyCommand(self._now_ms(), record)))
@@ -222,6 +223,7 @@ def _view(record: PolicyRecord) -> NamedPolicyView:
         instructions=record.preamble.instructions,
         tools=record.preamble.tools,
         retention=record.retention,
+        recall=record.recall,
     )
 
 
@@ -242,7 +244,7 @@ def policy_spec(choice: PolicyChoice | None) -> PolicySpec | None:
             ' of scope admin, and then use {"ref": "NAME"}.',
             field="policy.strategy",
         )
-    return PolicySpec(strategy=choice.strategy, config=policy_config(choice.config))
+    return PolicySpec(choice.strategy, policy_config(choice.config), recall=choice.recall)
 
 
 def policy_config(config: Mapping[str, Any]) -> bytes:

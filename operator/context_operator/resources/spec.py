@@ -362,6 +362,7 @@ class ContextPolicySpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     instructions: str | None = None
     tools: list[Object] | None = None
     retention: str | None = None
+    recall: Object | None = None
 
     @property
     def secret_ref(self) -> SecretEntry | None:
@@ -387,6 +388,7 @@ class ContextPolicySpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
             "instructions": self.instructions,
             "tools": self.tools,
             "retention": self.retention,
+            "recall": self.recall,
         }
         return {name: value for name, value in fields.items() if value is not None}
 

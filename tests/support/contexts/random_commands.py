@@ -33,7 +33,8 @@ from context_node.contexts.shard.commands import (
     Tombstone,
 )
 from context_node.contexts.window.preambles import Preamble, PreambleChange, Sizes
-from support.contexts.window_messages import RULES, Message, Part
+from support.contexts.recalls import candidates
+from support.contexts.window_messages import RULES, Message, Part, system
 from support.disks.forked_shard import new_head, switch
 from support.disks.stored_shard import StoredShard
 
@@ -141,6 +142,18 @@ _ARGUMENTS: dict[str, tuple[int, Callable[[Random], dict[str, Any]]]] = {
         lambda rng: {
             "messages": _with_long_texts(rng, random_messages(rng, 1, 1, 1, 2)),
             "open": rng.random() < 0.8,
+        },
+    ),
+    "ask": (
+        10,
+        lambda rng: {
+            "before": random_messages(rng, 0, 0, 0, 1),
+            "size": rng.choice((1, 1, 8, 30)),
+            "after": rng.choice((0, 0, 0, 0, 1)),
+            "scores": {rng.randint(0, 20): rng.random() for _ in range(rng.choice((3, 8, 20)))},
+            "tokens": rng.choice((20, 40, 200)),
+            "ratio": rng.choice((0, 0, 1.0)),
+            "back": rng.choice((0, 0, 0, 0, 0, 1, 4)),
         },
     ),
     "switch": (4, lambda rng: {"back": rng.choice((0, 0, 1, 2, 3, 5, 9, 99))}),
@@ -293,6 +306,27 @@ def _grow(shard: StoredShard, name: str, messages: list[Message], open: bool) ->
         first, *messages[1:], context_id=name, rules=SMALL_RULES, create=Defaults(token_budget=120)
     )
     return result
+
+
+def _ask(
+    shard: StoredShard,
+    name: str,
+    before: list[Message],
+    size: int,
+    after: int,
+    scores: dict[int, float],
+    tokens: int,
+    ratio: float,
+    back: int,
+) -> CommandResult:
+    """Append a question with recall. `scores` are by the distance from the newest message, so some
+    are of other branches, or erased."""
+    by_seq = {_seq_before_last(shard, name, at): score for at, score in scores.items()}
+    found = candidates(shard, by_seq, tokens, name, ratio)
+    parent = new_head(shard, name, _seq_before_last(shard, name, back)) if back else None
+    messages = [*before, Message("user", (("text", size),)), *[system()] * after]
+    more = {"parent": parent, "recall": found}
+    return shard.append(*messages, context_id=name, rules=SMALL_RULES, **more)[0]
 
 
 def _switch(shard: StoredShard, name: str, back: int) -> CommandResult:
@@ -475,6 +509,7 @@ def _fail_run(shard: StoredShard, name: str, lag: int, pause_ms: int) -> Command
 _STEPS: dict[str, Callable[..., CommandResult]] = {
     "append": _append,
     "grow": _grow,
+    "ask": _ask,
     "switch": _switch,
     "edit": _edit,
     "put": _put,

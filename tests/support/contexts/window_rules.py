@@ -4,6 +4,8 @@ under test."""
 from collections.abc import Collection
 from typing import Any
 
+from support.contexts.recalls import check_blocks
+
 CALLS = {"tool_call": "tool_call_id"}
 ENDED = ("output-available", "output-error", "output-denied")
 
@@ -20,6 +22,7 @@ def check_window(window: dict[str, Any]) -> None:
     assert ("over_budget_reason" in window) == window["over_budget"]
     assert all(any(map(has_content, message["parts"])) for message in messages)
     check_pairs(messages)
+    check_blocks(messages)
     check_segments(window)
 
 

@@ -339,6 +339,7 @@ async def random_write(
         lambda: service.switch_branch(context_id, ChooseBranch("through", seq)),
         lambda: service.switch_branch(context_id, ChooseBranch("before", seq)),
         lambda: service.append(context_id, Append([short], replaces=seq)),
+        lambda: service.append(context_id, Append([message("Which pair?")], recall=True)),
         lambda: service.delete_context(context_id),
         lambda: service.purge_context(context_id),
         lambda: service.put_policy(

@@ -171,6 +171,7 @@ class ContextCalls:
         key: str | None = None,
         parent: MessageName | None = None,
         replaces: MessageName | None = None,
+        recall: bool | None = None,
     ) -> Steps[Any]:
         found = extract_messages(messages)
         saved, size = self._saved.take(self._id), 0
@@ -186,11 +187,16 @@ class ContextCalls:
         yield from self._configure(may_create=True)
         # With settings, only `_configure` may create it.
         create = None if self._settings else "true"
+        asked = None if recall is None else str(recall).lower()
         request = self._request(
             "POST",
             "/messages",
             {**body, **_given({**options, "parent": parent, "replaces": replaces})},
-            {"create": create, "format": format},
+            {
+                "create": create,
+                "format": format,
+                "recall": asked,
+            },
             key=key or new_key(),
         )
         response = None

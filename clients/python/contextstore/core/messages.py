@@ -163,3 +163,8 @@ def encode(value: Any) -> bytes:
     except UnicodeEncodeError:
         # Half a surrogate pair, where a tool has cut its output. The server repairs it.
         return json.dumps(value, default=json_value, allow_nan=False).encode()
+
+
+def is_recalled(message: Mapping[str, Any]) -> bool:
+    """Whether a message of a window in the format `parts` is a block of recalled messages."""
+    return message["seq"] is None and "covers" not in message and "recalled" in message["metadata"]

@@ -20,6 +20,9 @@ class Appended:
     """The size of the messages in tokens."""
     first_seq: int = 0
     """The position of the first message of a batch."""
+    recall: dict[str, Any] | None = None
+    """If recall was on for the question: the `seqs` that its block quotes and its `tokens`, or why
+    it was `skipped`."""
 
     def __post_init__(self) -> None:
         if not self.first_seq:

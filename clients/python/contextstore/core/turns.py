@@ -42,10 +42,11 @@ class TurnCalls:
         answer_s: float,
         replaces: MessageName | None = None,
         regenerate: str | None = None,
+        recall: bool | None = None,
     ) -> None:
         """`question` is a message with an id. `answer_s` is the longest time that a worker needs
         from one message to the next. `replaces` is the question that this one edits. `regenerate`
-        names a further answer."""
+        names a further answer. `recall` is as in an append."""
         (self._question,) = extract_messages([question])
         question_id = self._question.get("id")
         if not isinstance(question_id, str) or not question_id:
@@ -57,7 +58,7 @@ class TurnCalls:
         self.messages: list[dict[str, Any]] = []
         """The stored messages that follow the question in this turn."""
         self._context = context
-        self._replaces = replaces
+        self._options = {"replaces": replaces, "recall": recall}
         self._id = question_id if regenerate is None else f"{question_id} {regenerate}"
         self._name = "turn-" + sha256(self._id.encode()).hexdigest()[:24]
         self._owner = uuid.uuid4().hex
@@ -77,7 +78,7 @@ class TurnCalls:
 
     def begin(self) -> Steps[None]:
         """Store the question, and wait while another worker answers it."""
-        appended = yield from self._context.append([self._question], replaces=self._replaces)
+        appended = yield from self._context.append([self._question], **self._options)
         self._read_seq = appended.seq - 1
         yield from self._poll()
         while self.answer is None and not (yield from self._write(self._is_claimed)):

@@ -29,7 +29,7 @@ def blank_seqs(window: Window) -> list[int]:
 
 def _last_lost_seq(window: Window) -> int:
     """The newest message that has left a window with an explanation to make room; 0 if none has."""
-    lost = ("evicted", "summarized", "unknown")
+    lost = ("evicted", "recalled", "summarized", "unknown")
     return max((each["to_seq"] for each in window.explanation if each["state"] in lost), default=0)
 
 

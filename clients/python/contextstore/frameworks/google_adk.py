@@ -6,6 +6,7 @@ runner = Runner(agent=agent, app_name="shop", session_service=ContextStoreSessio
 import uuid
 from datetime import datetime
 from hashlib import blake2b
+from itertools import pairwise
 from typing import Any
 
 from google.adk.errors._stale_session_error import StaleSessionError
@@ -22,7 +23,7 @@ from google.adk.sessions.state import State
 
 from contextstore.async_store import AsyncContext, AsyncStore
 from contextstore.core.errors import Conflict, NotFound
-from contextstore.core.messages import encode, with_usage
+from contextstore.core.messages import encode, is_recalled, with_usage
 from contextstore.core.responses import ContextInfo, Window
 from contextstore.frameworks.blanks import blank_seqs
 
@@ -31,6 +32,8 @@ EVENT = "adk_event"
 """The member of a stored message with the event around its content."""
 SNAPSHOT = "adk_state"
 """The member of a stored message with the session's own state before its event."""
+RECALLED = "recalled"
+"""The `invocation_id` of the events that stand for blocks. They are not stored."""
 _SEEN = ("here", "shortened", "cleared", "partial")
 SNAPSHOT_EVENTS = 250
 """Number of events between two snapshots."""
@@ -108,7 +111,9 @@ class ContextStoreSessionService(BaseSessionService):
             shown = [event for event in shown if event.timestamp >= config.after_timestamp]
         if config is not None and config.num_recent_events is not None:
             shown = shown[max(0, len(shown) - config.num_recent_events) :]
-        session.events = shown if window is None else _shortened(shown, window)
+        session.events = (
+            shown if window is None else _with_blocks(_shortened(shown, window), window)
+        )
         return session
 
     async def list_sessions(
@@ -172,7 +177,8 @@ class ContextStoreSessionService(BaseSessionService):
 
     async def _trim(self, session: Session, chat: AsyncContext) -> None:
         window = await chat.window("parts", explain=True)
-        session.events[:] = _shortened(session.events, window)
+        stored = [each for each in session.events if each.invocation_id != RECALLED]
+        session.events[:] = _shortened(stored, window)
         if not _left_in(window):
             return
         shown = {message.get("id") for message in window.messages}
@@ -181,9 +187,8 @@ class ContextStoreSessionService(BaseSessionService):
         cut = max(
             (at for at, each in events if _is_said(each) and each.id not in shown), default=-1
         )
-        session.events[:] = [
-            event for at, event in enumerate(session.events) if at > cut or event.id in shown
-        ]
+        kept = [event for at, event in enumerate(session.events) if at > cut or event.id in shown]
+        session.events[:] = _with_blocks(kept, window)
 
     def _chat(self, session: Session) -> AsyncContext:
         names = (session.app_name, session.user_id, session.id)
@@ -234,6 +239,23 @@ def _shortened(events: list[Event], window: Window) -> list[Event]:
     """The events, with copies in place of those that the window has shortened."""
     cut = {each.get("id"): each["parts"] for each in window.messages if each.get("shortened")}
     return [_with_parts(event, cut[event.id]) if event.id in cut else event for event in events]
+
+
+def _with_blocks(events: list[Event], window: Window) -> list[Event]:
+    """The events, with each block of recalled messages as a user's event before its question."""
+    blocks = {
+        question.get("id"): block["parts"][0]["text"]
+        for block, question in pairwise(window.messages)
+        if is_recalled(block)
+    }
+    found = []
+    for event in events:
+        if event.id in blocks:
+            content = {"role": "user", "parts": [{"text": blocks[event.id]}]}
+            named = {"id": f"{RECALLED}-{event.id}", "invocation_id": RECALLED}
+            found.append(Event(**named, author="user", content=content, timestamp=event.timestamp))
+        found.append(event)
+    return found
 
 
 def _with_parts(event: Event, shown: list[dict[str, Any]]) -> Event:

@@ -5,6 +5,7 @@ response = await agent.run("Where is my order?", memory=memory)
 """
 
 import json
+import re
 from typing import Any
 
 from llama_index.core.base.llms.types import (  # type: ignore[import-not-found]
@@ -26,6 +27,7 @@ OTHER = "llamaindex"
 """The type of parts that only LlamaIndex knows."""
 TYPES = {"text", "tool_call", "tool_result", "image_url", OTHER}
 KEPT = "additional_kwargs"
+_BLOCK_TEXT = re.compile(r"<recalled>\n[^\n]*\n\d.*\n</recalled>", re.DOTALL)
 _BLOCK: TypeAdapter[Any] = TypeAdapter(ContentBlock)
 
 
@@ -75,7 +77,7 @@ class ContextStoreMemory(BaseMemory):
     def set(self, messages: list[ChatMessage]) -> None:
         """Make these messages the conversation. If they continue the window, only the new ones are
         appended. Otherwise they become a new branch."""
-        present = self.get()
+        present, messages = _without_blocks(self.get()), _without_blocks(messages)
         if not messages:
             self.reset()
         elif messages[: len(present)] == present:
@@ -86,6 +88,15 @@ class ContextStoreMemory(BaseMemory):
     def reset(self) -> None:
         """Erase the conversation for good."""
         self._chat.delete(purge=True)
+
+
+def _without_blocks(messages: list[ChatMessage]) -> list[ChatMessage]:
+    """Blocks of recalled messages belong to a window, not to the history."""
+    return [
+        each
+        for each in messages
+        if each.role != "user" or not _BLOCK_TEXT.fullmatch(each.content or "")
+    ]
 
 
 def _stored(message: ChatMessage) -> dict[str, Any]:

@@ -15,6 +15,7 @@ from agents.run import CallModelData, ModelInputData
 from contextstore.async_store import AsyncStore
 from contextstore.core.contexts import new_key
 from contextstore.core.errors import Conflict, Deleted, NotFound
+from contextstore.core.messages import is_recalled
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import blank_seqs
 
@@ -229,11 +230,11 @@ def _is_text(message: Mapping[str, Any]) -> bool:
 
 
 def _summaries(window: Window) -> list[tuple[int, dict[str, str]]]:
-    """The summaries of a window as items, each with the last seq before it."""
+    """The summaries and recalled blocks of a window as items, each with the last seq before it."""
     found, seq = [], 0
     for message in window.messages:
         seq = max(seq, message["seq"] or 0)
-        if message.get("covers") and _is_text(message):
+        if (message.get("covers") or is_recalled(message)) and _is_text(message):
             text = "\n\n".join(part["text"] for part in message["parts"])
             found.append((seq, {"role": message["role"], "content": text}))
     return found

@@ -219,6 +219,12 @@ class Restorer:
             "tokenizer": record.tokenizer,
             "default": record.default,
             "retention": record.retention or None,
+            "recall": record.recall
+            and {
+                name: at
+                for name, at in msgspec.to_builtins(record.recall).items()
+                if at is not None
+            },
             "instructions": msgspec.json.decode(record.preamble.instructions or b"null"),
             "tools": msgspec.json.decode(record.preamble.tools or b"null"),
         }

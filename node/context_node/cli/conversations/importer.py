@@ -163,7 +163,7 @@ class Importer:
             config["policy"] = {
                 name: value
                 for name, value in config["policy"].items()
-                if name in ("strategy", "config", "ref")
+                if name in ("strategy", "config", "ref", "recall")
             }
             if isinstance(ref := config["policy"].get("ref"), str):
                 await self._policies.ensure(ref, conversation.named_policy)

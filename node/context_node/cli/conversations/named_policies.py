@@ -19,7 +19,7 @@ from context_node.server.exits import WorkFailed
 
 FIELDS = (
     *("strategy", "config", "token_budget", "trigger_ratio", "target_ratio", "tokenizer"),
-    *("instructions", "tools", "retention"),
+    *("instructions", "tools", "retention", "recall"),
 )
 """Without `default`, which would change the other contexts of the importing cluster."""
 

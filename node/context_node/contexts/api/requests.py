@@ -10,6 +10,7 @@ from typing import Any, Literal
 import msgspec
 
 from context_node.contexts.api.patched_metadata import PatchedRow
+from context_node.contexts.api.recall import RecallSettings
 from context_node.contexts.api.usage import TokenUsage
 
 Part = Mapping[str, Any]
@@ -73,6 +74,8 @@ class Append(msgspec.Struct, frozen=True, gc=False):
     """The message that the first one follows, 0 for none. By default it is the head."""
     replaces: MessageName | None = None
     """In place of `parent`: the message whose sibling the first one becomes."""
+    recall: bool | None = None
+    """Whether its question gets recalled messages; None leaves that to the policy."""
 
 
 class ChooseBranch(msgspec.Struct, frozen=True):
@@ -141,6 +144,7 @@ class PolicyChoice(msgspec.Struct, frozen=True):
     strategy: str | None = None
     config: Mapping[str, Any] = {}
     ref: str | None = None
+    recall: RecallSettings | None = None
 
 
 class PutContext(msgspec.Struct, frozen=True):
@@ -279,6 +283,7 @@ class PutPolicy(msgspec.Struct, frozen=True):
     instructions: bytes = b""
     tools: bytes = b""
     retention: str = ""
+    recall: RecallSettings | None = None
 
 
 class RestoredMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):

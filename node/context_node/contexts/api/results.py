@@ -7,6 +7,8 @@ from typing import Any
 
 import msgspec
 
+from context_node.contexts.api.recall import RecallResult
+
 
 class Appended(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=1):
     """Result of an append. `forced`: the window exceeded its budget, so messages were evicted
@@ -19,6 +21,8 @@ class Appended(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=1):
     token_estimate: int
     forced: bool = False
     budget: tuple[int, str] | None = None
+    recall: RecallResult | None = None
+    """If recall was on for its question."""
 
 
 class Rewritten(msgspec.Struct, frozen=True, array_like=True, tag=2):

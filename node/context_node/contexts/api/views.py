@@ -9,6 +9,7 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
+from context_node.contexts.api.recall import RecallSettings
 from context_node.contexts.api.usage import Sums
 
 
@@ -20,6 +21,7 @@ class PolicyView(msgspec.Struct, frozen=True, omit_defaults=True):
     ref: str | None = None
     generation: int | None = None
     deleted: bool = False
+    recall: RecallSettings | None = None
 
 
 class CompactionView(msgspec.Struct, frozen=True):
@@ -128,6 +130,7 @@ class NamedPolicyView(msgspec.Struct, frozen=True):
     """As JSON, like `tools`; no bytes if there are none."""
     tools: bytes = b""
     retention: str = ""
+    recall: RecallSettings | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,6 +26,7 @@ from context_node.contexts.apply.open_messages import (
     read_thinking,
     without_message,
 )
+from context_node.contexts.apply.recalls import compact_with_recall, question_position
 from context_node.contexts.apply.switches import carry_out_switch, check_may_branch, prepare_switch
 from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.branches import Branch
@@ -232,7 +233,12 @@ def _join(
     plan = state.plan(context, command.rules)
     if command.eviction_order:
         plan = dataclasses.replace(plan, eviction_order=command.eviction_order)
-    outcome = compact(window, plan)
+    position = None if command.recall is None else question_position(command.messages)
+    # The last form of an open message has its place in the window already.
+    if command.recall is None or position is None or (former is not None and not position):
+        outcome, recalled = compact(window, plan), None
+    else:
+        outcome, recalled = compact_with_recall(context, plan, command.recall, first_seq + position)
     for found in command.found:
         bring_back(state, context, found.unit)
     is_rewritten = outcome.changed or bool(late) or (former is not None and former.is_rewritten)
@@ -240,10 +246,11 @@ def _join(
     if is_rewritten:
         state.note_rewrite(context, outcome, "append")
     else:
-        _note_extension(state, context, items, items_before, former)
+        has_block = recalled is not None and bool(recalled.seqs)
+        _note_extension(state, context, items, items_before, former, has_block)
     estimate = sum(item.tokens for item in items) + sum(message.tokens for message in known)
     oldest = meta.branch.before(first_seq, len(known))[0][0] if known else first_seq
-    result = Appended(oldest, meta.last_seq, meta.version, estimate, outcome.forced)
+    result = Appended(oldest, meta.last_seq, meta.version, estimate, outcome.forced, None, recalled)
     state.touch(context)
     state.remember(context, command.key, command.rules, result)
     return result, Event(
@@ -305,7 +312,12 @@ def _mark_changes(
 
 
 def _note_extension(
-    state: ShardState, context: Context, added: list[Item], items_before: int, former: Former | None
+    state: ShardState,
+    context: Context,
+    added: list[Item],
+    items_before: int,
+    former: Former | None,
+    has_block: bool,
 ) -> None:
     """The window has only grown at its end: update its extents and its stable prefix."""
     meta, window, first_seq = context.meta, context.window, added[0].seq
@@ -315,10 +327,11 @@ def _note_extension(
     elif window.stable_seq >= first_seq:
         # A message of the first append has grown.
         window.mark_stable(first_seq - 1, first_seq)
-    # The history does not tell `at_version` that a message was pinned, nor that one which grows
-    # later was in this batch.
+    # The history does not tell `at_version` that a message was pinned or got a block, nor that one
+    # which grows later was in this batch.
     if (
-        (former is not None and former.is_recorded)
+        has_block
+        or (former is not None and former.is_recorded)
         or (meta.open_revision is not None and len(added) > 1)
         or any(item.pinned for item in added)
     ):

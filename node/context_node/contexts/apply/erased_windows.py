@@ -18,10 +18,12 @@ from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.erasures import Erasure, left
 from context_node.contexts.shard.stored_rows import StoredRows
+from context_node.contexts.window.blocks import without_blocks
 from context_node.contexts.window.extents import (
     Edited,
     Extent,
     Marker,
+    Recalled,
     Summary,
     Unchanged,
     held_ranges,
@@ -83,6 +85,8 @@ def extents_left(extents: Sequence[Extent], loss: Loss) -> list[Extent]:
         match extent:
             case Summary() if loss.is_in(extent) or (is_discounted and not extent.tokens):
                 pass
+            case Recalled() if extent.depends_on(loss.seq):
+                pass
             case Marker(seq=loss.seq):
                 pass
             case Edited(seq=loss.seq):
@@ -111,7 +115,7 @@ def returning_ranges(context: Context, loss: Loss) -> list[Range]:
     ranges = uncovered(extents, loss)
     if _holds_any(extents, [loss.seq]) and not any(
         item.role == "user" and not item.is_results_alone() and not item.is_message(loss.seq)
-        for item in context.window.items
+        for item in without_blocks(context.window.items)
     ):  # The window would have no question.
         present = [(item.seq, item.to_seq) for item in context.window.items if item.kind != MARKER]
         ranges = merged([*ranges, *without([(1, loss.seq)], merged(present))])

@@ -25,7 +25,7 @@ from context_node.contexts.shard.lineage import fork_lineage
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
 from context_node.contexts.shard.sources import Source
 from context_node.contexts.window.extents import restore_items
-from context_node.contexts.window.items import LIVE, MARKER, Item, recent_info
+from context_node.contexts.window.items import LIVE, MARKER, RECALLED, Item, recent_info
 
 
 def fork(
@@ -150,7 +150,9 @@ def _beginning(items: Sequence[Item], seq: int) -> Sequence[Item]:
     """The items that were there when message `seq` was the newest, if there was no rewrite since.
     Markers at the end came with the message after it."""
     later = (
-        position for position, item in enumerate(items) if item.kind == LIVE and item.seq > seq
+        position
+        for position, item in enumerate(items)
+        if item.kind in (LIVE, RECALLED) and item.seq > seq
     )
     end = next(later, None)
     if end is None:

@@ -108,7 +108,14 @@ from context_node.contexts.shard.policies import copy_policy, deleted_policy, nu
 from context_node.contexts.shard.restore_state import BeginRestore, EndRestore, RestoreRows
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention, watched
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
-from context_node.contexts.window.items import LIVE, SUMMARY, Item, edited, recounted_summary
+from context_node.contexts.window.items import (
+    LIVE,
+    RECALLED,
+    SUMMARY,
+    Item,
+    edited,
+    recounted_summary,
+)
 from context_node.contexts.window.preambles import NO_PREAMBLE, changed_preamble
 from context_node.contexts.window.provider_summaries import discounted
 
@@ -430,7 +437,7 @@ def recounted_items(items: Sequence[Item], recounts: Sequence[Recount]) -> list[
 
 def recounted_item(item: Item, recounts: list[Recount]) -> Item:
     """The item with its new counts. Summaries with the same seq take the counts in window order."""
-    if not recounts or item.kind not in (LIVE, SUMMARY):
+    if not recounts or item.kind not in (LIVE, SUMMARY, RECALLED):
         return item
     counts, cut_tokens = recounts[0].counts, recounts[0].cut_tokens
     bare_tokens = recounts[0].bare_tokens

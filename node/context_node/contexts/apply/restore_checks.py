@@ -33,8 +33,10 @@ from context_node.contexts.window.extents import (
     Edited,
     Extent,
     Marker,
+    Recalled,
     Summary,
     Unchanged,
+    WithBody,
     restore_items,
 )
 from context_node.contexts.window.items import Item, info_decoder
@@ -286,7 +288,7 @@ def _config_problem(config: Config) -> str:
 def _window_problem(meta: ContextMeta, window: WindowRecord) -> str:
     if problem := _extents_problem(window.extents, meta.last_seq):
         return problem
-    if any(isinstance(extent, Summary) and extent.body is None for extent in window.extents):
+    if any(isinstance(extent, WithBody) and extent.body is None for extent in window.extents):
         return "a summary has no text"
     count = _item_count(window.extents)
     if not (0 <= window.stable_count <= count and 0 <= window.stable_seq <= meta.last_seq):
@@ -322,6 +324,13 @@ def _extents_problem(extents: Sequence[Extent], last_seq: int) -> str:
         elif not (0 if isinstance(extent, Marker) else 1) <= extent.seq <= last_seq:
             # A call in a summary before the first message has seq 0.
             return "the window refers to missing messages"
+        elif isinstance(extent, Recalled):
+            is_earlier = all(1 <= first <= last < extent.seq for first, last in extent.quoted)
+            if not (is_earlier and 0 <= extent.tokens <= MESSAGE_TOKENS_MAX):
+                return "a block of recalled messages is out of range"
+            if extent.body is not None:
+                _check_object(extent.body)
+            numbers += extent.origin
         elif isinstance(extent, Edited):
             numbers += [*extent.skipped, *extent.cleared, *extent.shortened, *(extent.counts or ())]
             numbers += [*extent.stripped, *extent.bare_tokens]

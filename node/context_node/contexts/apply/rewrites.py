@@ -17,6 +17,11 @@ from context_node.contexts.compaction.plan import Plan
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import Context, extra_tokens
 from context_node.contexts.shard.prepared_messages import PreparedMessage
+from context_node.contexts.window.blocks import (
+    is_copy_of_block,
+    without_blocks,
+    without_stale_blocks,
+)
 from context_node.contexts.window.items import (
     LIVE,
     MARKER,
@@ -29,6 +34,7 @@ from context_node.contexts.window.items import (
 from context_node.contexts.window.ranges import Spans
 from context_node.contexts.window.units import (
     Links,
+    analyse,
     find_provider_summary,
     is_undisturbed,
     link,
@@ -91,7 +97,7 @@ def _summaries(
 ) -> list[Item]:
     summaries = []
     for position, message in enumerate(messages):
-        if all(mark.is_unseen() for mark in message.marks):
+        if all(mark.is_unseen() for mark in message.marks) or is_copy_of_block(message.fields):
             continue
         role, fields = message.role, message.fields
         if role in SYSTEM_ROLES and not may_be_system:
@@ -267,6 +273,7 @@ def _check_undisturbed(old: Sequence[Item], new: Sequence[Item]) -> None:
 def check_result(context: Context, items: Sequence[Item]) -> None:
     """Check that a rewrite leaves more than system messages, which providers refuse alone, and fits
     the budget. Raises `Unprocessable`."""
+    items = without_stale_blocks(items)
     tokens = sum(item.tokens for item in items) + extra_tokens(context.meta)
     budget = context.meta.config.token_budget
     had_others = any(item.role not in SYSTEM_ROLES for item in context.window.items)
@@ -298,9 +305,9 @@ def rebuilt(
 ) -> Window:
     """A new window from the pinned prefix, the first messages, a provider's summary and the
     waiting units of the present one, `messages`, and the messages after `through_seq`."""
-    items = context.window.items
+    items = without_blocks(context.window.items)
     fresh = {restored.seq for restored in messages}
-    analysis = plan.analyse(context.window)
+    analysis = analyse(items, plan.strategy.keep_first)
     first = {unit for unit in analysis.first if not unit.summary}
     if found := find_provider_summary(items):
         first.add(analysis.unit_of[found[0]])

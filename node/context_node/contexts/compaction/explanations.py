@@ -13,7 +13,7 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from context_node.contexts.compaction.plan import Outcome
-from context_node.contexts.window.extents import Edited, Extent, Marker
+from context_node.contexts.window.extents import Edited, Extent, Marker, Recalled
 from context_node.contexts.window.items import LIVE, MARKER, SUMMARY, Item
 from context_node.contexts.window.ranges import Range, merged, without
 
@@ -22,6 +22,7 @@ State = Literal[
     "shortened",
     "cleared",
     "partial",
+    "recalled",
     "summarized",
     "skipped",
     "evicted",
@@ -32,10 +33,10 @@ State = Literal[
 ]
 """`here`, `shortened` (without the middle of long parts), `cleared` (without the text of a tool
 result, long arguments or media) and `partial` (without some of its parts) are in the window. A
-summary stands for `summarized` ones. The others have left: `skipped` by the strategy, `evicted`, or
-`replaced` by hand or by a newer result of the same call. `blank` ones have nothing for a model.
-`unknown` ones left before the history was restored. The active branch does not have those in
-`other_branch`."""
+block quotes `recalled` ones, and a summary stands for `summarized` ones. The others have left:
+`skipped` by the strategy, `evicted`, or `replaced` by hand or by a newer result of the same call.
+`blank` ones have nothing for a model. `unknown` ones left before the history was restored. The
+active branch does not have those in `other_branch`."""
 
 
 class Why(msgspec.Struct, frozen=True, array_like=True):
@@ -90,7 +91,7 @@ def _covered(extents: Iterable[Extent]) -> Iterable[Range]:
     for extent in extents:
         if isinstance(extent, Edited):
             yield extent.seq, extent.seq
-        elif not isinstance(extent, Marker):
+        elif not isinstance(extent, Marker | Recalled):
             yield extent.first, extent.last
 
 
@@ -100,6 +101,8 @@ class Cause(NamedTuple):
     state: State
     version: int | None = None
     reason: str | None = None
+    question_seq: int | None = None
+    """Of a recalled message: the question at which its block stands."""
 
     def facts(self) -> dict[str, str | int]:
         """The fields that have a value, by name."""
@@ -128,6 +131,8 @@ class Explanation:
         for seq in self._edited:
             self._take(seq, seq)
         self._note(merged([(item.seq, item.seq) for item in items if item.kind == LIVE]), HERE)
+        for block in (item for item in items if item.quoted):
+            self._note(block.quoted, Cause("recalled", block.origin[0], None, block.seq))
         summaries = [item for item in items if item.kind == SUMMARY]
         for item in sorted(summaries, key=lambda item: item.origin, reverse=True):
             self._note([(item.seq, item.to_seq)], Cause("summarized", item.origin[0], "compact"))

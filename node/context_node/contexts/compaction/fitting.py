@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 
 from context_node.contexts.compaction.plan import NOTHING, Plan, compact, is_due
 from context_node.contexts.window.extents import add_extents, to_extents
-from context_node.contexts.window.items import Item
+from context_node.contexts.window.items import RECALLED, Item
 from context_node.contexts.window.units import link
 from context_node.contexts.window.window import Window
 
@@ -84,6 +84,8 @@ class Fitting:
         for item in items:
             self._newest_seq = max(self._newest_seq, item.to_seq)
             is_rewritten = bool(window.join(item))
+            if item.kind == RECALLED:
+                continue  # It is fitted together with its question.
             outcome = compact(window, plan) if self._stuck < STUCK_MAX else NOTHING
             self._stuck += self._stuck < STUCK_MAX and is_due(window, plan)
             if outcome.changed or is_rewritten:

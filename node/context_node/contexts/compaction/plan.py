@@ -1,5 +1,5 @@
-"""Decides when a window is compacted, and shrinks it to its target: first cuts in a floor that is
-too large, then the edits of the strategy, then eviction.
+"""Decides when a window is compacted, and shrinks it to its target: blocks of recalled messages
+leave first, then come cuts in a floor that is too large, the edits of the strategy, and eviction.
 
 docs/using/windows.md explains trigger, target, pinned prefix and floor. Invariants: the floor never
 leaves (W2, W3), and a window fits its budget if that is possible (W1). If no compaction is due, the
@@ -7,14 +7,17 @@ check costs a few comparisons for a window of any size.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from math import ceil
 from typing import NamedTuple, Protocol
 
 from context_node.contexts.compaction.compactor_configs import Compactor
 from context_node.contexts.compaction.eviction import Goal, evict
 from context_node.contexts.compaction.shortening import Shortening, shorten
 from context_node.contexts.compaction.stripping import without_oldest_files
-from context_node.contexts.window.items import LIVE, Item, edited
+from context_node.contexts.window.blocks import has_blocks, unread_block, with_block, without_blocks
+from context_node.contexts.window.extents import Recalled, to_extents
+from context_node.contexts.window.items import LIVE, RECALLED, Item, edited
 from context_node.contexts.window.provider_summaries import discounted
 from context_node.contexts.window.ranges import Range
 from context_node.contexts.window.units import Analysis, analyse
@@ -34,6 +37,8 @@ RESERVE_DIVISOR = 4
 """A floor near or above the target does not evict everything: a quarter of the target remains for
 earlier messages, as far as the trigger allows."""
 
+BLOCK_SHARE_MAX = 0.75
+"""Maximum share of a block in the room that the floor leaves. The rest is for the latest turns."""
 
 WINDOW_BYTES_MAX = 32 << 20
 """Maximum size of a window's bodies, revision 1. It includes a share of their files
@@ -151,6 +156,8 @@ def compact(window: Window, plan: Plan) -> Outcome:
         return NOTHING
     reason = _reason(window, plan)
     before = window.items
+    if has_blocks(before):
+        return replace(_compact_around_block(window, plan), reason=reason)
     analysis = plan.analyse(window)
     whole_calls: dict[Item, Item] = {}
     cuts = _shorten_floor(window, plan, analysis)
@@ -167,6 +174,45 @@ def compact(window: Window, plan: Plan) -> Outcome:
         window.replace_items([whole_calls.get(item, item) for item in window.items])
     changed = window.items != before
     return Outcome(changed, changed and plan.strategy.manual, reason, skipped, evicted)
+
+
+def _compact_around_block(window: Window, plan: Plan) -> Outcome:
+    """Remove the blocks, except one that no model has read. If that is not enough, compact the
+    other items in the room that this block leaves. So no strategy sees a block."""
+    before = window.items
+    block = unread_block(before)
+    window.replace_items([item for item in before if item.kind != RECALLED or item is block])
+    if not is_due(window, plan):
+        return Outcome(changed=True, forced=False)
+    window.replace_items(without_blocks(before))
+    if block is None or block.tokens > block_tokens_max(window, plan):
+        return replace(compact(window, plan), changed=True)
+    trigger = 1 if plan.strategy.manual else plan.trigger_ratio
+    rest = replace(
+        plan,
+        budget=plan.budget - ceil(block.tokens / trigger),
+        items_max=plan.items_max - 1,
+        bytes_max=plan.bytes_max - len(block.body),
+    )
+    outcome = compact(window, rest)
+    window.replace_items(with_block(window.items, block))
+    return replace(outcome, changed=window.items != before)
+
+
+def free_tokens(window: Window, plan: Plan) -> int:
+    """How many tokens may join a window before a compaction is due; negative if one is."""
+    room = plan.room(window)
+    most = room if plan.strategy.manual else share(room, plan.trigger_ratio)
+    return most - (window.tokens - window.prefix_tokens)
+
+
+def block_tokens_max(window: Window, plan: Plan) -> int:
+    """The size of the largest block that a compaction keeps. The window has no blocks."""
+    units = plan.analyse(window).units
+    if sum([len(unit.positions) for unit in units if unit.floor]) >= plan.items_max:
+        return 0
+    evictable = sum([unit.tokens for unit in units if not unit.floor])
+    return share(max(0, free_tokens(window, plan) + evictable), BLOCK_SHARE_MAX)
 
 
 def _shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening | None:
@@ -295,10 +341,8 @@ def is_above_trigger(window: Window, plan: Plan) -> bool:
     limit = plan.strategy.limit
     if limit is None or count - window.prefix_count <= limit:
         return False
-    # The last user message and the first messages do not count. Only an analysis finds them.
-    if plan.strategy.keep_first == 0 and count - window.prefix_count > limit + 1:
-        return True
-    return plan.analyse(window).counted > limit
+    # Blocks, the last user message and the first messages do not count.
+    return analyse(without_blocks(window.items), plan.strategy.keep_first).counted > limit
 
 
 def is_due(window: Window, plan: Plan) -> bool:
@@ -315,7 +359,7 @@ def is_due(window: Window, plan: Plan) -> bool:
 
 def needs_compaction(window: Window, plan: Plan) -> bool:
     """Whether the window is above its trigger and has units outside the floor to evict."""
-    if not is_above_trigger(window, plan):
+    if not is_above_trigger(window, plan) or _is_above_only_by_blocks(window, plan):
         return False
     # A manual window stays above its trigger for many reads. What is evictable among its closed
     # items alone remains so, whatever follows them.
@@ -328,8 +372,16 @@ def needs_compaction(window: Window, plan: Plan) -> bool:
     return _has_evictable(window.items, keep_first)
 
 
+def _is_above_only_by_blocks(window: Window, plan: Plan) -> bool:
+    """Blocks leave by themselves, so they are no reason to pay for a summary."""
+    extents = window.extents or to_extents(window.items)
+    recalled = sum([extent.tokens for extent in extents if type(extent) is Recalled])
+    body = window.tokens - window.prefix_tokens - recalled
+    return recalled > 0 and body <= share(plan.room(window), plan.trigger_ratio)
+
+
 def _has_evictable(items: Sequence[Item], keep_first: int | None) -> bool:
-    return any(not unit.floor for unit in analyse(items, keep_first).units)
+    return any(not unit.floor for unit in analyse(without_blocks(items), keep_first).units)
 
 
 def over_budget_reason(window: Window, plan: Plan) -> str | None:

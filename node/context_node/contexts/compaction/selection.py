@@ -8,7 +8,8 @@ summary is part of the range, so that it is folded into the next one.
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from context_node.contexts.compaction.plan import Plan, share
+from context_node.contexts.compaction.plan import Plan, is_above_trigger, share
+from context_node.contexts.window.blocks import has_blocks, without_blocks
 from context_node.contexts.window.items import SYSTEM_ROLES, Item
 from context_node.contexts.window.ranges import Spans
 from context_node.contexts.window.units import Analysis, Unit, link
@@ -37,6 +38,11 @@ class Choice(NamedTuple):
 def choose_range(window: Window, plan: Plan, max_tokens: int, last_seq: int) -> Choice | None:
     """The oldest turns that must go to bring the window to its target, or as many as there are.
     None if that would gain too little. `max_tokens` limits the replacement."""
+    if has_blocks(window.items):
+        window = Window(without_blocks(window.items))
+        window.retotal()
+        if not is_above_trigger(window, plan):
+            return None
     room = plan.room(window)
     target = plan.target(window)
     # In a long turn a window has two replacements, before and after the question. If they took the
@@ -70,7 +76,9 @@ class RangeItems(NamedTuple):
 
 
 def items_in(items: Sequence[Item], first: int, last: int, last_seq: int) -> RangeItems:
-    """The items for the range [first, last]. `last_seq` is the newest seq of the context."""
+    """The items for the range [first, last]. `last_seq` is the newest seq of the context. Blocks
+    are left out: an erasure would not find their quotes in a summary."""
+    items = without_blocks(items)
     links = link(items)
     inside = Spans.of(items, links, last_seq).positions_inside(first, last)
     prefix = [item for item in items if item.in_prefix_itself and item.role in SYSTEM_ROLES]

@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from context_node.contexts.api.recall import RecallSettings, Skipped
 from context_node.contexts.api.requests import RestoredMessage, RestoreEnd
 from context_node.contexts.shard.audit import Actor, NoteCall
 from context_node.contexts.shard.cluster_state import ClusterCommand
@@ -24,6 +25,7 @@ from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.restore_state import RestoreCommand
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
 from context_node.contexts.shard.splices import Splice
+from context_node.contexts.window.blocks import Quote
 from context_node.contexts.window.extents import Extent
 from context_node.contexts.window.parts import Mark
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleChange, Sizes
@@ -69,6 +71,7 @@ class PolicySpec(msgspec.Struct, frozen=True, array_like=True):
     strategy: str | None = None
     config: bytes = b"{}"
     ref: str | None = None
+    recall: RecallSettings | None = None
 
 
 class StoredMessage(msgspec.Struct, frozen=True, array_like=True):
@@ -107,6 +110,23 @@ class NewHead(msgspec.Struct, frozen=True, array_like=True):
     """The version of the rewrite that the window comes from; 0 if there was none."""
 
 
+class Candidates(msgspec.Struct, frozen=True, array_like=True):
+    """What the leader has found for the question of an append, in this `incarnation`."""
+
+    skipped: Skipped | None = None
+    """Why there is no block if the window has all `quotes`."""
+    quotes: tuple[Quote, ...] = ()
+    """The best first. Those in the window are there because the append may evict them."""
+    incarnation: int = 0
+    tokens_max: int = 0
+    frame_tokens: int = 0
+    """The cost of a block without quotes."""
+    ratio: float = 0
+    """As in `RecallSettings`; 0 recalls in any case."""
+    other_score: float = 0
+    """The best score of a message in the window that is not among the `quotes`."""
+
+
 class SwitchBranch(msgspec.Struct, frozen=True, array_like=True, tag="branch/1"):
     """Make the branch that ends at `head` the active one."""
 
@@ -137,6 +157,7 @@ class AppendMessages(msgspec.Struct, frozen=True, gc=False, array_like=True, tag
     """The message that the first new one follows, if the request names it."""
     eviction_order: tuple[int, ...] = ()
     """If turns must leave, those with these messages go first, in this order."""
+    recall: Candidates | None = None
 
 
 class GrowMessage(msgspec.Struct, frozen=True, gc=False, array_like=True, tag="grow/1"):
@@ -456,6 +477,7 @@ class PolicyRecord(msgspec.Struct, frozen=True, array_like=True):
     deleted: bool = False
     preamble: Preamble = NO_PREAMBLE
     retention: str = ""
+    recall: RecallSettings | None = None
 
 
 class PutPolicyCommand(msgspec.Struct, frozen=True, array_like=True, tag="policy-put/1"):

@@ -13,7 +13,7 @@ import msgspec
 from context_node.contexts.api.errors import VersionGone
 from context_node.contexts.compaction.explanations import UNCHANGED, Why
 from context_node.contexts.shard.context import Context
-from context_node.contexts.window.extents import BodyWithInfo, Extent, Summary, restore_items
+from context_node.contexts.window.extents import BodyWithInfo, Extent, WithBody, restore_items
 from context_node.contexts.window.items import Info, live_item
 from context_node.contexts.window.ranges import Range
 from context_node.contexts.window.tombstones import without_tombstones
@@ -24,8 +24,8 @@ LaterMessage = tuple[int, bytes, Info]
 
 
 class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
-    """A window after a rewrite. A summary of an earlier rewrite has its body only in that rewrite's
-    record."""
+    """A window after a rewrite. A summary or a block of an earlier version has its body only in the
+    record of that version."""
 
     last_seq: int
     """The newest message at that time; -1 in the record of a restore, see `restored_record`."""
@@ -59,7 +59,7 @@ def rewrite_record(
     version = context.meta.version
     extents = [
         msgspec.structs.replace(extent, body=None)
-        if isinstance(extent, Summary) and extent.origin[0] != version
+        if isinstance(extent, WithBody) and extent.origin[0] != version
         else extent
         for extent in context.window_extents()
     ]
@@ -83,7 +83,7 @@ def restored_record(context: Context) -> bytes:
     """The record at version 0 of a context that was restored from an archive. It has the summaries
     of the window, and says that earlier windows are unknown."""
     summaries: list[Extent] = [
-        extent for extent in context.window_extents() if isinstance(extent, Summary)
+        extent for extent in context.window_extents() if isinstance(extent, WithBody)
     ]
     return encode_rewrite(RewriteRecord(-1, summaries))
 
@@ -93,7 +93,7 @@ def needed_versions(record: RewriteRecord) -> set[int]:
     return {
         extent.origin[0]
         for extent in record.extents
-        if isinstance(extent, Summary) and extent.body is None
+        if isinstance(extent, WithBody) and extent.body is None
     }
 
 
@@ -103,11 +103,11 @@ def whole_extents(record: RewriteRecord, others: Iterable[RewriteRecord]) -> lis
         extent.origin: extent.body
         for other in others
         for extent in other.extents
-        if isinstance(extent, Summary) and extent.body is not None
+        if isinstance(extent, WithBody) and extent.body is not None
     }
     return [
         msgspec.structs.replace(extent, body=_recounted(bodies[extent.origin], extent.tokens))
-        if isinstance(extent, Summary) and extent.body is None
+        if isinstance(extent, WithBody) and extent.body is None
         else extent
         for extent in record.extents
     ]

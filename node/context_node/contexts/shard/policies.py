@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from context_node.contexts.api.errors import InvalidPolicy, PolicyNotFound
+from context_node.contexts.api.recall import RecallSettings
 from context_node.contexts.compaction.plan import Strategy
 from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY, parse_strategy
 from context_node.contexts.shard.commands import PolicyRecord, PolicySpec
@@ -61,6 +62,13 @@ def strategy_for(spec: PolicySpec, policies: dict[str, Policy]) -> Strategy:
     if spec.strategy is None:
         return DEFAULT_STRATEGY
     return strategy_or_default(spec.strategy, spec.config)
+
+
+def recall_for(spec: PolicySpec, policies: dict[str, Policy]) -> RecallSettings | None:
+    """How a context recalls: as it says itself, or as its named policy does."""
+    if spec.ref is None:
+        return spec.recall
+    return policies[spec.ref].record.recall if spec.ref in policies else None
 
 
 def policy_preamble(ref: str | None, tokenizer: str, policies: dict[str, Policy]) -> Preamble:

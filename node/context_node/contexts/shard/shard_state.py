@@ -32,6 +32,7 @@ from context_node.contexts.shard.past_windows import rewrite_record
 from context_node.contexts.shard.policies import Policy, policy_preamble, strategy_for
 from context_node.contexts.shard.restore_state import RestoreProgress
 from context_node.contexts.shard.retention import RetentionState, retention_ms
+from context_node.contexts.window.blocks import has_blocks, without_stale_blocks
 from context_node.contexts.window.items import timestamp
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, Sizes, check_room
 from context_node.contexts.window.window import Window
@@ -283,6 +284,8 @@ class ShardState:
         """The window changed before its end: drop its cached data and store it for `at_version`.
         `command` is the reason for changes that are not from the compaction; see `Why`.
         `base_version` is as in `RewriteRecord`."""
+        if has_blocks(context.window.items):
+            context.window.replace_items(without_stale_blocks(context.window.items))
         before, context.window.extents = context.window.extents or [], None
         context.fitted = None
         context.mark_stable()

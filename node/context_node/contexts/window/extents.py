@@ -11,11 +11,13 @@ import msgspec
 from context_node.contexts.window.items import (
     LIVE,
     MARKER,
+    RECALLED,
     Info,
     Item,
     edited,
     live_item,
     marker_item,
+    stored_block,
     stored_summary,
 )
 from context_node.contexts.window.parts import Mark
@@ -69,7 +71,25 @@ class Marker(msgspec.Struct, frozen=True, array_like=True, tag=3, forbid_unknown
     call_id: str
 
 
-Extent = Unchanged | Edited | Summary | Marker
+class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=4, forbid_unknown_fields=True):
+    """The block of the question `seq`. It has copies of the messages `quoted`."""
+
+    seq: int
+    body: bytes | None
+    """As in `Summary`."""
+    tokens: int
+    quoted: tuple[Range, ...]
+    origin: tuple[int, int]
+
+    def depends_on(self, seq: int) -> bool:
+        """Whether message `seq` is its question or one that it quotes."""
+        return seq == self.seq or any(first <= seq <= last for first, last in self.quoted)
+
+
+Extent = Unchanged | Edited | Summary | Marker | Recalled
+
+WithBody = Summary | Recalled
+"""The extents with a text that the history does not have."""
 
 
 def to_extents(items: Iterable[Item]) -> list[Extent]:
@@ -113,6 +133,8 @@ def _to_extent(item: Item) -> Extent:
         )
     if item.kind == MARKER:
         return Marker(item.seq, item.call_id)
+    if item.kind == RECALLED:
+        return Recalled(item.seq, item.body, item.tokens, item.quoted, item.origin)
     return Summary(
         item.seq, item.to_seq, item.body, item.role, item.tokens, item.marks, item.origin
     )
@@ -177,6 +199,9 @@ def restore_items(extents: Iterable[Extent], messages: Mapping[int, BodyWithInfo
                 items.append(stored_summary((first, last), body, role, tokens, marks, origin))
             case Marker(seq, call_id):
                 items.append(marker_item(seq, call_id))
+            case Recalled(seq, body, tokens, quoted, origin):
+                assert body is not None, "`whole_extents` adds it"
+                items.append(stored_block(seq, body, tokens, quoted, origin))
     return items
 
 

@@ -21,6 +21,7 @@ from context_node.contexts.window.parts import (
     PROVIDER_SUMMARY,
     REASONING,
     RESULT,
+    TEXT,
     Mark,
     shown_part,
     with_short_arguments,
@@ -30,6 +31,9 @@ from context_node.file_stubs import file_keys, inline_bytes, may_have_files
 LIVE, SUMMARY, MARKER = range(3)
 """A message of the history; an item that a rewrite put in place of others; the replacement for a
 result that never came."""
+
+RECALLED = 3
+"""A block that quotes earlier messages for the question behind it; see `blocks`."""
 
 SYSTEM_ROLES = frozenset({"system", "developer"})
 
@@ -63,7 +67,7 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
     kind: int
     seq: int
     """The seq of a message; for a summary the first seq that it covers (0 if none); for a marker
-    the seq of its call."""
+    the seq of its call; for a block the seq of its question."""
     role: str
     body: bytes
     """The item's JSON object."""
@@ -88,7 +92,8 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
     counts: tuple[int, ...] | None = None
     """Part costs from a recount, which replace the first ones."""
     origin: tuple[int, int] = (0, 0)
-    """For a summary: the version of its rewrite, and its position in the replacement."""
+    """For a summary: the version of its rewrite, and its position in the replacement. For a block:
+    the version of its append, and 0."""
     call_id: str = ""
     """For a marker."""
     is_prompt: bool = False
@@ -99,6 +104,8 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
     """Positions of parts whose media is replaced by a note."""
     file_weight: int = 0
     """What its stored files add to the size of a window, in bytes."""
+    quoted: tuple[tuple[int, int], ...] = ()
+    """For a block: its messages, as ascending ranges."""
 
     def is_message(self, seq: int) -> bool:
         """Whether the item is message `seq`, or some of its parts."""
@@ -494,10 +501,23 @@ def stored_summary(
     )
 
 
+def stored_block(
+    seq: int, body: bytes, tokens: int, quoted: tuple[tuple[int, int], ...], origin: tuple[int, int]
+) -> Item:
+    """The item for the block of the question `seq`."""
+    marks = (Mark(TEXT, "text", max(0, tokens - MESSAGE_OVERHEAD_TOKENS)),)
+    return Item(
+        RECALLED, seq, "user", body, tokens, marks, seq, body, True, False,
+        origin=origin, quoted=quoted,
+    )  # fmt: skip
+
+
 def recounted_summary(item: Item, counts: tuple[int, ...]) -> Item:
-    """A summary with new part costs."""
+    """A summary or a block with new part costs."""
     tokens = MESSAGE_OVERHEAD_TOKENS + sum(counts) if any(counts) else 0
     body = _json.encode({**msgspec.json.decode(item.body), "token_count": tokens})
+    if item.kind == RECALLED:
+        return stored_block(item.seq, body, tokens, item.quoted, item.origin)
     return stored_summary(
         (item.seq, item.to_seq), body, item.role, tokens, recounted(item.marks, counts), item.origin
     )

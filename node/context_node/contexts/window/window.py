@@ -397,6 +397,11 @@ class Window:
         self._note_change()
         self.retotal()
 
+    def insert_recent(self, items: list[Item]) -> None:
+        """Replace all items by a list that differs only among those of the present append."""
+        self.recent, self.fold = items, NO_FOLD
+        self.retotal()
+
     def drop(self, gone: Set[int], tokens: int) -> None:
         """Remove whole units that are neither pinned prefix nor waiting. `gone` has the positions
         of their items, `tokens` their cost."""

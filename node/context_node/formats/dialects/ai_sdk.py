@@ -395,6 +395,8 @@ def _derived(
 def _id_by_position(message: Message) -> str:
     if message["seq"] is not None:
         return f"seq-{message['seq']}"
+    if "covers" not in message and (recalled := message["metadata"].get("recalled")):
+        return f"recalled-{recalled['question_seq']}"
     return "-".join(["summary", *(str(seq) for seq in message.get("covers") or ())])
 
 

@@ -48,6 +48,7 @@ from context_node.http.schema.queries import (
     local_version,
     parse_with_metadata,
 )
+from context_node.http.schema.recall import recall_settings, shown_recall
 from context_node.http.schema.responses import (
     CompactionResponse,
     ContextResponse,
@@ -160,18 +161,21 @@ def check_ratios(trigger_ratio: float | None, target_ratio: float | None) -> Non
 def policy_choice(body: PolicyBody, identity: Identity) -> PolicyChoice:
     """The policy of a request. Raises `InvalidRequest` without exactly one of strategy and ref, and
     `Forbidden` for the policy of another tenant."""
-    if (body.strategy is None) == (body.ref is None):
+    strategy = body.strategy
+    if strategy is None and body.ref is None and body.recall is not None:
+        strategy = "last_n"
+    if (strategy is None) == (body.ref is None):
         raise InvalidRequest("policy needs either a strategy or a ref.", field="policy")
     if body.ref is not None:
-        if body.config is not None:
+        if body.config is not None or body.recall is not None:
+            field = "policy.recall" if body.config is None else "policy.config"
             raise InvalidRequest(
-                "policy.config is only allowed with strategy; the policy that ref names has its"
-                " own.",
-                field="policy.config",
+                f"{field} is only allowed with strategy; the policy that ref names has its own.",
+                field=field,
             )
         tenants.check_policy(identity, body.ref)
         return PolicyChoice(ref=body.ref)
-    return PolicyChoice(strategy=body.strategy, config=body.config or {})
+    return PolicyChoice(strategy, body.config or {}, recall=recall_settings(body.recall))
 
 
 async def get(request: web.Request) -> web.Response:
@@ -365,6 +369,7 @@ def context_response(view: ContextView, scopes: frozenset[Scope]) -> ContextResp
             ref=msgspec.UNSET if policy.ref is None else policy.ref,
             generation=msgspec.UNSET if policy.generation is None else policy.generation,
             deleted=True if policy.deleted else msgspec.UNSET,
+            recall=shown_recall(policy.recall),
         ),
         tokenizer=view.tokenizer,
         metadata=view.metadata if Scope.READ in scopes else {},

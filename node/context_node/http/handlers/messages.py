@@ -77,6 +77,7 @@ async def append(request: web.Request) -> web.Response:
         model_family=query.model_family,
         parent=body.parent,
         replaces=body.replaces,
+        recall=query.recall,
     )
     service = environment.service
     read = None if body.window is None else _window_read(request, body.window)
@@ -104,6 +105,9 @@ async def append(request: web.Request) -> web.Response:
         )
     if result.forced:
         text += b',"forced":true'
+    # Without `read`, it would tell which words the history has.
+    if result.recall is not None and Scope.READ in request[IDENTITY].scopes:
+        text += b',"recall":%b' % msgspec.json.encode(result.recall)
     if is_repaired:
         text += b',"repaired":true'
     headers = (("X-Context-Leader", service.leader_name(context_id)),)

@@ -38,6 +38,7 @@ from context_node.http.responses import json_response
 from context_node.http.schema import json_body
 from context_node.http.schema.bodies import NamedPolicyBody, PolicyPreviewBody
 from context_node.http.schema.queries import NoQuery
+from context_node.http.schema.recall import recall_settings, shown_recall
 from context_node.http.schema.responses import (
     NamedPolicyResponse,
     PoliciesResponse,
@@ -72,6 +73,7 @@ async def put(request: web.Request) -> web.Response:
         instructions=instructions_json(body.instructions, environment.limits),
         tools=tools_json(body.tools, environment.limits),
         retention=valid_retention(body.retention),
+        recall=recall_settings(body.recall),
     )
     view = await environment.service.put_policy(name, operation)
     request[DETAILS].target += f" generation={view.generation}"
@@ -184,6 +186,7 @@ def _policy_response(view: NamedPolicyView, request: web.Request) -> NamedPolicy
         updated_at=timestamp(view.updated_at_ms),
         instructions=shown(view.instructions),
         tools=shown(view.tools),
+        recall=shown_recall(view.recall),
     )
 
 

@@ -32,6 +32,7 @@ from context_node.http.schema.fields import (
     Version,
 )
 from context_node.http.schema.queries import Format
+from context_node.http.schema.recall import Recall
 
 
 class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -173,12 +174,13 @@ class DeltaBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fals
 
 
 class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The policy for compacting the window: either a `strategy` with its `config`, or `ref`, the
-    name of a policy."""
+    """The policy for compacting the window: either a `strategy` with its `config` and `recall`,
+    or `ref`, the name of a policy. With `recall`, the strategy is `last_n` by default."""
 
     strategy: Annotated[str, Meta(min_length=1, max_length=64)] | None = None
     config: JsonObject | None = None
     ref: Annotated[str, Meta(min_length=1, max_length=256)] | None = None
+    recall: Recall | None = None
 
 
 class ContextBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -355,6 +357,7 @@ class NamedPolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     instructions: Instructions | None = None
     tools: Tools | None = None
     retention: Retention | None = None
+    recall: Recall | None = None
 
 
 class PolicyPreviewBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -19,7 +19,7 @@ def exported_fields(view: Mapping[str, Any]) -> dict[str, Any]:
     fields["policy"] = {
         name: value
         for name, value in view["policy"].items()
-        if name in ("strategy", "config", "ref")
+        if name in ("strategy", "config", "ref", "recall")
     }
     if view["head_seq"] != view["last_seq"]:
         fields["head_seq"] = view["head_seq"]

@@ -131,6 +131,13 @@ class AppendQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         | None
     ) = None
     model_family: ModelFamily | None = None
+    recall: (
+        Annotated[
+            bool,
+            Meta(description="Recall earlier messages. By default the policy decides."),
+        ]
+        | None
+    ) = None
 
 
 class DeleteQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

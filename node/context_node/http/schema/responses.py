@@ -27,6 +27,7 @@ from context_node.http.schema.fields import (
     Tools,
     Version,
 )
+from context_node.http.schema.recall import Recall, RecallResponse
 from context_node.http.schema.usage import MessageUsage, UsageSum
 
 
@@ -53,6 +54,7 @@ class AppendResponse(msgspec.Struct, frozen=True):
     last_seq: Seq | msgspec.UnsetType = msgspec.UNSET
     forced: Literal[True] | msgspec.UnsetType = msgspec.UNSET
     repaired: Literal[True] | msgspec.UnsetType = msgspec.UNSET
+    recall: RecallResponse | msgspec.UnsetType = msgspec.UNSET
     window: Annotated[msgspec.Raw, Meta(extra_json_schema=ANY_WINDOW)] | msgspec.UnsetType = (
         msgspec.UNSET
     )
@@ -131,6 +133,7 @@ class PolicyResponse(msgspec.Struct, frozen=True):
     ref: str | msgspec.UnsetType = msgspec.UNSET
     generation: int | msgspec.UnsetType = msgspec.UNSET
     deleted: bool | msgspec.UnsetType = msgspec.UNSET
+    recall: Recall | msgspec.UnsetType = msgspec.UNSET
 
 
 class CompactionResponse(msgspec.Struct, frozen=True):
@@ -285,8 +288,8 @@ class FormattedMessagesResponse(msgspec.Struct, frozen=True):
 
 
 class WindowItem(msgspec.Struct, frozen=True):
-    """A message of the window. `seq` is null for summaries, which have `covers`, and for markers of
-    missing tool results."""
+    """A message of the window. `seq` is null for summaries, which have `covers`, for markers of
+    missing tool results, and for blocks of recalled messages, which have `metadata.recalled`."""
 
     seq: Seq | None
     role: str
@@ -318,7 +321,8 @@ class Segment(msgspec.Struct, frozen=True):
 
 class Explained(msgspec.Struct, frozen=True):
     """What became of a range of messages. `version` is that of the rewrite which led to this state,
-    `reason` the limit that the window exceeded, or the kind of the request."""
+    `reason` the limit that the window exceeded, or the kind of the request. A `recalled` message
+    is quoted in the block before the message `question_seq`."""
 
     from_seq: Seq
     to_seq: Seq
@@ -327,6 +331,7 @@ class Explained(msgspec.Struct, frozen=True):
         "shortened",
         "cleared",
         "partial",
+        "recalled",
         "summarized",
         "skipped",
         "evicted",
@@ -337,6 +342,7 @@ class Explained(msgspec.Struct, frozen=True):
     ]
     version: Version | msgspec.UnsetType = msgspec.UNSET
     reason: str | msgspec.UnsetType = msgspec.UNSET
+    question_seq: Seq | msgspec.UnsetType = msgspec.UNSET
 
 
 class WindowFacts(msgspec.Struct, frozen=True, kw_only=True):
@@ -471,6 +477,7 @@ class NamedPolicyResponse(msgspec.Struct, frozen=True):
     instructions: Instructions | msgspec.UnsetType = msgspec.UNSET
     tools: Tools | msgspec.UnsetType = msgspec.UNSET
     retention: Retention | msgspec.UnsetType = msgspec.UNSET
+    recall: Recall | msgspec.UnsetType = msgspec.UNSET
 
 
 class PoliciesResponse(msgspec.Struct, frozen=True):

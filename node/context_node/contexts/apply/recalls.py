@@ -1,0 +1,148 @@
+"""Gives the question of an append its block of recalled messages.
+
+The leader has searched, and the command has its candidates in the order of their scores. Which of
+them the window lacks is known only here, because the same append may evict messages and earlier
+blocks. Invariant: the block never makes a compaction due that it does not survive.
+"""
+
+from collections.abc import Sequence, Set
+
+from context_node.contexts.api.recall import RecallResult, skipped
+from context_node.contexts.compaction.plan import (
+    Outcome,
+    Plan,
+    block_tokens_max,
+    compact,
+    free_tokens,
+)
+from context_node.contexts.shard.commands import Candidates
+from context_node.contexts.shard.context import Context, ContextMeta
+from context_node.contexts.shard.prepared_messages import PreparedMessage
+from context_node.contexts.window.blocks import (
+    Quote,
+    block_item,
+    quoted_seqs,
+    with_block,
+    without_blocks,
+)
+from context_node.contexts.window.items import LIVE, RECALLED, SYSTEM_ROLES, Item
+from context_node.contexts.window.parts import TEXT
+from context_node.contexts.window.window import Window
+
+MANUAL_DIVISOR = 4
+"""Where the client or a compactor compacts, an eviction loses messages that no summary has. So
+there a block takes only the free room, or this fraction of the room if that is more."""
+
+
+def question_position(messages: Sequence[PreparedMessage]) -> int | None:
+    """The position of the question among the messages of an append: a user's finished text without
+    tool results, which only system messages follow. None if there is none."""
+    for position in reversed(range(len(messages))):
+        message = messages[position]
+        if message.role not in SYSTEM_ROLES:
+            marks = message.marks
+            is_question = (
+                message.role == "user"
+                and not message.stays_open()
+                and any(mark.kind == TEXT and not mark.is_unseen() for mark in marks)
+                and not any(mark.call_id for mark in marks)
+            )
+            return position if is_question else None
+    return None
+
+
+def is_worth_a_block(best_outside: float, best_inside: float, ratio: float) -> bool:
+    """The rule of `auto`, on the best scores outside and inside the window."""
+    return best_outside > ratio * best_inside
+
+
+def compact_with_recall(
+    context: Context, plan: Plan, candidates: Candidates, question_seq: int
+) -> tuple[Outcome, RecallResult]:
+    """As `compact`, for a window that the question has just joined. Adds its block."""
+    window, meta = context.window, context.meta
+    window.settle()
+    if not candidates.quotes or candidates.incarnation != meta.incarnation:
+        return compact(window, plan), skipped(candidates.skipped or "no_match")
+    choice = _Choice(meta, candidates, question_seq)
+    block = choice.block(window.items, _tokens_max(window, plan))
+    if block is not None:
+        window.insert_recent(with_block(window.items, block))
+    outcome = compact(window, plan)
+    if outcome.changed:
+        # What has just left may be better. It gets only free room, so nothing more leaves.
+        window.replace_items([item for item in window.items if item is not block])
+        block = choice.block(
+            window.items, min(_tokens_max(window, plan), free_tokens(window, plan))
+        )
+        if block is not None:
+            window.replace_items(with_block(window.items, block))
+    if block is None:
+        return outcome, choice.failure
+    return outcome, RecallResult(tuple(quoted_seqs(block)), block.tokens)
+
+
+def _tokens_max(window: Window, plan: Plan) -> int:
+    """The maximum size of a new block."""
+    bare = Window()
+    bare.replace_items(without_blocks(window.items))
+    most = block_tokens_max(bare, plan)
+    if plan.strategy.manual:
+        return min(most, max(free_tokens(bare, plan), plan.room(bare) // MANUAL_DIVISOR))
+    return most
+
+
+class _Choice:
+    """Chooses among the candidates for one question. `failure` says why the last choice gave no
+    block."""
+
+    def __init__(self, meta: ContextMeta, candidates: Candidates, question_seq: int) -> None:
+        # The leader may have searched before an erasure, or before a switch of the branch.
+        erased, branch = {each.seq for each in meta.erasures if each.is_whole}, meta.branch
+        self._quotes = [
+            quote for quote in candidates.quotes if quote.seq in branch and quote.seq not in erased
+        ]
+        self._candidates = candidates
+        self._question_seq, self._version = question_seq, meta.version
+        self._is_wanted = False
+        self.failure = skipped("no_match")
+
+    def block(self, items: Sequence[Item], tokens_max: int) -> Item | None:
+        """The block for a window with these items."""
+        candidates, shown = self._candidates, _shown_seqs(items)
+        outside = [quote for quote in self._quotes if quote.seq not in shown]
+        if not outside:
+            self.failure = skipped(candidates.skipped or "no_match")
+            return None
+        inside = [quote.score for quote in self._quotes if quote.seq in shown]
+        best_inside = max([candidates.other_score, *inside])
+        self._is_wanted |= is_worth_a_block(outside[0].score, best_inside, candidates.ratio)
+        if not self._is_wanted:
+            self.failure = skipped("not_needed")
+            return None
+        tokens_max = min(tokens_max, candidates.tokens_max)
+        taken = _fitting(outside, tokens_max - candidates.frame_tokens)
+        self.failure = skipped("no_room")
+        if not taken:
+            return None
+        block = block_item(self._question_seq, taken, candidates.frame_tokens, self._version)
+        return block if block.tokens <= tokens_max else None
+
+
+def _shown_seqs(items: Sequence[Item]) -> Set[int]:
+    """The messages that a window has, also in blocks."""
+    shown = {item.seq for item in items if item.kind == LIVE}
+    shown.update(seq for item in items if item.kind == RECALLED for seq in quoted_seqs(item))
+    return shown
+
+
+def _fitting(quotes: Sequence[Quote], room: int) -> list[Quote]:
+    """The best quotes that cost at most `room` tokens with their dates."""
+    taken, days = [], set()
+    for quote in quotes:
+        cost = quote.tokens + (0 if quote.day in days else quote.day_tokens)
+        if cost <= room:
+            room -= cost
+            taken.append(quote)
+            days.add(quote.day)
+    return taken
