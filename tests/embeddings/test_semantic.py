@@ -44,3 +44,22 @@ async def test_without_a_model_shared_words_keep_a_turn(tmp_path: Path) -> None:
 async def test_with_a_model_a_shared_topic_keeps_a_turn(tmp_path: Path) -> None:
     async with topic_model() as model, served(tmp_path, embeddings=model.options()) as node:
         assert await first_turn_stays(node, "semantic", "terrier", "puppy")
+
+
+async def test_a_batch_and_a_streamed_answer_carry_an_order_too(tmp_path: Path) -> None:
+    policy = {"strategy": "semantic", "config": {"recent_turns": 1}}
+    texts = ("terrier", "soup", "railway", "broth", "platform", "cooking", "terrier")
+    turns = [{"role": "user", "content": text + FILLER} for text in texts]
+    answer = {"id": "a", "role": "assistant", "content": "Well", "open": True}
+    async with served(tmp_path) as node:
+        await node.chat("batch", policy=policy, token_budget=180)
+        await node.ask("POST", "/contexts/batch/messages", {"messages": turns})
+        await node.chat("stream", policy=policy, token_budget=240)
+        saved = await node.ask("POST", "/contexts/stream/messages", {"messages": [*turns, answer]})
+        change = {"path": ["content"], "text": FILLER * 2}
+        delta = {"id": "a", "base_version": saved["version"], "changes": [change]}
+        await node.ask("POST", "/contexts/stream/deltas", delta)
+        for name in ("batch", "stream"):
+            window = await node.ask("GET", f"/contexts/{name}/context")
+            seqs = [message["seq"] for message in window["messages"]]
+            assert 1 in seqs and 2 not in seqs, name

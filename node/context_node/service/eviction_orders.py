@@ -12,9 +12,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from context_node.contexts.compaction.plan import Plan, share
-from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.context import BodyRow, Context
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.window.items import LIVE, Item
+from context_node.contexts.window.parts import RESULT
 from context_node.contexts.window.units import analyse
 from context_node.search.relatedness import shared_words
 from context_node.search.texts import message_text
@@ -62,7 +63,8 @@ async def eviction_order(
 ) -> tuple[int, ...]:
     """The first seq of each turn before the recent ones, in the order in which they should leave
     when `messages` are appended."""
-    turns = await asyncio.to_thread(_compare_words, list(context.window.items), plan, messages)
+    items, next_seq = list(context.window.items), context.meta.last_seq + 1
+    turns = await asyncio.to_thread(_compare_words, items, plan, messages, next_seq)
     scores = turns.words
     if embeddings is not None and len(turns.ranked) > 1:
         with suppress(TimeoutError):
@@ -79,26 +81,27 @@ async def eviction_order(
     return (*[turn[0] for turn in turns.unranked], *[seq for _, seq in ranked])
 
 
-def _compare_words(items: list[Item], plan: Plan, messages: Sequence[PreparedMessage]) -> _Turns:
-    by_number: dict[int, list[Item]] = {}
+def _compare_words(
+    items: list[Item], plan: Plan, messages: Sequence[PreparedMessage], next_seq: int
+) -> _Turns:
+    by_number: dict[int, list[BodyRow]] = {}
     for unit in analyse(items, plan.strategy.keep_first).units:
-        live = [items[at] for at in unit.positions if items[at].kind == LIVE]
+        live = [(items[at].seq, items[at].body) for at in unit.positions if items[at].kind == LIVE]
         if live and not unit.in_prefix:
             by_number.setdefault(unit.turn, []).extend(live)
     turns = list(by_number.values())
-    # The appended messages continue the last turn, or begin the most recent ones.
-    starts = [at for at, message in enumerate(messages) if message.role == "user"]
-    wanted = plan.strategy.recent_turns
-    new = messages[starts[-wanted] :] if len(starts) >= wanted else messages
-    count = max(0, len(turns) - max(0, wanted - len(starts)))
+    for seq, message in enumerate(messages, next_seq):
+        is_result = any(mark.kind == RESULT for mark in message.marks)
+        if not turns or (message.role == "user" and not is_result):
+            turns.append([])
+        turns[-1].append((seq, b"{%b}" % message.fields))
+    count = max(0, len(turns) - plan.strategy.recent_turns)
     first = max(0, count - TURNS_MAX)
-    recent = [item for turn in turns[count:] for item in turn]
-    bodies = [item.body for item in recent] + [b"{%b}" % each.fields for each in new if each.fields]
-    texts = [_text([item.body for item in turn]) for turn in turns[first:count]]
-    seqs = [[item.seq for item in turn] for turn in turns[:count]]
-    words = shared_words(_text(bodies), texts)
-    return _Turns(seqs[:first], seqs[first:], words, [item.seq for item in recent])
+    recent = [row for turn in turns[count:] for row in turn]
+    words = shared_words(_text(recent), [_text(turn) for turn in turns[first:count]])
+    seqs = [[seq for seq, _ in turn] for turn in turns[:count]]
+    return _Turns(seqs[:first], seqs[first:], words, [seq for seq, _ in recent])
 
 
-def _text(bodies: Sequence[bytes]) -> str:
-    return "\n".join([message_text(body)[:TEXT_CHARS_MAX] for body in bodies])
+def _text(rows: Sequence[BodyRow]) -> str:
+    return "\n".join([message_text(body)[:TEXT_CHARS_MAX] for _, body in rows])

@@ -197,6 +197,9 @@ class Model:
     pins: set[int] = field(default_factory=set)
     """The pinned messages of other branches."""
 
+    order: tuple[int, ...] = ()
+    """The turns with these messages leave first."""
+
     @property
     def trigger(self) -> Fraction:
         if self.given_trigger is not None:
@@ -538,7 +541,14 @@ class Model:
             if unit[0].kind == "summary" and not self.is_of_conversation(unit[0])
         ]
         last = [unit for unit in free if unit[0].kind != "summary" and turn_of[id(unit)] == turn]
-        return [*turns.values(), *([unit] for unit in (*summaries, *last))]
+        named = [
+            turn
+            for seq in self.order
+            for turn in turns.values()
+            if any(entry.seq == seq for unit in turn for entry in unit)
+        ]
+        earlier = {id(turn): turn for turn in (*named, *turns.values())}
+        return [*earlier.values(), *([unit] for unit in (*summaries, *last))]
 
     # --- commands -----------------------------------------------------------------------------
 
