@@ -15,7 +15,7 @@ from context_node.contexts.window.ranges import Range, merged
 from context_node.embeddings.endpoint import Endpoint
 from context_node.embeddings.indexer import Histories, Indexer, is_of
 from context_node.embeddings.local import LocalModel
-from context_node.embeddings.model import Model, Provider
+from context_node.embeddings.model import Model, Provider, model_input
 from context_node.embeddings.options import EmbeddingOptions
 from context_node.embeddings.store import VectorStore
 from context_node.embeddings.vectors import Floats, closeness, cosines, summed
@@ -65,7 +65,7 @@ class Embeddings:
     ) -> Related:
         """The messages of a branch whose meaning is closest to a text. Never fails, and waits for
         the model at most `timeout_s`."""
-        if not text.strip():
+        if not (text := model_input(text)):
             return Related({}, "complete")
         query, fingerprint = await self._model.query(text), self._model.fingerprint
         try:

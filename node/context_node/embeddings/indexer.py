@@ -25,7 +25,7 @@ from context_node.contexts.api.errors import ApiError
 from context_node.contexts.shard.context import RESTORING, BodyRow, Context, ContextMeta, read_meta
 from context_node.contexts.shard.lineage import Lineage, ancestor_mark
 from context_node.contexts.shard.shard_state import Event
-from context_node.embeddings.model import TEXT_CHARS_MAX, Model, is_same_model
+from context_node.embeddings.model import Model, is_same_model, model_input
 from context_node.embeddings.options import EmbeddingCounters
 from context_node.embeddings.store import Progress, Row, VectorStore
 from context_node.replication.replica import Replica
@@ -326,7 +326,7 @@ class Indexer:
                 (step, seq, text)
                 for step in steps
                 for seq, body in step.bodies
-                if (text := message_text(body).strip()[:TEXT_CHARS_MAX])
+                if (text := model_input(message_text(body)))
             ]
 
         wanted = await self.in_thread(read_texts)

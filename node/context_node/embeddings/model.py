@@ -61,6 +61,13 @@ class Provider(Protocol):
     async def close(self) -> None: ...
 
 
+def model_input(text: str) -> str:
+    """What the model gets of a text. Empty without a letter or a digit: such a text has a vector
+    that is close to every short query."""
+    text = text.strip()[:TEXT_CHARS_MAX].encode(errors="replace").decode()
+    return text if any(map(str.isalnum, text)) else ""
+
+
 def is_same_model(one: bytes, other: bytes) -> bool:
     """Whether two fingerprints come from one model."""
     if not one or len(one) != len(other):
@@ -134,10 +141,10 @@ class Model:
 
     async def query(self, text: str) -> bytes | None:
         """The vector of a query; None if the model fails, is late or has too much to do."""
-        text, fingerprint = text[:TEXT_CHARS_MAX], self.fingerprint
+        fingerprint = self.fingerprint
         if not fingerprint:
             return None
-        digest = blake2b(text.encode(errors="replace"), digest_size=16).digest()
+        digest = blake2b(text.encode(), digest_size=16).digest()
         if digest in self._queries:
             return self._queries[digest]
         if self._waiting >= QUERIES_MAX or self._loop.time() < self._paused_until_s:
@@ -146,7 +153,7 @@ class Model:
         self._waiting += 1
         try:
             async with asyncio.timeout(self._timeout_s):
-                vector = await self._shortened(text.encode(errors="replace").decode())
+                vector = await self._shortened(text)
             self._misses = 0
         except (RunError, TimeoutError) as error:
             self.is_suspect |= isinstance(error, RunError)

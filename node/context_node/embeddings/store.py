@@ -8,7 +8,7 @@ repeated. Deleted bytes leave the file and its WAL before `delete` returns.
 import json
 import os
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 import apsw
 
@@ -87,7 +87,7 @@ class VectorStore:
     def model(self) -> tuple[str, bytes]:
         """The name and the fingerprint of the model that made the vectors; empty without one."""
         rows = self._database.execute("SELECT name, fingerprint FROM model").fetchall()
-        return (str(rows[0][0]), rows[0][1]) if rows else ("", b"")
+        return cast(tuple[str, bytes], rows[0]) if rows else ("", b"")
 
     def begin_model(self, name: str, fingerprint: bytes) -> None:
         """Drop all vectors, for those of another model."""
