@@ -73,7 +73,7 @@ async def archived_node(
     **options: Any,
 ) -> AsyncIterator[ArchivedNode]:
     """Run a node that copies its history to `dsn` with almost no delay."""
-    made = life(data_dir, has_archive=True)
+    made = life(data_dir, has_archive=True, **options)
     made.clock = clock or made.clock
     await made.start()
     try:
