@@ -185,7 +185,7 @@ def _responses_stream(stream: str) -> Json:
 
 def _anthropic_stream(stream: str) -> Json:
     import anthropic  # type: ignore[import-not-found]
-    import httpx2  # type: ignore[import-not-found]
+    import httpx2
 
     response = httpx2.Response(200, text=stream, headers={"content-type": "text/event-stream"})
     http_client = httpx2.Client(transport=httpx2.MockTransport(lambda _: response))
