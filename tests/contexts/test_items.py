@@ -12,7 +12,6 @@ from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.window.items import (
     MARKER_TOKENS,
     MESSAGE_OVERHEAD_TOKENS,
-    PLACEHOLDER_TEXT,
     PLACEHOLDER_TOKENS,
     Info,
     Item,
@@ -23,7 +22,9 @@ from context_node.contexts.window.items import (
 from context_node.contexts.window.parts import (
     CALL,
     CALL_AND_RESULT,
+    COSTLY_SEQ,
     OTHER,
+    PLACEHOLDER_TEXT,
     REASONING,
     RESULT,
     TEXT,
@@ -115,7 +116,7 @@ class TestEdits:
         new = edited(item, skipped=[0], cleared=[3])
         body = json.loads(new.body)
         assert body["token_count"] == new.tokens and len(body["parts"]) == 3
-        assert body["parts"][2]["output"] == PLACEHOLDER_TEXT
+        assert body["parts"][2]["output"] == PLACEHOLDER_TEXT.format(body["seq"])
         assert new.original == item.body
 
     def test_a_pin_does_not_change_the_body(self) -> None:
@@ -130,19 +131,20 @@ class TestConstants:
     def test_w1_a_placeholder_costs_no_more_than_its_constant(
         self, call_id: str, tokenizer: str
     ) -> None:
+        text = PLACEHOLDER_TEXT.format(COSTLY_SEQ)
         forms = [
-            {"type": "tool_result", "tool_call_id": call_id, "output": PLACEHOLDER_TEXT},
+            {"type": "tool_result", "tool_call_id": call_id, "output": text},
             {
                 "type": "tool_result",
                 "tool_use_id": call_id,
-                "content": PLACEHOLDER_TEXT,
+                "content": text,
                 "is_error": False,
             },
             {
                 "type": "tool-result",
                 "toolCallId": call_id,
                 "toolName": "get_reservation_details",
-                "output": {"type": "text", "value": PLACEHOLDER_TEXT},
+                "output": {"type": "text", "value": text},
             },
         ]
         assert max(tokens.count_part(tokenizer, form) for form in forms) <= PLACEHOLDER_TOKENS

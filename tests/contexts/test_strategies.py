@@ -196,7 +196,8 @@ class TestClearToolResults:
         return [
             message["seq"]
             for message in shard.window()["messages"]
-            if any(part.get("output") == PLACEHOLDER_TEXT for part in message["parts"])
+            if PLACEHOLDER_TEXT.format(message["seq"])
+            in [at.get("output") for at in message["parts"]]
         ]
 
     def test_old_results_become_placeholders_and_the_newest_stay(self, shard: StoredShard) -> None:
@@ -272,7 +273,7 @@ class TestClearToolResults:
             "type": "tool-search",
             "toolCallId": "a",
             "state": "output-available",
-            "output": PLACEHOLDER_TEXT,
+            "output": "[old tool result of message seq 2 cleared]",
         }
         assert message["token_count"] == 4 + 1 + PLACEHOLDER_TOKENS
 
@@ -303,9 +304,7 @@ class TestClearToolResults:
         fill(shard, *self.messages(), token_budget=10_000, strategy="clear_tool_results")
         shard.put(token_budget=1_500, target_ratio=0.6)
         shard.flush()
-        assert PLACEHOLDER_TEXT.encode() not in b"".join(
-            body for body, _ in shard.messages.values()
-        )
+        assert b"cleared]" not in b"".join(body for body, _ in shard.messages.values())
 
 
 class TestPipeline:

@@ -126,7 +126,7 @@ async def test_w5_old_calls_lose_long_arguments_and_their_results(tmp_path: Path
     ]
     config = {"keep_last": 0, "inputs": True}
     policy = {"strategy": "clear_tool_results", "config": config}
-    short = "[old tool input cleared]"
+    short = "[old tool input of message seq {} cleared]"
     async with node_api(tmp_path) as api:
         await api.call("PUT", "/v1/contexts/c1", {"token_budget": 1500, "policy": policy})
         await api.call("POST", "/v1/contexts/c1/messages", {"messages": said})
@@ -138,9 +138,9 @@ async def test_w5_old_calls_lose_long_arguments_and_their_results(tmp_path: Path
     assert again == window
     assert [message["seq"] for message in window["messages"]] == [1, 2, 3, 4, 5, 6]
     parts = [message["parts"][0] for message in window["messages"]]
-    assert parts[1]["input"] == {"path": "novel.txt", "lines": [short, "The end."]}
+    assert parts[1]["input"] == {"path": "novel.txt", "lines": [short.format(2), "The end."]}
     assert parts[2] == saved, "the placeholder would be longer"
-    assert parts[3]["input"] == {"svg": short} and len(parts[3]["output"]) < 100
+    assert parts[3]["input"] == {"svg": short.format(4)} and len(parts[3]["output"]) < 100
     assert parts[4]["output"] == text, "the provider accepts only its own result"
     assert window["messages"][1]["token_count"] < 80 < 400 < history[1]["token_count"]
     assert history[1]["parts"][0]["input"] == written

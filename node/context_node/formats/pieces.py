@@ -3,6 +3,7 @@
 `to_pieces` is the first of the three steps from stored messages to a provider's request.
 """
 
+import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -16,10 +17,12 @@ TEXT, REASONING, CALL, RESULT, MEDIA, OTHER = range(6)
 """The kinds of piece. An `OTHER` is for one provider only: its own tools and controls."""
 
 MARKER_TEXT = "[no result was received for this call]"
-PLACEHOLDER_TEXT = "[old tool result cleared]"
-SHORTENED_TEXT = "[old tool input cleared]"
-"""The texts that the store puts in place of a missing result, a cleared one, and a long
-argument."""
+"""The text that the store puts in place of a missing result."""
+
+SHORTENED_TEXT = "[old tool input of message seq "
+"""The beginning of the text in place of a long argument."""
+
+_PLACEHOLDER = re.compile(r"\[old tool result of message seq \d+ cleared\]")
 
 CUT_TEXT = " omitted ...]"
 """The end of the marker in a part that the window has shortened."""
@@ -113,6 +116,11 @@ def to_pieces(message: Message, blanks: Callable[[Piece], bool] | None = None) -
 def is_known_type(part_type: str) -> bool:
     """Whether parts of this type are calls, results, reasoning or media in some format."""
     return part_type in _READERS or is_media(part_type)
+
+
+def is_placeholder(output: Any) -> bool:
+    """Whether a result's output is the text that the store puts in place of a cleared one."""
+    return isinstance(output, str) and _PLACEHOLDER.fullmatch(output) is not None
 
 
 def _is_blank(piece: Piece) -> bool:

@@ -18,6 +18,7 @@ from typing import Any
 from context_node.contexts.window.parts import (
     CALL,
     CALL_AND_RESULT,
+    COSTLY_SEQ,
     OUTPUT_FIELDS,
     REASONING,
     RESULT,
@@ -43,9 +44,6 @@ TOKENS_PER_CHAR_MAX = 4
 """A character has at most four bytes, and a token at least one."""
 
 _FILE_NOTE = "[... a file omitted ...]"
-
-_COSTLY_SEQ = 7_390_581_746
-"""Stands for the seq while cuts are counted. No real one has more tokens."""
 
 _CONTENT_FIELDS = {
     TEXT: ("text",),
@@ -89,7 +87,7 @@ def all_cuts(part: Mapping[str, Any]) -> Iterator[Mapping[str, Any]]:
     content = _content(part)
     if content:
         for chars in _kept_chars(content):
-            yield _with_content(part, content, chars, _COSTLY_SEQ)
+            yield _with_content(part, content, chars, COSTLY_SEQ)
 
 
 def cut_texts(part: Mapping[str, Any]) -> list[str]:
@@ -98,7 +96,7 @@ def cut_texts(part: Mapping[str, Any]) -> list[str]:
     if [type(value) for value in content.values()] != [str]:
         return []
     ((name, text),) = content.items()
-    cutter = _Cutter(_COSTLY_SEQ, has_media=name not in _TEXT_FIELDS)
+    cutter = _Cutter(COSTLY_SEQ, has_media=name not in _TEXT_FIELDS)
     return [cutter.cut(text, chars) for chars in _kept_chars(content)]
 
 

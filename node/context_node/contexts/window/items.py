@@ -42,8 +42,8 @@ MESSAGE_OVERHEAD_TOKENS = 4
 
 PLACEHOLDER_TOKENS = 72
 """The cost of a cleared result, revision 1. It is an upper bound for the compact JSON of a result
-with `PLACEHOLDER_TEXT` and an id of OpenAI, Anthropic, vLLM or a UUID, in o200k_base and
-cl100k_base, including the AI SDK's longer form (measured: at most 64)."""
+with `PLACEHOLDER_TEXT`, any seq, and an id of OpenAI, Anthropic, vLLM or a UUID, in o200k_base and
+cl100k_base, including the AI SDK's longer form (measured: at most 72)."""
 
 MARKER_TEXT = "[no result was received for this call]"
 MARKER_TOKENS = 64
@@ -328,7 +328,7 @@ def edited(
     if new_counts is not None and not any(new_counts):
         tokens = 0  # No model reads the message, so it has no overhead and no placeholders.
     for position in bare:
-        full["parts"][position] = without_media(full["parts"][position])
+        full["parts"][position] = without_media(full["parts"][position], item.seq)
     body = _edited_body(_with_cuts(full, depths), skip, clear, short, tokens)
     return Item(
         LIVE,
@@ -417,19 +417,19 @@ def _edited_body(
         if position in skip:
             continue
         if position in short:
-            part = with_short_arguments(part)
-        parts.append(_with_placeholder(part) if position in clear else shown_part(part))
+            part = with_short_arguments(part, full["seq"])
+        parts.append(
+            _with_placeholder(part, full["seq"]) if position in clear else shown_part(part)
+        )
     return _json.encode({**full, "parts": parts, "token_count": tokens})
 
 
-def _with_placeholder(part: Mapping[str, Any]) -> Mapping[str, Any]:
+def _with_placeholder(part: Mapping[str, Any], seq: int) -> Mapping[str, Any]:
     name = next((field for field in OUTPUT_FIELDS if field in part), "output")
     is_ui_part = "state" in part
     typed = part["type"] == "tool-result" and not is_ui_part and isinstance(part.get(name), dict)
-    return {
-        **part,
-        name: {"type": "text", "value": PLACEHOLDER_TEXT} if typed else PLACEHOLDER_TEXT,
-    }
+    text = PLACEHOLDER_TEXT.format(seq)
+    return {**part, name: {"type": "text", "value": text} if typed else text}
 
 
 def marker_item(call_seq: int, call_id: str) -> Item:

@@ -13,6 +13,7 @@ from typing import Any
 
 from context_node.contexts.window.parts import (
     CALL_AND_RESULT,
+    COSTLY_SEQ,
     OTHER,
     OUTPUT_FIELDS,
     PLACEHOLDER_TEXT,
@@ -43,8 +44,8 @@ _IN_TEXT = re.compile(
 )
 
 
-def without_media(part: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The part with notes in place of its media; the part itself if it has none."""
+def without_media(part: Mapping[str, Any], seq: int = COSTLY_SEQ) -> Mapping[str, Any]:
+    """The part of message `seq` with notes in place of its media; itself if it has none."""
     kind = part_kind(part)
     if kind == OTHER:
         return _note(part) if part["type"] in _KINDS and "transcript" not in part else part
@@ -56,7 +57,7 @@ def without_media(part: Mapping[str, Any]) -> Mapping[str, Any]:
         return part
     if kind == CALL_AND_RESULT or "item" in part:
         # The app's `toModelOutput`, or OpenAI, would take a note for the file.
-        output = PLACEHOLDER_TEXT
+        output = PLACEHOLDER_TEXT.format(seq)
     elif part["type"] == "tool-result" and type(output) is dict and "value" in output:
         text = _joined(output["value"]) if output.get("type") == "content" else None
         output = output if text is None else {"type": "text", "value": text}

@@ -29,8 +29,13 @@ _REASONING_TEXT_FIELDS = frozenset({"type", "text", "thinking", "state"})
 
 NO_OUTPUT = "(no output)"
 
-PLACEHOLDER_TEXT = "[old tool result cleared]"
-SHORTENED_TEXT = "[old tool input cleared]"
+PLACEHOLDER_TEXT = "[old tool result of message seq {} cleared]"
+SHORTENED_TEXT = "[old tool input of message seq {} cleared]"
+"""Both name their message, so that a model with a tool for it can read it."""
+
+COSTLY_SEQ = 7_390_581_746
+"""Stands for the seq while an edit is counted. No real one has more tokens."""
+
 ARGUMENT_CHARS_MAX = 200
 """Longer strings in the arguments of a call are replaced if its arguments are shortened."""
 
@@ -243,24 +248,24 @@ def shown_part(part: Mapping[str, Any]) -> Mapping[str, Any]:
     return {**part, name: NO_OUTPUT} if is_blank else part
 
 
-def with_short_arguments(part: Mapping[str, Any]) -> Mapping[str, Any]:
-    """A call with `SHORTENED_TEXT` in place of each long string of its arguments, so that they
-    still fit the tool's schema. The part itself if there is none."""
+def with_short_arguments(part: Mapping[str, Any], seq: int = COSTLY_SEQ) -> Mapping[str, Any]:
+    """A call of message `seq` with `SHORTENED_TEXT` in place of each long string of its arguments,
+    so that they still fit the tool's schema. The part itself if there is none."""
     if part_kind(part) not in (CALL, CALL_AND_RESULT):
         return part
     value = part.get("input")
-    short = _with_short_strings(value)
+    short = _with_short_strings(value, SHORTENED_TEXT.format(seq))
     return part if short is value else {**part, "input": short}
 
 
-def _with_short_strings(value: Any) -> Any:
+def _with_short_strings(value: Any, text: str) -> Any:
     if type(value) is str:
-        return SHORTENED_TEXT if len(value) > ARGUMENT_CHARS_MAX else value
+        return text if len(value) > ARGUMENT_CHARS_MAX else value
     if type(value) is dict:
-        members = {name: _with_short_strings(each) for name, each in value.items()}
+        members = {name: _with_short_strings(each, text) for name, each in value.items()}
         return members if any(members[name] is not value[name] for name in value) else value
     if type(value) is list:
-        each = [_with_short_strings(one) for one in value]
+        each = [_with_short_strings(one, text) for one in value]
         return each if any(a is not b for a, b in zip(each, value, strict=True)) else value
     return value
 

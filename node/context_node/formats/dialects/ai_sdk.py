@@ -27,12 +27,12 @@ from context_node.formats.pieces import (
     CALL,
     MARKER_TEXT,
     OTHER,
-    PLACEHOLDER_TEXT,
     REASONING,
     TEXT,
     Piece,
     Signature,
     is_known_type,
+    is_placeholder,
     text_and_media,
 )
 from context_node.formats.seams import Seam
@@ -50,7 +50,6 @@ from context_node.formats.turns import (
 
 _PLAIN_PARTS = frozenset({"text", "reasoning", "custom", "steering-message", "step-start"})
 _MARKS = ("data-", "source-")
-_OWN_TEXTS = (MARKER_TEXT, PLACEHOLDER_TEXT)
 
 
 def parse_message(message: dict[str, Any]) -> ParsedMessage:
@@ -333,7 +332,7 @@ def _tool_part(call: Piece) -> Part | str:
     if call.is_refused or is_denied:
         part = {name: value for name, value in part.items() if name not in _PROVIDERS_OWN}
     result = call.results[0] if call.results else None
-    is_ours = result is not None and result.value in _OWN_TEXTS
+    is_ours = result is not None and _is_own_text(result.value)
     if result is None:
         return {"input": {}, **part}  # The model may have been cut off before it.
     if result.part is call.part and not is_ours:
@@ -346,11 +345,15 @@ def _tool_part(call: Piece) -> Part | str:
 _PROVIDERS_OWN = ("providerExecuted", "callProviderMetadata", "resultProviderMetadata")
 
 
+def _is_own_text(output: Any) -> bool:
+    return output == MARKER_TEXT or is_placeholder(output)
+
+
 def _ended(part: Part, result: Piece) -> Part:
     ended = {name: value for name, value in part.items() if name not in _ENDINGS}
     if ended.get("input") is None:
         ended["input"] = {}
-    if result.is_error or result.value in _OWN_TEXTS:
+    if result.is_error or _is_own_text(result.value):
         return {**ended, "state": "output-error", "errorText": text_and_media(result)[0]}
     return {**ended, "state": "output-available", "output": result.value}
 
@@ -430,7 +433,7 @@ def _part(piece: Piece, speaker: str) -> Part | None:
             return {**call, "state": "input-available"}
         result = piece.results[0]
         text, media = text_and_media(result)
-        if result.is_error or text in _OWN_TEXTS:
+        if result.is_error or _is_own_text(text):
             return {**call, "state": "output-error", "errorText": text}
         is_object = isinstance(result.value, dict) and result.value and not media
         return {**call, "state": "output-available", "output": result.value if is_object else text}

@@ -28,11 +28,11 @@ from context_node.formats.originals import (
 )
 from context_node.formats.pieces import (
     CALL,
-    PLACEHOLDER_TEXT,
     REASONING,
     TEXT,
     Piece,
     contents,
+    is_placeholder,
     text_and_media,
 )
 from context_node.formats.seams import CrossesSeam
@@ -184,7 +184,7 @@ def _call(call: Piece, omitted: Omissions) -> list[Part]:
 
 def _is_whole(call: Piece) -> bool:
     """Whether the provider's own result is still there; else the call is like any other."""
-    return bool(call.results) and call.results[0].value != PLACEHOLDER_TEXT and not call.is_refused
+    return bool(call.results) and not is_placeholder(call.results[0].value) and not call.is_refused
 
 
 def _answers(

@@ -29,11 +29,11 @@ from context_node.formats.originals import (
 from context_node.formats.pieces import (
     CALL,
     MEDIA,
-    PLACEHOLDER_TEXT,
     REASONING,
     TEXT,
     Piece,
     contents,
+    is_placeholder,
 )
 from context_node.formats.seams import Seam
 from context_node.formats.turns import (
@@ -418,7 +418,7 @@ def _is_native(call: Piece) -> bool:
     if not call.part.get("item") or not isinstance(call.value, dict):
         return False
     return all(
-        result.part.get("item") and result.value != PLACEHOLDER_TEXT for result in call.results
+        result.part.get("item") and not is_placeholder(result.value) for result in call.results
     )
 
 
