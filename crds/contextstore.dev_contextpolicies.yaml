@@ -70,6 +70,14 @@ spec:
                   description: Settings of the strategy, described in docs/using/policies.md.
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
+                  properties:
+                    identifiers:
+                      description: Whether windows keep a list of the ids, paths and the like in what has left them. By default only with the strategy agent.
+                      type: boolean
+                    compress:
+                      description: Tool results in windows become minified JSON, or the smaller of that and TOON.
+                      type: string
+                      enum: [json, toon]
                 summarize:
                   description: The model that writes the summaries, for the strategy summarize. Other options belong into `config`.
                   type: object

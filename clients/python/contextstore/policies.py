@@ -20,6 +20,10 @@ class StrategyConfig(TypedDict, total=False):
 
     keep_first: int
     """Number of first messages that stay, without system messages; 0 (the default) to 100."""
+    identifiers: bool
+    """Whether the window keeps a list of the ids, paths and the like in what has left it."""
+    compress: Literal["json", "toon"] | None
+    """Tool results in the window become minified JSON, or the smaller of that and TOON."""
 
 
 class AgentConfig(TypedDict, total=False):
@@ -27,6 +31,10 @@ class AgentConfig(TypedDict, total=False):
 
     keep_first: int | None
     """As in `StrategyConfig`; by default the user messages with which the conversation begins."""
+    identifiers: bool
+    """As in `StrategyConfig`, but true by default."""
+    compress: Literal["json", "toon"] | None
+    """As in `StrategyConfig`."""
 
 
 class LastNConfig(StrategyConfig, total=False):

@@ -41,12 +41,20 @@ export type PipelineStep =
 export interface StrategyConfig {
   /** Number of first messages that stay, without system messages; 0 (the default) to 100. */
   keep_first?: number;
+  /** Whether the window keeps a list of the ids, paths and the like in what has left it. */
+  identifiers?: boolean;
+  /** Tool results in the window become minified JSON, or the smaller of that and TOON. */
+  compress?: "json" | "toon" | null;
 }
 
 /** Keeps the task, and shortens old outputs before it removes steps. */
 export interface AgentConfig {
   /** As in `StrategyConfig`; by default the user messages with which the conversation begins. */
   keep_first?: number | null;
+  /** As in `StrategyConfig`, but true by default. */
+  identifiers?: boolean;
+  /** As in `StrategyConfig`. */
+  compress?: "json" | "toon" | null;
 }
 
 /** Removes the oldest turns. */

@@ -11,6 +11,7 @@ from context_node.contexts.compaction.plan import Plan, needs_compaction, over_b
 from context_node.contexts.window.extents import (
     Edited,
     Extent,
+    Identifiers,
     Marker,
     Recalled,
     Summary,
@@ -105,7 +106,7 @@ def segments(extents: Sequence[Extent], last_seq: int) -> list[dict[str, object]
         if isinstance(extent, Summary):
             if extent.last >= extent.first > 0:
                 summaries.add((extent.first, extent.last))
-        elif not isinstance(extent, Marker | Recalled):
+        elif not isinstance(extent, Identifiers | Marker | Recalled):
             first, last = (
                 (extent.seq, extent.seq)
                 if isinstance(extent, Edited)

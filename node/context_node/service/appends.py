@@ -26,7 +26,7 @@ from context_node.contexts.shard.commands import (
 from context_node.contexts.shard.configuration import first_config
 from context_node.contexts.shard.context import Config, Context
 from context_node.contexts.shard.idempotency import key_use
-from context_node.contexts.shard.policies import recall_for
+from context_node.contexts.shard.policies import recall_for, strategy_for
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
@@ -94,7 +94,11 @@ class Appends(Branches):
         )
         config = await self._find_config(replica, context_id, create)
         messages = await self._parts.preparer.make(
-            request.messages, config.tokenizer, request.key is not None, config.model
+            request.messages,
+            config.tokenizer,
+            request.key is not None,
+            config.model,
+            strategy_for(config.policy, replica.machine.policies),
         )
         context = replica.machine.contexts.get(context_id)
         if context is not None and context.meta.has_cut_bounds:

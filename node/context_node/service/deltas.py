@@ -18,6 +18,7 @@ from context_node.contexts.apply.deltas import check_base
 from context_node.contexts.shard.commands import GrowMessage
 from context_node.contexts.shard.context import Context, IdRow, messages_budget
 from context_node.contexts.shard.idempotency import DIGEST_BYTES
+from context_node.contexts.shard.policies import strategy_for
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.shard.splices import find_splices
@@ -67,7 +68,10 @@ class Deltas(Appends):
         has_cut_bounds = prepared is not None and prepared.tokens <= room
         if prepared is None or not has_cut_bounds:
             (prepared,) = await self._parts.preparer.make(
-                [message], config.tokenizer, model=config.model
+                [message],
+                config.tokenizer,
+                model=config.model,
+                strategy=strategy_for(config.policy, replica.machine.policies),
             )
             form.note_exact(message, prepared)
         check_size(message, prepared, delta.message_bytes_max)

@@ -12,14 +12,26 @@ from context_node import formats, tokens
 from context_node.admission.scheduler import next_slice, thread_job
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.api.usage import UNKNOWN_MODEL
+from context_node.contexts.compaction.compactor_configs import Compression
+from context_node.contexts.compaction.plan import Strategy
+from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY
 from context_node.contexts.shard.commands import Recount
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
 from context_node.contexts.window.cuts import WHOLE_TOKENS_MAX, all_cuts, cut_texts
+from context_node.contexts.window.identifiers import count_identifiers, count_pair
 from context_node.contexts.window.items import FileRef, Item
 from context_node.contexts.window.media import without_media
-from context_node.contexts.window.parts import shown_part, with_short_arguments
+from context_node.contexts.window.parts import (
+    Compressed,
+    encode_json,
+    output_field,
+    shown_part,
+    with_compressed,
+    with_short_arguments,
+)
 from context_node.formats.file_members import typed_files
 from context_node.formats.outputs import may_hold_media
+from context_node.service.compression import compressed
 
 STEP_MESSAGES_MAX = 32
 """Number of short messages that are prepared in one step, in about a millisecond."""
@@ -35,19 +47,26 @@ class MessagePreparer:
         self._free = asyncio.Semaphore(counting_threads)
 
     async def make(
-        self, messages: Sequence[NewMessage], tokenizer: str, has_key: bool = True, model: str = ""
+        self,
+        messages: Sequence[NewMessage],
+        tokenizer: str,
+        has_key: bool = True,
+        model: str = "",
+        strategy: Strategy = DEFAULT_STRATEGY,
     ) -> tuple[PreparedMessage, ...]:
         """The messages as prepared messages. `has_key`: whether the request has an idempotency
-        key."""
+        key. `strategy` may ask for compressed results, and for the costs of identifiers."""
         if len(messages) <= STEP_MESSAGES_MAX and not are_long(messages, tokenizer):
-            return prepare_all(messages, tokenizer, has_key, model)
+            return prepare_all(messages, tokenizer, has_key, model, strategy)
         if len(messages) > 1 and tokens.is_loaded(tokenizer):
             # A thread would wait for the interpreter's lock after each new word.
             half = len(messages) // 2
-            first = await self.make(messages[:half], tokenizer, has_key, model)
+            first = await self.make(messages[:half], tokenizer, has_key, model, strategy)
             await next_slice()
-            return first + await self.make(messages[half:], tokenizer, has_key, model)
-        return await self.in_thread(partial(prepare_all, messages, tokenizer, has_key, model))
+            return first + await self.make(messages[half:], tokenizer, has_key, model, strategy)
+        return await self.in_thread(
+            partial(prepare_all, messages, tokenizer, has_key, model, strategy)
+        )
 
     async def in_thread(self, count: Callable[[], Result]) -> Result:
         """Run a long count in one of the threads."""
@@ -87,21 +106,30 @@ def are_long(messages: Sequence[NewMessage], tokenizer: str) -> bool:
 
 
 def prepare_all(
-    messages: Sequence[NewMessage], tokenizer: str, has_key: bool, model: str = ""
+    messages: Sequence[NewMessage],
+    tokenizer: str,
+    has_key: bool,
+    model: str = "",
+    strategy: Strategy = DEFAULT_STRATEGY,
 ) -> tuple[PreparedMessage, ...]:
     """As `MessagePreparer.make`, at once and in this thread."""
-    return tuple([_prepare(message, tokenizer, has_key, model) for message in messages])
+    return tuple([_prepare(message, tokenizer, has_key, model, strategy) for message in messages])
 
 
-def _prepare(message: NewMessage, tokenizer: str, has_key: bool, model: str) -> PreparedMessage:
+def _prepare(
+    message: NewMessage, tokenizer: str, has_key: bool, model: str, strategy: Strategy
+) -> PreparedMessage:
     """A client's `token_count` wins over the server's count and is spread over the parts."""
     if message.usage is not None and not message.usage.model:
         named = msgspec.structs.replace(message.usage, model=model or UNKNOWN_MODEL)
         message = msgspec.structs.replace(message, usage=named)
     parts = message.parts
     outputs = arguments = None
+    forms: Sequence[Compressed | None] = ()
     for part in parts:
         if part["type"] != "text":
+            if strategy.compress and message.token_count is None and not message.open:
+                parts, forms = _compress(tokenizer, parts, model, strategy.compress)
             outputs = tokens.count_outputs(tokenizer, parts, model)
             arguments = _count_arguments(tokenizer, parts, model)
             parts = [shown_part(part) for part in parts]
@@ -117,12 +145,42 @@ def _prepare(message: NewMessage, tokenizer: str, has_key: bool, model: str) -> 
     cuts = _count_cuts(tokenizer, parts, counted, counts, beside, model)
     bare = () if outputs is None else count_bare(tokenizer, parts, beside, model)
     needs_digest = has_key or message.id is not None
-    prepared = prepare_message(message, counts, outputs, arguments, needs_digest, cuts, bare)
+    prepared = prepare_message(message, counts, outputs, arguments, needs_digest, cuts, bare, forms)
+    if strategy.identifiers:
+        prepared = _with_identifier_tokens(prepared, message, tokenizer)
     if not message.file_key:
         return prepared
     found = typed_files(b"{%b}" % prepared.fields, message.file_key)
     files = tuple([FileRef(stub.digest, stub.size_bytes, mime) for stub, mime in found])
     return msgspec.structs.replace(prepared, files=files)
+
+
+def _with_identifier_tokens(
+    prepared: PreparedMessage, message: NewMessage, tokenizer: str
+) -> PreparedMessage:
+    count = partial(tokens.count_text, tokenizer)
+    marks = [
+        msgspec.structs.replace(
+            mark, identifier_tokens=count_identifiers(part, message.role, count)
+        )
+        for part, mark in zip(message.parts, prepared.marks, strict=True)
+    ]
+    return msgspec.structs.replace(prepared, marks=tuple(marks))
+
+
+def _compress(
+    tokenizer: str, parts: Sequence[Mapping[str, Any]], model: str, compression: Compression
+) -> tuple[Sequence[Mapping[str, Any]], Sequence[Compressed | None]]:
+    """The parts as a window has them, and `Mark.compressed` of each."""
+    shown, forms = list(parts), list[Compressed | None]([None] * len(parts))
+    for position, part in enumerate(parts):
+        new = compressed(part, compression, partial(tokens.count_text, tokenizer))
+        if new is not part:
+            before, after = (tokens.count_part(tokenizer, each, model) for each in (part, new))
+            if after < before:
+                output = encode_json(new[output_field(new)])
+                shown[position], forms[position] = new, Compressed(output, before - after)
+    return shown, forms
 
 
 def count_bare(
@@ -203,13 +261,17 @@ def _count_arguments(
 
 
 def _recount(
-    item: Item, message: Mapping[str, Any], tokenizer: str, model: str, keeps_given: bool
+    item: Item, message: dict[str, Any], tokenizer: str, model: str, keeps_given: bool
 ) -> Recount:
+    if item.identifiers:
+        count = partial(tokens.count_text, tokenizer)
+        pairs = [count_pair(each.key, each.value, count) for each in item.identifiers]
+        return Recount(item.kind, item.seq, tuple([cost for pair in pairs for cost in pair]))
     # Only the server's count has an overhead.
     is_given = message["token_count"] == sum(mark.tokens for mark in item.marks)
     if keeps_given and is_given and item.counts is None and item.tokens:
         return Recount(item.kind, item.seq, ())
-    parts = [shown_part(part) for part in message["parts"]]
+    parts = [shown_part(part) for part in with_compressed(message, item.marks)["parts"]]
     counts = tokens.count_parts(tokenizer, parts, model)
     beside = add_sent_beside(counts, message, tokenizer, model)
     cuts = _count_cuts(tokenizer, parts, counts, counts, beside, model)

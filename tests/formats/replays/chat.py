@@ -9,6 +9,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from context_node.contexts.api.results import ErrorResult
+from context_node.contexts.compaction.plan import Strategy
+from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY, parse_strategy
 from context_node.contexts.render import render_window
 from context_node.contexts.shard.commands import AppendMessages, Defaults, RewriteWindow
 from context_node.contexts.shard.prepared_messages import PreparedMessage
@@ -46,11 +48,14 @@ class Chat(StoredShard):
 
     def use(self, policy: Policy) -> None:
         self._is_manual = policy.strategy == "manual"
+        self.strategy = parse_strategy(*policy)
         self.put(strategy=policy.strategy, config=msgspec.json.encode(dict(policy.config)))
 
     def say(self, message: Message, window_version: int | None = None) -> None:
         """Append a client's message. `window_version` is that of the window that it answers."""
-        self.say_prepared(prepare_messages([message], None, window_version, self.defaults))
+        self.say_prepared(
+            prepare_messages([message], None, window_version, self.defaults, self.strategy)
+        )
 
     def say_prepared(self, prepared_messages: tuple[PreparedMessage, ...]) -> None:
         """Append messages. With the strategy `manual`, the app then replaces old messages by a
@@ -107,10 +112,11 @@ def prepare_messages(
     format: str | None = None,
     window_version: int | None = None,
     defaults: Defaults = DEFAULTS,
+    strategy: Strategy = DEFAULT_STRATEGY,
 ) -> tuple[PreparedMessage, ...]:
     """What the leader makes of a client's messages. Without a format, their shapes tell it."""
     bodies = [msgspec.Raw(msgspec.json.encode(each)) for each in messages]
     read = list(new_messages(bodies, format, "messages", 0, LIMITS))
     if window_version is not None:
         read = [msgspec.structs.replace(each, window_version=window_version) for each in read]
-    return prepare_all(read, defaults.tokenizer, False, defaults.model)
+    return prepare_all(read, defaults.tokenizer, False, defaults.model, strategy)

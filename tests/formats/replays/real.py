@@ -19,6 +19,7 @@ POLICIES = (
     Policy("skip_parts", {"kinds": ["tool", "function"]}),
     Policy("clear_tool_results"),
     Policy("manual"),
+    Policy("agent", {"compress": "toon"}),
     Policy(
         "pipeline",
         {

@@ -17,6 +17,8 @@ POLICIES = (
     Policy("skip_parts", {"kinds": ["tool", "function", "image", "file"]}),
     Policy("clear_tool_results", {"keep_last": 0}),
     Policy("manual"),
+    Policy("agent", {"compress": "toon"}),
+    Policy("clear_tool_results", {"keep_last": 1, "identifiers": True, "compress": "json"}),
     Policy(
         "pipeline",
         {

@@ -97,7 +97,16 @@ def random_messages(rng: Random, *sizes: int) -> list[Message]:
 
 
 def _with_long_texts(rng: Random, messages: list[Message]) -> list[Message]:
-    """Some of the messages get a text that can be shortened, which the reference model lacks."""
+    """Some of the messages get what the reference model lacks: a text that can be shortened,
+    identifiers, and compressed results."""
+
+    def varied(part: Part) -> Part:
+        if part[0] == "result" and rng.random() < 0.5:
+            return ("json", part[1], rng.randrange(10**6), part[2])
+        is_named = part[0] == "text" and rng.random() < 0.6
+        return ("ids", rng.randrange(10**6), part[1]) if is_named else part
+
+    messages = [replace(each, parts=tuple(map(varied, each.parts))) for each in messages]
     return [
         replace(each, parts=(*each.parts, ("long", rng.choice((40, 200, 900)))))
         if each.role != "system" and rng.random() < 0.15
@@ -112,6 +121,9 @@ POLICIES = (
     ("last_n", b"{}"),
     ("last_n", b'{"limit":6}'),
     ("manual", b"{}"),
+    ("last_n", b'{"limit":8,"identifiers":true,"compress":"json"}'),
+    ("manual", b'{"identifiers":true}'),
+    ("clear_tool_results", b'{"keep_last":0,"identifiers":true,"keep_first":1}'),
     ("skip_parts", b'{"kinds":["tool","reasoning"],"keep_last":2}'),
     ("skip_parts", b'{"kinds":["reasoning"],"limit":7}'),
     ("clear_tool_results", b'{"keep_last":1}'),

@@ -5,10 +5,13 @@ A part is a tuple: `("text", 5)`, `("reasoning", 5)`, `("call", "a", 5)`, `("res
 `("ui", "a", "input-available", 5)`, `("opaque", 5)`, `("compaction", "text", 5)` (a provider's
 summary), `("blank", 1)` and `("mark", 0)` (a blank text
 and a mark of the SDK, which no model gets). Only `("long", 80)` is a text that can be shortened:
-each depth halves its cost. The last member is its cost in tokens. A message has a role and parts,
+each depth halves its cost. `("json", "a", 7, 40)` is such a result, compressed, with identifiers
+that have the number 7; `("ids", 7, 5)` is a text with one.
+The last member is its cost in tokens. A message has a role and parts,
  and costs 4 tokens more than its parts.
 """
 
+import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -16,10 +19,15 @@ from typing import Any
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.shard.commands import Rules
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
+from context_node.contexts.window.parts import Compressed, encode_json
+from context_node.service.compression import minified
 
 RULES = Rules()
 
 Part = tuple[Any, ...]
+
+SAVED = 9
+"""What the compression of a `json` part has saved, in tokens."""
 
 
 @dataclass(frozen=True)
@@ -39,7 +47,7 @@ class Message:
     def tokens(self) -> int:
         if self.token_count is not None:
             return self.token_count
-        return 4 + sum(int(part[-1]) for part in self.parts)
+        return 4 + sum(int(part[-1]) + (SAVED if part[0] == "json" else 0) for part in self.parts)
 
 
 def part_json(part: Part) -> dict[str, Any]:
@@ -58,6 +66,11 @@ def part_json(part: Part) -> dict[str, Any]:
         }
     if kind == "result":
         return {"type": "tool_result", "tool_call_id": part[1], "output": "found"}
+    if kind == "json":
+        output = json.dumps({"order_id": f"ord-{part[2]}x", "note": "long " * 80}, indent=2)
+        return {"type": "tool_result", "tool_call_id": part[1], "output": output}
+    if kind == "ids":
+        return {"type": "text", "text": f"See ord-{part[1]}x."}
     if kind == "running":
         return {
             "type": "tool_result",
@@ -100,11 +113,17 @@ def prepare_one(message: Message) -> PreparedMessage:
         open=message.open,
     )
     cuts = [
-        tuple(count >> depth for depth in (1, 2, 3)) if part[0] == "long" else ()
+        tuple(count >> depth for depth in (1, 2, 3)) if part[0] in ("long", "json") else ()
         for part, count in zip(message.parts, counts, strict=True)
     ]
     outputs = {**dict.fromkeys(range(len(counts)), 0), **outputs}
-    return prepare_message(new, counts, outputs, cut_tokens=cuts)
+    compressed = [
+        Compressed(encode_json(minified(each["output"])), SAVED)
+        if part[0] == "json" and message.token_count is None
+        else None
+        for part, each in zip(message.parts, new.parts, strict=True)
+    ]
+    return prepare_message(new, counts, outputs, cut_tokens=cuts, compressed=compressed)
 
 
 def prepare_messages(messages: Sequence[Message]) -> tuple[PreparedMessage, ...]:

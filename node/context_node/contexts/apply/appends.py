@@ -248,7 +248,7 @@ def _join(
     else:
         has_block = recalled is not None and bool(recalled.seqs)
         _note_extension(state, context, items, items_before, former, has_block)
-    estimate = sum(item.tokens for item in items) + sum(message.tokens for message in known)
+    estimate = sum([message.tokens for message in (*command.messages, *known)])
     oldest = meta.branch.before(first_seq, len(known))[0][0] if known else first_seq
     result = Appended(oldest, meta.last_seq, meta.version, estimate, outcome.forced, None, recalled)
     state.touch(context)
@@ -257,7 +257,7 @@ def _join(
         "message",
         context.id,
         first_seq,
-        [item.body for item in items],
+        [item.original for item in items],
         compacted=is_rewritten,
         forced=outcome.forced,
         over_budget=window.tokens > plan.budget,

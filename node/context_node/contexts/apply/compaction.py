@@ -8,7 +8,8 @@ from context_node.contexts.api.results import Begun, CommandResult, Done, Rewrit
 from context_node.contexts.apply import rewrites
 from context_node.contexts.apply.archive_marks import bring_back
 from context_node.contexts.apply.checks import check_active, check_version, conflict
-from context_node.contexts.compaction.plan import NOTHING, Outcome, compact
+from context_node.contexts.compaction.identifier_lists import without_entries, without_lists
+from context_node.contexts.compaction.plan import NOTHING, Outcome, compact, list_identifiers
 from context_node.contexts.compaction.run_state import begun, failed, next_run_ms, rewritten
 from context_node.contexts.shard.commands import (
     BeginRun,
@@ -53,8 +54,15 @@ def replace_messages(
             1,
             context.meta.head_seq if command.through_seq is None else command.through_seq,
         )
-    rewrites.check_result(context, items)
+    is_summary = command.covers is not None and bool(command.replacement)
+    if not is_summary:  # The client wants these messages gone.
+        items = without_entries(items, covers)
+    before, plan = context.window.items, state.live_plan(context, command.rules.window_items_max)
+    is_relisted = is_summary and plan.strategy.identifiers
+    rewrites.check_result(context, without_lists(items) if is_relisted else items)
     context.window.replace_items(items)
+    if is_relisted:
+        list_identifiers(context.window, plan, before)
     context.mark_rewritten(version, *covers)
     context.meta.run = rewritten(context.meta.run, covers)
     # The next append may compact the rewritten window. This command compacts it only if the

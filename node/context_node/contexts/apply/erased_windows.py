@@ -12,6 +12,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from context_node.contexts.apply.rewrites import restored_item
+from context_node.contexts.compaction.identifier_lists import without_lists
 from context_node.contexts.compaction.plan import Plan
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import StoredMessage
@@ -22,6 +23,7 @@ from context_node.contexts.window.blocks import without_blocks
 from context_node.contexts.window.extents import (
     Edited,
     Extent,
+    Identifiers,
     Marker,
     Recalled,
     Summary,
@@ -87,6 +89,8 @@ def extents_left(extents: Sequence[Extent], loss: Loss) -> list[Extent]:
                 pass
             case Recalled() if extent.depends_on(loss.seq):
                 pass
+            case Identifiers():
+                kept += extent.of_messages(lambda seq: seq != loss.seq)
             case Marker(seq=loss.seq):
                 pass
             case Edited(seq=loss.seq):
@@ -115,7 +119,7 @@ def returning_ranges(context: Context, loss: Loss) -> list[Range]:
     ranges = uncovered(extents, loss)
     if _holds_any(extents, [loss.seq]) and not any(
         item.role == "user" and not item.is_results_alone() and not item.is_message(loss.seq)
-        for item in without_blocks(context.window.items)
+        for item in without_lists(without_blocks(context.window.items))
     ):  # The window would have no question.
         present = [(item.seq, item.to_seq) for item in context.window.items if item.kind != MARKER]
         ranges = merged([*ranges, *without([(1, loss.seq)], merged(present))])
@@ -150,7 +154,7 @@ def window_left(
         first = [restored_item(row) for row in history.read(prompt)]
     done = merged([(item.seq, item.to_seq) for item in (*first, *earlier)])
     room = plan.budget - sum([item.tokens for item in (*items, *first, *earlier)])
-    is_empty = all(item.role in SYSTEM_ROLES for item in (*items, *earlier))
+    is_empty = all(item.role in SYSTEM_ROLES for item in without_lists([*items, *earlier]))
     newest = _fitting(history.newest_first(without(ranges, done)), room, plan, is_empty)
     if not (first or earlier or newest):
         return items

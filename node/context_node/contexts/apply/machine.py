@@ -108,12 +108,14 @@ from context_node.contexts.shard.policies import copy_policy, deleted_policy, nu
 from context_node.contexts.shard.restore_state import BeginRestore, EndRestore, RestoreRows
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention, watched
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
+from context_node.contexts.window.identifiers import recounted_entries
 from context_node.contexts.window.items import (
     LIVE,
     RECALLED,
     SUMMARY,
     Item,
     edited,
+    identifier_list,
     recounted_summary,
 )
 from context_node.contexts.window.preambles import NO_PREAMBLE, changed_preamble
@@ -437,6 +439,8 @@ def recounted_items(items: Sequence[Item], recounts: Sequence[Recount]) -> list[
 
 def recounted_item(item: Item, recounts: list[Recount]) -> Item:
     """The item with its new counts. Summaries with the same seq take the counts in window order."""
+    if recounts and item.identifiers:
+        return identifier_list(recounted_entries(item.identifiers, recounts[0].counts))
     if not recounts or item.kind not in (LIVE, SUMMARY, RECALLED):
         return item
     counts, cut_tokens = recounts[0].counts, recounts[0].cut_tokens

@@ -32,6 +32,7 @@ from context_node.contexts.window.extents import (
     BodyWithInfo,
     Edited,
     Extent,
+    Identifiers,
     Marker,
     Recalled,
     Summary,
@@ -129,6 +130,10 @@ def read_message(seq: int, body_json: bytes, packed_info: bytes) -> str | None:
         is_sound &= (
             0 <= mark.tokens <= MESSAGE_TOKENS_MAX and 0 <= mark.output_tokens <= MESSAGE_TOKENS_MAX
         )
+        if mark.compressed is not None:
+            _check_depth(mark.compressed.output)
+            msgspec.json.decode(mark.compressed.output)
+            is_sound &= 0 <= mark.compressed.saved_tokens <= info.tokens - mark.tokens
     if not is_sound:
         raise ValueError(f"message {seq} does not match its counts")
     return body.id
@@ -309,6 +314,12 @@ def _extents_problem(extents: Sequence[Extent], last_seq: int) -> str:
         if isinstance(extent, Unchanged):
             if not 1 <= extent.first <= extent.last <= last_seq:
                 return "the window refers to missing messages"
+        elif isinstance(extent, Identifiers):
+            if not all(1 <= entry.seq <= last_seq for entry in extent.entries):
+                return "the window refers to missing messages"
+            costs = [n for each in extent.entries for n in (each.key_tokens, each.value_tokens)]
+            if not _are_counts(*costs, *[entry.weight for entry in extent.entries]):
+                return "an identifier is out of range"
         elif isinstance(extent, Summary):
             if not (
                 0 <= extent.first <= extent.last <= last_seq

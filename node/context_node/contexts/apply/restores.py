@@ -41,10 +41,9 @@ from context_node.contexts.shard.context import (
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.past_windows import restored_record, rewrite_record
 from context_node.contexts.shard.shard_state import Event, ShardState
-from context_node.contexts.window.extents import Extent, Summary, Unchanged
+from context_node.contexts.window.extents import Extent, Identifiers, Summary, Unchanged
 from context_node.contexts.window.items import (
     FileRef,
-    Info,
     Item,
     info_decoder,
     info_encoder,
@@ -210,10 +209,7 @@ def _window_items(
         )
     if meta.last_seq > last_seq:
         extents = _extents_upto(extents, last_seq)
-    messages = {
-        item.seq: (item.original, Info(item.role, item.tokens, item.marks, 0, item.is_prompt))
-        for item in known
-    }
+    messages = {item.seq: (item.original, item.info()) for item in known}
     try:
         return checked_items(extents, messages)
     except MALFORMED as error:
@@ -227,6 +223,8 @@ def _extents_upto(extents: Sequence[Extent], last_seq: int) -> list[Extent]:
         if isinstance(extent, Unchanged):
             if extent.first <= last_seq:
                 kept.append(Unchanged(extent.first, min(extent.last, last_seq)))
+        elif isinstance(extent, Identifiers):
+            kept += extent.of_messages(lambda seq: seq <= last_seq)
         elif (extent.last if isinstance(extent, Summary) else extent.seq) <= last_seq:
             kept.append(extent)
     return kept
@@ -346,7 +344,7 @@ def _rebuild(
         StoredMessage(
             item.seq,
             item.original,
-            info_encoder.encode(Info(item.role, item.tokens, item.marks, 0, item.is_prompt)),
+            info_encoder.encode(item.info()),
         )
         for item in fresh
     ]

@@ -6,6 +6,7 @@ an `ApiError`; they change nothing. Invariants: history is never touched (W6), n
 """
 
 from collections.abc import Sequence
+from itertools import pairwise
 from typing import Any
 
 import msgspec
@@ -13,6 +14,7 @@ import msgspec
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.apply.checks import check_version, conflict
 from context_node.contexts.compaction.fitting import fit
+from context_node.contexts.compaction.identifier_lists import without_lists
 from context_node.contexts.compaction.plan import Plan
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import Context, extra_tokens
@@ -23,6 +25,7 @@ from context_node.contexts.window.blocks import (
     without_stale_blocks,
 )
 from context_node.contexts.window.items import (
+    IDENTIFIERS,
     LIVE,
     MARKER,
     SYSTEM_ROLES,
@@ -276,6 +279,7 @@ def check_result(context: Context, items: Sequence[Item]) -> None:
     items = without_stale_blocks(items)
     tokens = sum(item.tokens for item in items) + extra_tokens(context.meta)
     budget = context.meta.config.token_budget
+    items = without_lists(items)
     had_others = any(item.role not in SYSTEM_ROLES for item in context.window.items)
     if not items or (had_others and all(item.role in SYSTEM_ROLES for item in items)):
         raise Unprocessable(
@@ -321,7 +325,9 @@ def rebuilt(
     ]
     added = [restored_item(restored, pinned=restored.seq in pinned) for restored in messages]
     window = Window()
-    for item in sorted([*kept, *added], key=lambda item: (item.seq, item.kind)):
+    # The list of identifiers stays behind the item before it.
+    seqs = {item: before.seq for before, item in pairwise(items) if item.kind == IDENTIFIERS}
+    for item in sorted([*kept, *added], key=lambda item: (seqs.get(item, item.seq), item.kind)):
         window.join(item)
     # Fitted only now: a late result must find its call.
     return fit(window, plan)

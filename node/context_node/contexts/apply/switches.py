@@ -26,7 +26,7 @@ from context_node.contexts.window.extents import (
     held_ranges,
     restore_items,
 )
-from context_node.contexts.window.items import LIVE, Info, Item, recent_info
+from context_node.contexts.window.items import LIVE, Item, recent_info
 from context_node.contexts.window.window import Window
 
 
@@ -113,7 +113,7 @@ def check_may_branch(meta: ContextMeta, parent: int) -> None:
 def whole_messages(items: Iterable[Item]) -> dict[int, BodyWithInfo]:
     """By seq, the messages that a window has as the history does. A switch need not carry them."""
     return {
-        item.seq: (item.original, Info(item.role, item.tokens, item.marks, 0, item.is_prompt))
+        item.seq: (item.original, item.info())
         for item in items
         if item.kind == LIVE and not item.is_changed()
     }

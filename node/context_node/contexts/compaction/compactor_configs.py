@@ -16,12 +16,19 @@ from context_node.contexts.api.errors import InvalidPolicy
 _NAME = re.compile(r"[A-Za-z0-9_-][A-Za-z0-9._-]{0,252}")
 TEXT_CHARS_MAX = 16_000
 
+Compression = Literal["json", "toon"]
+"""Minified JSON, or the smaller of that and TOON."""
+
 
 class StrategyConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The settings that all strategies have."""
 
     keep_first: int = 0
     """Number of first messages that stay, without system messages; [0, 100]."""
+    identifiers: bool = False
+    """Whether the window keeps a list of the identifiers in what has left it."""
+    compress: Compression | None = None
+    """How the results of tools are compressed in the window."""
 
 
 class Compactor(StrategyConfig, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -13,8 +13,9 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from context_node.contexts.compaction.plan import Outcome
-from context_node.contexts.window.extents import Edited, Extent, Marker, Recalled
+from context_node.contexts.window.extents import Edited, Extent, Identifiers, Marker, Recalled
 from context_node.contexts.window.items import LIVE, MARKER, SUMMARY, Item
+from context_node.contexts.window.parts import saved_tokens
 from context_node.contexts.window.ranges import Range, merged, without
 
 State = Literal[
@@ -91,7 +92,7 @@ def _covered(extents: Iterable[Extent]) -> Iterable[Range]:
     for extent in extents:
         if isinstance(extent, Edited):
             yield extent.seq, extent.seq
-        elif not isinstance(extent, Marker | Recalled):
+        elif not isinstance(extent, Identifiers | Marker | Recalled):
             yield extent.first, extent.last
 
 
@@ -126,6 +127,9 @@ class Explanation:
         self._edited = _edited_states(items)
         """The messages whose change is not found yet."""
         self._cuts = {(item.seq, item.cuts) for item in items if item.cuts}
+        self._listed = [entry for item in items for entry in item.identifiers if entry.is_shown]
+        self._saved = {item.seq: saved_tokens(item.marks) for item in items if item.kind == LIVE}
+        self._compressed_seqs = sorted([seq for seq, tokens in self._saved.items() if tokens])
         if branch is not None:
             self._note(without(self._rest, branch), Cause("other_branch"))
         for seq in self._edited:
@@ -173,6 +177,17 @@ class Explanation:
                 first = result.pop()[0]
             result.append((first, last, cause))
         return result
+
+    def additions(self, first: int, last: int) -> dict[str, object]:
+        """Of these messages: their values in the window's list, and what compression has saved in
+        those that the window has. Each only if there is any."""
+        seqs = self._compressed_seqs
+        compressed = seqs[bisect_left(seqs, first) : bisect_right(seqs, last)]
+        found = {
+            "identifiers": [each.value for each in self._listed if first <= each.seq <= last],
+            "saved_tokens": sum([self._saved[seq] for seq in compressed]),
+        }
+        return {name: value for name, value in found.items() if value}
 
     def _note(self, ranges: Iterable[Range], cause: Cause) -> None:
         """Give the messages in `ranges` that have no cause yet this one."""

@@ -11,13 +11,26 @@ from dataclasses import dataclass, replace
 from math import ceil
 from typing import NamedTuple, Protocol
 
-from context_node.contexts.compaction.compactor_configs import Compactor
+from context_node.contexts.compaction.compactor_configs import Compactor, Compression
 from context_node.contexts.compaction.eviction import Goal, evict
+from context_node.contexts.compaction.identifier_lists import (
+    LIST_SHARE,
+    LIST_TOKENS_MAX,
+    with_list,
+    without_lists,
+)
 from context_node.contexts.compaction.shortening import Shortening, shorten
 from context_node.contexts.compaction.stripping import without_oldest_files
 from context_node.contexts.window.blocks import has_blocks, unread_block, with_block, without_blocks
 from context_node.contexts.window.extents import Recalled, to_extents
-from context_node.contexts.window.items import LIVE, RECALLED, Item, edited
+from context_node.contexts.window.items import (
+    IDENTIFIERS,
+    LIVE,
+    RECALLED,
+    Item,
+    edited,
+    window_bytes,
+)
 from context_node.contexts.window.provider_summaries import discounted
 from context_node.contexts.window.ranges import Range
 from context_node.contexts.window.units import Analysis, analyse
@@ -62,6 +75,10 @@ class Strategy:
     """If not 0, appends carry an order of eviction: by the relation to so many newest turns."""
     keep_first: int | None = 0
     """The number of first messages that belong to the floor; see `analyse`."""
+    identifiers: bool = False
+    """Whether a compaction lists the identifiers of what it removes."""
+    compress: Compression | None = None
+    """How the leader compresses the results of tools before it proposes them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,6 +175,41 @@ def compact(window: Window, plan: Plan) -> Outcome:
     before = window.items
     if has_blocks(before):
         return replace(_compact_around_block(window, plan), reason=reason)
+    listed = sum([item.tokens for item in before if item.kind == IDENTIFIERS])
+    if not listed and not plan.strategy.identifiers:
+        return _compact_messages(window, plan, reason)
+    # No message is cut or refused because of the list. It only lowers the target.
+    ratio = plan.target_ratio * (plan.room(window) + 1) / (plan.room(window) + 1 + listed)
+    if listed:
+        window.replace_items(without_lists(before))
+    outcome = _compact_messages(window, replace(plan, target_ratio=ratio), reason)
+    if plan.strategy.identifiers:
+        list_identifiers(window, plan, before)
+    changed = window.items != before
+    return replace(outcome, changed=changed, forced=changed and plan.strategy.manual)
+
+
+def list_identifiers(window: Window, plan: Plan, before: Sequence[Item]) -> None:
+    """Give a window that had the items `before` its new list of identifiers. The list takes half
+    of what the messages leave free, or keeps its size if that fits."""
+    listed = sum([item.tokens for item in before if item.kind == IDENTIFIERS])
+    if listed:
+        window.replace_items(without_lists(window.items))
+    if window.count >= plan.items_max:
+        return
+    room, body = plan.room(window), window.tokens - window.prefix_tokens
+    is_triggered = plan.strategy.manual or body > share(room, plan.trigger_ratio)
+    free = room - (body if is_triggered else ceil(body / plan.trigger_ratio))
+    if free < 0 and window.waiting:
+        free = listed  # No model gets this window, and the calls are cut when their results come.
+    tokens = min(share(room, LIST_SHARE), LIST_TOKENS_MAX, max(free // 2, min(listed, free)))
+    items = with_list(before, window.items, tokens, plan.strategy.keep_first)
+    if len(items) > window.count and window_bytes(items) <= plan.bytes_max:
+        window.replace_items(items)
+
+
+def _compact_messages(window: Window, plan: Plan, reason: str) -> Outcome:
+    before = window.items
     analysis = plan.analyse(window)
     whole_calls: dict[Item, Item] = {}
     cuts = _shorten_floor(window, plan, analysis)

@@ -6,6 +6,7 @@ default strategy.
 """
 
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 import msgspec
 
@@ -47,6 +48,7 @@ def parse_policy(
     return Policy(record, strategy_or_default(record.strategy, record.config), users, sizes or {})
 
 
+@lru_cache(maxsize=256)  # each append asks
 def strategy_or_default(name: str, config: bytes) -> Strategy:
     """The strategy of a policy, or the default strategy if this revision cannot parse it."""
     try:

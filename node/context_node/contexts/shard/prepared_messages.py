@@ -13,10 +13,12 @@ from context_node.contexts.api.usage import TokenUsage
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, FileRef
 from context_node.contexts.window.parts import (
     CALL_AND_RESULT,
+    Compressed,
     Mark,
     encode_json,
     is_refused,
     mark_part,
+    saved_tokens,
 )
 from context_node.file_stubs import by_digests, key_member
 
@@ -64,6 +66,7 @@ def prepare_message(
     needs_digest: bool = True,
     cut_tokens: Sequence[tuple[int, ...]] = (),
     bare_tokens: Sequence[int] = (),
+    compressed: Sequence[Compressed | None] = (),
 ) -> PreparedMessage:
     """Make a message ready for the log.
 
@@ -72,6 +75,7 @@ def prepare_message(
     that are call and result in one, and `argument_tokens` what shortening the arguments of a call
     saves. A message without an id needs no digest if its request has no key. `cut_tokens` are
     the costs of the cuts of each part, if any has some, and `bare_tokens` those without media.
+    If a part is `compressed`, all its costs are those of that form.
     """
     parts = message.parts
     if len(parts) == 1:
@@ -104,6 +108,12 @@ def prepare_message(
     tokens = message.token_count
     if tokens is None:
         tokens = MESSAGE_OVERHEAD_TOKENS + sum(part_tokens)
+    if compressed:
+        marks = tuple(
+            msgspec.structs.replace(mark, compressed=form)
+            for mark, form in zip(marks, compressed, strict=True)
+        )
+        tokens += saved_tokens(marks)
     said = b'"role":"%b","parts":%b,"metadata":%b' % (
         message.role.encode(),
         encode_json(parts),

@@ -4,17 +4,20 @@ Messages that the history has unchanged are stored as ranges, so a long window t
 Invariant: `restore_items(to_extents(items), messages)` gives equal items.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 import msgspec
 
+from context_node.contexts.window.identifiers import Identifier
 from context_node.contexts.window.items import (
+    IDENTIFIERS,
     LIVE,
     MARKER,
     RECALLED,
     Info,
     Item,
     edited,
+    identifier_list,
     live_item,
     marker_item,
     stored_block,
@@ -86,7 +89,18 @@ class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=4, forbid_unkno
         return seq == self.seq or any(first <= seq <= last for first, last in self.quoted)
 
 
-Extent = Unchanged | Edited | Summary | Marker | Recalled
+class Identifiers(msgspec.Struct, frozen=True, array_like=True, tag=5, forbid_unknown_fields=True):
+    """The list of identifiers."""
+
+    entries: tuple[Identifier, ...]
+
+    def of_messages(self, stays: Callable[[int], bool]) -> list["Identifiers"]:
+        """The list with the entries of the seqs that `stays` accepts; nothing if it shows none."""
+        kept = tuple([entry for entry in self.entries if stays(entry.seq)])
+        return [Identifiers(kept)] if any(entry.is_shown for entry in kept) else []
+
+
+Extent = Unchanged | Edited | Summary | Marker | Recalled | Identifiers
 
 WithBody = Summary | Recalled
 """The extents with a text that the history does not have."""
@@ -131,6 +145,8 @@ def _to_extent(item: Item) -> Extent:
             item.stripped,
             () if item.counts is None else tuple([mark.bare_tokens for mark in item.marks]),
         )
+    if item.kind == IDENTIFIERS:
+        return Identifiers(item.identifiers)
     if item.kind == MARKER:
         return Marker(item.seq, item.call_id)
     if item.kind == RECALLED:
@@ -197,6 +213,8 @@ def restore_items(extents: Iterable[Extent], messages: Mapping[int, BodyWithInfo
             case Summary(first, last, body, role, tokens, marks, origin):
                 assert body is not None, "`whole_extents` adds it"
                 items.append(stored_summary((first, last), body, role, tokens, marks, origin))
+            case Identifiers(entries):
+                items.append(identifier_list(entries))
             case Marker(seq, call_id):
                 items.append(marker_item(seq, call_id))
             case Recalled(seq, body, tokens, quoted, origin):

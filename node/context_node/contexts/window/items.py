@@ -12,18 +12,21 @@ from typing import Any
 import msgspec
 
 from context_node.contexts.window.cuts import cut_part, cut_source
+from context_node.contexts.window.identifiers import Identifier, list_text, list_tokens
 from context_node.contexts.window.media import without_media
 from context_node.contexts.window.parts import (
     CALL,
     CALL_AND_RESULT,
-    OUTPUT_FIELDS,
     PLACEHOLDER_TEXT,
     PROVIDER_SUMMARY,
     REASONING,
     RESULT,
     TEXT,
     Mark,
+    output_field,
+    saved_tokens,
     shown_part,
+    with_compressed,
     with_short_arguments,
 )
 from context_node.file_stubs import file_keys, inline_bytes, may_have_files
@@ -34,6 +37,10 @@ result that never came."""
 
 RECALLED = 3
 """A block that quotes earlier messages for the question behind it; see `blocks`."""
+
+IDENTIFIERS = 4
+"""The list of identifiers from messages that have left. It has seq 0, and counts with the pinned
+prefix."""
 
 SYSTEM_ROLES = frozenset({"system", "developer"})
 
@@ -106,6 +113,13 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
     """What its stored files add to the size of a window, in bytes."""
     quoted: tuple[tuple[int, int], ...] = ()
     """For a block: its messages, as ascending ranges."""
+    identifiers: tuple[Identifier, ...] = ()
+    """For the list of identifiers."""
+
+    def info(self) -> "Info":
+        """Of an unchanged message: the `Info` from which `live_item` makes the item again."""
+        tokens = self.tokens + saved_tokens(self.marks)
+        return Info(self.role, tokens, self.marks, 0, self.is_prompt)
 
     def is_message(self, seq: int) -> bool:
         """Whether the item is message `seq`, or some of its parts."""
@@ -239,15 +253,18 @@ def live_item(seq: int, body: bytes, info: Info, pinned: bool = False) -> Item:
     """The item for an unchanged message."""
     marks, is_prompt = info.marks, info.is_prompt
     is_plain = _is_plain(marks)
-    shown = body
-    if not is_plain and any(mark.blank and mark.kind == RESULT for mark in marks):
-        shown = _edited_body(msgspec.json.decode(body), (), (), (), info.tokens)
+    shown, tokens = body, info.tokens
+    if not is_plain and any(
+        (mark.blank and mark.kind == RESULT) or mark.compressed for mark in marks
+    ):
+        tokens -= saved_tokens(marks)
+        shown = _edited_body(with_compressed(msgspec.json.decode(body), marks), (), (), (), tokens)
     return Item(
         LIVE,
         seq,
         info.role,
         shown,
-        info.tokens,
+        tokens,
         marks,
         seq,
         body,
@@ -314,12 +331,12 @@ def edited(
     )
     if (skip, clear, short, cut, bare, new_counts, marks) == old:
         return msgspec.structs.replace(item, pinned=pin, in_prefix_itself=in_prefix)
-    full = msgspec.json.decode(item.original)
+    full = with_compressed(msgspec.json.decode(item.original), marks)
     # A client's own token_count is spread completely over the parts. Only the server's count has an
     # overhead.
     overhead = MESSAGE_OVERHEAD_TOKENS
     if new_counts is None:
-        overhead = full["token_count"] - sum(mark.tokens for mark in item.marks)
+        overhead = full["token_count"] - saved_tokens(marks) - sum(mark.tokens for mark in marks)
     tokens = overhead + sum(
         cost(mark, position in clear, position in short, depths.get(position, 0), position in bare)
         for position, mark in enumerate(marks)
@@ -425,7 +442,7 @@ def _edited_body(
 
 
 def _with_placeholder(part: Mapping[str, Any], seq: int) -> Mapping[str, Any]:
-    name = next((field for field in OUTPUT_FIELDS if field in part), "output")
+    name = output_field(part)
     is_ui_part = "state" in part
     typed = part["type"] == "tool-result" and not is_ui_part and isinstance(part.get(name), dict)
     text = PLACEHOLDER_TEXT.format(seq)
@@ -457,6 +474,22 @@ def marker_item(call_seq: int, call_id: str) -> Item:
         False,
         False,
         call_id=call_id,
+    )
+
+
+def identifier_list(entries: tuple[Identifier, ...]) -> Item:
+    """The item with these identifiers."""
+    text, tokens = list_text(entries), list_tokens(entries)
+    fields = {
+        "seq": None,
+        "role": "user",
+        "parts": [{"type": "text", "text": text}],
+        "metadata": {"identifiers": True},
+        "token_count": tokens,
+    }
+    body, marks = _json.encode(fields), (Mark(TEXT, "text", tokens - MESSAGE_OVERHEAD_TOKENS),)
+    return Item(
+        IDENTIFIERS, 0, "user", body, tokens, marks, 0, body, True, True, identifiers=entries
     )
 
 

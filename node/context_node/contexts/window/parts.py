@@ -4,7 +4,7 @@ A `Mark` contains everything that the window rules need from a part, so applying
 parses no message bodies. A mark depends on its part alone.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -59,6 +59,15 @@ _RESULT_FIELDS = {
 }
 
 
+class Compressed(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """The output of a result as a window has it."""
+
+    output: bytes
+    """As JSON."""
+    saved_tokens: int
+    """How much more the output of the history cost at its append."""
+
+
 class Mark(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The properties of a part that the window rules use."""
 
@@ -84,6 +93,10 @@ class Mark(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The cost of the part at each depth of `cuts`, from 1. Empty if it is never cut."""
     bare_tokens: int = 0
     """The cost of the part `without_media`; 0 if it has none."""
+    compressed: Compressed | None = None
+    """If it is there, all costs are those of the compressed part."""
+    identifier_tokens: bytes = b""
+    """What its identifiers cost in a list, if the leader has counted that; see `identifiers`."""
 
     def is_unseen(self) -> bool:
         """Whether a model gets nothing of the part. A blank result reads `NO_OUTPUT` instead."""
@@ -233,7 +246,7 @@ def shown_part(part: Mapping[str, Any]) -> Mapping[str, Any]:
     refuse blank ones. All other parts are returned as they are."""
     if part_kind(part) != RESULT or part["type"] == _APPROVAL_RESPONSE:
         return part
-    name = next((field for field in OUTPUT_FIELDS if field in part), "output")
+    name = output_field(part)
     output = part.get(name)
     if type(output) is dict and output.get("type") in ("text", "error-text"):
         is_blank = _is_blank_text(output.get("value"))
@@ -246,6 +259,24 @@ def shown_part(part: Mapping[str, Any]) -> Mapping[str, Any]:
     else:
         is_blank = output is None or _is_blank_text(output)
     return {**part, name: NO_OUTPUT} if is_blank else part
+
+
+def output_field(part: Mapping[str, Any]) -> str:
+    """The field of a result that holds its output."""
+    return next((field for field in OUTPUT_FIELDS if field in part), "output")
+
+
+def with_compressed(message: dict[str, Any], marks: Sequence[Mark]) -> dict[str, Any]:
+    """A decoded message, changed to have the compressed outputs of its `marks`."""
+    for part, mark in zip(message["parts"], marks, strict=True):
+        if mark.compressed is not None:
+            part[output_field(part)] = msgspec.json.decode(mark.compressed.output)
+    return message
+
+
+def saved_tokens(marks: Sequence[Mark]) -> int:
+    """What compression has saved in a message."""
+    return sum([mark.compressed.saved_tokens for mark in marks if mark.compressed is not None])
 
 
 def with_short_arguments(part: Mapping[str, Any], seq: int = COSTLY_SEQ) -> Mapping[str, Any]:

@@ -6,7 +6,15 @@ at the end wait (W2).
 
 from collections.abc import Iterable, Sequence
 
-from context_node.contexts.window.items import LIVE, MARKER, SYSTEM_ROLES, Item, edited, marker_item
+from context_node.contexts.window.items import (
+    IDENTIFIERS,
+    LIVE,
+    MARKER,
+    SYSTEM_ROLES,
+    Item,
+    edited,
+    marker_item,
+)
 from context_node.contexts.window.parts import CALL, CALL_AND_RESULT, RESULT
 from context_node.contexts.window.units import link
 from context_node.contexts.window.window import Window
@@ -70,7 +78,9 @@ def rejoined(items: Iterable[Item]) -> list[Item]:
 
 def _is_before(returned: Item, item: Item) -> bool:
     """A summary of the whole window begins at the seq of the system prompt."""
-    is_first = returned.seq == item.seq and returned.role in SYSTEM_ROLES
+    is_first = (
+        returned.seq == item.seq or item.kind == IDENTIFIERS
+    ) and returned.role in SYSTEM_ROLES
     is_prompt = item.in_prefix_itself and item.role in SYSTEM_ROLES and not item.pinned
     return (returned.seq < item.seq and not is_prompt) or is_first
 

@@ -11,7 +11,14 @@ from itertools import islice
 
 import msgspec
 
-from context_node.contexts.window.items import LIVE, MARKER, SUMMARY, SYSTEM_ROLES, Item
+from context_node.contexts.window.items import (
+    IDENTIFIERS,
+    LIVE,
+    MARKER,
+    SUMMARY,
+    SYSTEM_ROLES,
+    Item,
+)
 from context_node.contexts.window.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT, Mark
 
 
@@ -313,11 +320,15 @@ def analyse(items: Sequence[Item], keep_first: int | None = 0) -> Analysis:
 
 
 def _first_positions(items: Sequence[Item], keep_first: int | None) -> list[int]:
-    said = (position for position, item in enumerate(items) if item.role not in SYSTEM_ROLES)
+    said = (
+        position
+        for position, item in enumerate(items)
+        if item.role not in SYSTEM_ROLES and item.kind != IDENTIFIERS
+    )
     asked = (
         position
         for position, item in enumerate(items)
-        if item.role == "user" and not item.is_results_alone()
+        if item.role == "user" and not item.is_results_alone() and item.kind != IDENTIFIERS
     )
     task = list(islice(asked, 1 if keep_first else OPENING_MAX))
     # By seq, because eviction makes neighbours of user messages that were none.
@@ -350,9 +361,9 @@ def _number_turns(items: Sequence[Item], unit_of: Sequence[Unit]) -> tuple[int, 
     for position, item in enumerate(items):
         unit = unit_of[position]
         if item.role == "user" and not item.is_results_alone():
-            if item.kind != LIVE:
+            if item.kind == SUMMARY:
                 last_summary = unit
-            else:
+            elif item.kind == LIVE:
                 last_user = unit
                 if reach < position and unit.positions[0] == position:
                     turn += 1

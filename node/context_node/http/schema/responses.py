@@ -322,7 +322,8 @@ class Segment(msgspec.Struct, frozen=True):
 class Explained(msgspec.Struct, frozen=True):
     """What became of a range of messages. `version` is that of the rewrite which led to this state,
     `reason` the limit that the window exceeded, or the kind of the request. A `recalled` message
-    is quoted in the block before the message `question_seq`."""
+    is quoted in the block before the message `question_seq`. `identifiers` are the values of these
+    messages in the window's list. Compression has saved `saved_tokens` in them."""
 
     from_seq: Seq
     to_seq: Seq
@@ -343,6 +344,8 @@ class Explained(msgspec.Struct, frozen=True):
     version: Version | msgspec.UnsetType = msgspec.UNSET
     reason: str | msgspec.UnsetType = msgspec.UNSET
     question_seq: Seq | msgspec.UnsetType = msgspec.UNSET
+    identifiers: list[str] | msgspec.UnsetType = msgspec.UNSET
+    saved_tokens: Count | msgspec.UnsetType = msgspec.UNSET
 
 
 class WindowFacts(msgspec.Struct, frozen=True, kw_only=True):
@@ -496,6 +499,8 @@ class HealthResponse(msgspec.Struct, frozen=True):
     status: Literal["live", "ready", "not_ready"]
     version: str | msgspec.UnsetType = msgspec.UNSET
     reason: str | msgspec.UnsetType = msgspec.UNSET
+    identifiers: list[str] | msgspec.UnsetType = msgspec.UNSET
+    saved_tokens: Count | msgspec.UnsetType = msgspec.UNSET
 
 
 class Problem(msgspec.Struct, frozen=True):

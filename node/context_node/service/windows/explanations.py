@@ -34,6 +34,7 @@ async def explain_window(
     return encode_json(
         [
             {"from_seq": first, "to_seq": last, **cause.facts()}
+            | explanation.additions(first, last)
             for first, last, cause in explanation.end(unknown_to)
         ]
     )

@@ -14,7 +14,11 @@ from typing import Any, TypeVar, get_args
 import msgspec
 
 from context_node.contexts.api.errors import InvalidPolicy
-from context_node.contexts.compaction.compactor_configs import COMPACTORS, StrategyConfig
+from context_node.contexts.compaction.compactor_configs import (
+    COMPACTORS,
+    Compression,
+    StrategyConfig,
+)
 from context_node.contexts.compaction.plan import Strategy
 from context_node.contexts.compaction.strategies.clear_media import ClearMedia
 from context_node.contexts.compaction.strategies.clear_tool_results import ClearToolResults
@@ -74,6 +78,8 @@ class AgentConfig(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     """Without `keep_first`, the task stays: the first user message and those directly after it."""
 
     keep_first: int | None = None
+    identifiers: bool = True
+    compress: Compression | None = None
 
 
 class Step(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
@@ -98,7 +104,13 @@ def parse_strategy(name: str, config: Mapping[str, Any], field: str = "config") 
         names = ", ".join(STRATEGY_NAMES)
         raise InvalidPolicy(f"There is no strategy {name!r}; use one of {names}.", field="strategy")
     strategy = parse(config, field)
-    keep_first = config.get("keep_first")  # each parser has checked its type
+    # Each parser has checked the types of these settings.
+    strategy = replace(
+        strategy,
+        identifiers=config.get("identifiers", strategy.identifiers),
+        compress=config.get("compress") or strategy.compress,
+    )
+    keep_first = config.get("keep_first")
     if keep_first is None:
         return strategy
     _check_count(keep_first, "keep_first", field, KEEP_FIRST_MAX)
@@ -123,7 +135,8 @@ def _valid_values(kind: type, where: str) -> str:
     fields = {f".{field.name}": field.type for field in msgspec.structs.fields(kind)}
     if not where:
         return ", ".join(name[1:] for name in fields)
-    return ", ".join(value for value in get_args(fields.get(where)) if isinstance(value, str))
+    values = [each for arg in get_args(fields.get(where)) for each in get_args(arg) or [arg]]
+    return ", ".join(value for value in values if isinstance(value, str))
 
 
 def _check_limit(limit: int | None, field: str) -> None:
@@ -198,7 +211,7 @@ def _parse_clear_media(config: Mapping[str, Any], field: str) -> Strategy:
 
 def _parse_agent(config: Mapping[str, Any], field: str) -> Strategy:
     _convert(AgentConfig, config, field)
-    return Strategy((shorten_outputs,), keep_first=None)
+    return Strategy((shorten_outputs,), keep_first=None, identifiers=True)
 
 
 def _parse_semantic(config: Mapping[str, Any], field: str) -> Strategy:
@@ -238,6 +251,8 @@ def _parse_pipeline(config: Mapping[str, Any], field: str) -> Strategy:
         min(limits, default=None),
         recent_turns=max(step.recent_turns for step in parsed),
         keep_first=max(step.keep_first or 0 for step in parsed),
+        identifiers=any(step.identifiers for step in parsed),
+        compress=next((step.compress for step in parsed if step.compress), None),
     )
 
 

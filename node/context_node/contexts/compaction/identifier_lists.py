@@ -1,0 +1,198 @@
+"""Chooses the identifiers that a window keeps of what has left it, and places their list.
+
+Invariants: a window has at most one list after a compaction; the list stands before a message, and
+outside all units; each entry is from one message, so that an erasure finds it. The work is bounded
+for a window of any size. docs/design/windows.md ("Identifiers") has the reasons.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from itertools import islice
+
+import msgspec
+from msgspec.structs import replace
+
+from context_node.contexts.window.identifiers import (
+    HEADING_TOKENS,
+    JSON_CHARS_MAX,
+    Found,
+    Identifier,
+    find_identifiers,
+    found_costs,
+    in_text,
+)
+from context_node.contexts.window.items import (
+    IDENTIFIERS,
+    LIVE,
+    RECALLED,
+    SYSTEM_ROLES,
+    Item,
+    identifier_list,
+)
+from context_node.contexts.window.ranges import Range
+from context_node.contexts.window.units import analyse
+
+LIST_SHARE = 0.3
+LIST_TOKENS_MAX = 2_000
+"""A list takes at most this share of the room, and this many tokens."""
+
+HIDDEN_MAX = 48
+"""Maximum number of entries that are kept without being shown."""
+
+CANDIDATES_MAX = 600
+SEARCHED_BYTES_MAX = 2 * JSON_CHARS_MAX
+"""Size of the messages that one compaction searches: users' texts and calls first, then results,
+each from the newest on."""
+COMPARED_BYTES_MAX = 65_536
+"""Size of the newest items whose values need not be shown."""
+
+CHOSEN_FACTOR = 6
+"""A value that a person or a model wrote weighs this much more than one that a tool returned."""
+CROWD_SIZE = 6
+"""More values with one key in one part share their weight, as in the results of a search."""
+WEIGHT_UNIT = 64
+KEPT_PERCENT = 80
+"""What an entry keeps of its weight at each compaction."""
+
+_WORD_BYTE = re.compile(rb"\w")
+
+
+def without_lists(items: Sequence[Item]) -> list[Item]:
+    """All other items."""
+    return [item for item in items if item.kind != IDENTIFIERS]
+
+
+def without_entries(items: Sequence[Item], gone: Range) -> list[Item]:
+    """The items without the identifiers of these messages."""
+    new = []
+    for item in items:
+        kept = [each for each in item.identifiers if not gone[0] <= each.seq <= gone[1]]
+        if len(kept) == len(item.identifiers):
+            new.append(item)
+        elif any(each.is_shown for each in kept):
+            new.append(identifier_list(tuple(kept)))
+    return new
+
+
+def with_list(
+    before: Sequence[Item], after: Sequence[Item], tokens_max: int, keep_first: int | None
+) -> list[Item]:
+    """`after` with a list of at most `tokens_max`. It has the entries of the list in `before`, and
+    the identifiers of the messages there that have left or lost something since."""
+    lists = [item for item in before if item.kind == IDENTIFIERS]
+    staying = set(after)
+    lost = [item for item in before if item.kind == LIVE and item not in staying]
+    position = _position(after, keep_first)
+    if position is None:
+        return list(after)
+    if not lost and len(lists) == 1 and lists[0].tokens <= tokens_max:
+        return [*after[:position], lists[0], *after[position:]]
+    old = [entry for item in lists for entry in item.identifiers]
+    entries = _chosen(_ranked(old, lost), after, tokens_max)
+    if not any(entry.is_shown for entry in entries):
+        return list(after)
+    return [*after[:position], identifier_list(entries), *after[position:]]
+
+
+def _position(items: Sequence[Item], keep_first: int | None) -> int | None:
+    """Behind the system messages and the first messages, which thus stay in a prompt cache. None if
+    nothing follows them."""
+    analysis = analyse(items, keep_first)
+    for position, item in enumerate(items):
+        is_leading = item.role in SYSTEM_ROLES or analysis.unit_of[position] in analysis.first
+        if not (is_leading and item.is_plain) or item.kind == RECALLED:
+            return position
+    return None
+
+
+def _ranked(old: Sequence[Identifier], lost: Sequence[Item]) -> list[Identifier]:
+    """One entry for each value, the heaviest first."""
+    weights = Counter({entry.value: entry.weight * KEPT_PERCENT // 100 for entry in old})
+    entries = {entry.value: entry for entry in old}
+    fresh: Counter[str] = Counter()
+    mentioned: set[str] = set()
+    for item in _searched(lost):
+        for part, mark in zip(msgspec.json.decode(item.original)["parts"], item.marks, strict=True):
+            # After a recount, the costs are those of another tokenizer.
+            counted = mark.identifier_tokens if item.counts is None else b""
+            if part["type"] == "text" and item.role == "assistant":
+                mentioned.update(found.value for found in in_text(part["text"]))
+            for at, (found, weight) in enumerate(_weighed(find_identifiers(part, item.role))):
+                fresh[found.value] = max(fresh[found.value], weight)
+                known = entries.get(found.value)
+                if known is None or (found.is_named and weight >= known.weight):
+                    # A name from JSON says more than the kind that a text gives.
+                    named = *found[:2], *found_costs(found, at, counted), weight * found.is_named
+                    entries[found.value] = Identifier(item.seq, *named)
+    for value, weight in fresh.items():
+        weights[value] = max(weights[value], weight)
+    for value in mentioned & entries.keys():
+        # What a model only wrote may be invented. But it shows which known values matter.
+        weights[value] = max(weights[value], WEIGHT_UNIT * CHOSEN_FACTOR * 4)
+    ranked = sorted(entries.values(), key=lambda each: (-weights[each.value], -each.seq))
+    return [replace(each, weight=weights[each.value]) for each in ranked[:CANDIDATES_MAX]]
+
+
+def _searched(lost: Sequence[Item]) -> list[Item]:
+    """The messages to search, oldest first."""
+    chosen: dict[int, Item] = {}
+    left = SEARCHED_BYTES_MAX
+    for item in sorted(lost, key=lambda item: (item.is_results_alone(), -item.seq)):
+        if left > 0 and item.seq not in chosen:
+            chosen[item.seq] = item
+            left -= min(len(item.original), JSON_CHARS_MAX)
+    return [chosen[seq] for seq in sorted(chosen)]
+
+
+def _weighed(found: Sequence[Found]) -> Iterator[tuple[Found, int]]:
+    crowds = Counter((each.key, each.is_output) for each in found)
+    for each in found:
+        weight = WEIGHT_UNIT * each.strength * (1 if each.is_output else CHOSEN_FACTOR)
+        yield each, weight * CROWD_SIZE // max(CROWD_SIZE, crowds[each.key, each.is_output])
+
+
+def _chosen(
+    ranked: Sequence[Identifier], window: Sequence[Item], tokens_max: int
+) -> tuple[Identifier, ...]:
+    """The entries to keep, in the order of their messages."""
+    text = _newest_text(window)
+    left = tokens_max - HEADING_TOKENS
+    keys: dict[str, int] = {}
+    shown: list[Identifier] = []
+    hidden: list[Identifier] = []
+    for entry in ranked:
+        cost = entry.value_tokens + max(0, entry.key_tokens - keys.get(entry.key, 0))
+        if cost <= left and not _has_word(text, entry.value.encode()):
+            shown.append(replace(entry, is_shown=True))
+            keys[entry.key] = max(entry.key_tokens, keys.get(entry.key, 0))
+            left -= cost
+        elif len(hidden) < HIDDEN_MAX:
+            hidden.append(replace(entry, is_shown=False))
+    return tuple(sorted([*shown, *hidden], key=lambda entry: entry.seq))
+
+
+def _newest_text(items: Sequence[Item]) -> bytes:
+    """The JSON of the parts of the newest items. Metadata, which no model gets, is left out."""
+    texts, left = [], COMPARED_BYTES_MAX
+    for item in reversed(items):
+        if len(item.body) <= left:
+            texts.append(item.body.partition(b'"parts":')[2].partition(b'],"metadata":')[0])
+        if (left := left - len(item.body)) <= 0:
+            break
+    return b"\n".join(texts)
+
+
+def _has_word(text: bytes, word: bytes) -> bool:
+    """Whether one of the first occurrences of `word` is no part of a longer word."""
+    for start in islice(_occurrences(text, word), 8):
+        around = text[max(0, start - 1) : start] + text[start + len(word) : start + len(word) + 1]
+        if not _WORD_BYTE.search(around):
+            return True
+    return False
+
+
+def _occurrences(text: bytes, word: bytes) -> Iterator[int]:
+    start = -1
+    while (start := text.find(word, start + 1)) >= 0:
+        yield start

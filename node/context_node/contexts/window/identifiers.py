@@ -1,0 +1,273 @@
+"""Finds the identifiers in a message, and writes a list of them. Revision 1.
+
+    find_identifiers({"type": "text", "text": "Order A-1042 is late."}, "user")
+    # [Found(key="id", value="A-1042", ...)]
+
+An identifier is a value that a model must repeat exactly and cannot derive: an id, a code, a path,
+a URL, an e-mail address, a date. Short values in JSON, such as a name or a status, rank below them.
+
+Invariants: all patterns are ASCII, so the result does not depend on the version of Unicode; a value
+has no line break and no markup, and at most three words; the time is linear in the size of a part.
+"""
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from context_node.contexts.window.parts import (
+    CALL,
+    CALL_AND_RESULT,
+    OUTPUT_FIELDS,
+    RESULT,
+    TEXT,
+    part_kind,
+)
+from context_node.file_stubs import SIGN
+
+HEADING = "[Values from earlier messages, for reference]"
+HEADING_TOKENS = 28
+"""An upper bound for the heading, with the overhead of a message and a chat template's markup."""
+
+VALUE_CHARS_MAX = 200
+TEXT_CHARS_MAX = 16_384
+"""Of a longer text only the beginning and the end are searched."""
+JSON_CHARS_MAX = 131_072
+"""A longer string is searched as text, also if it is JSON."""
+VALUES_MAX = 2_000
+"""Maximum number of JSON values that are read in one part."""
+NESTING_MAX = 32
+FOUND_MAX = 400
+"""Maximum number of identifiers that one part gives."""
+
+EXACT, CODE, WORD = 8, 4, 2
+"""The strength of a value: an id, a path or an address; a date, a number or a code of letters; any
+other short value."""
+
+
+class Identifier(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """An entry of a window's list. Its key and its value are both from message `seq`."""
+
+    seq: int
+    key: str
+    value: str
+    key_tokens: int
+    value_tokens: int
+    """Both with the punctuation behind them."""
+    weight: int
+    """Entries with less leave first."""
+    is_shown: bool = True
+    """If not, the window has the value elsewhere, or had no room for it. It may show later."""
+
+
+class Found(NamedTuple):
+    """A value in a part."""
+
+    key: str
+    """Its name in JSON. In a text, its kind: `id`, `path` and so on."""
+    value: str
+    strength: int
+    is_named: bool
+    """Whether the key is a name."""
+    is_output: bool = False
+    """Whether a tool has returned it. A person or a model chose all others."""
+
+
+_IN_TEXT = re.compile(
+    r"""(?<![\w@%+./\\-])(?:
+      (?P<url>[a-z][a-z0-9+]{1,11}://[\w.~:/?\#@!$&*+,;=%-]*[\w/=])
+    | (?P<email>[\w.%+-]{1,64}+@[\w-]{1,63}+(?:\.[\w-]{1,63}+){1,8})
+    | (?P<date>\d{4}-\d\d-\d\d(?:T\d\d:\d\d(?::\d\d)?(?:\.\d{1,9})?(?:Z|[+-]\d\d:\d\d)?)?
+        | \d\d?[./]\d\d?[./]\d{4} | \d{4}/\d\d/\d\d)(?![\w/-])
+    | (?P<phone>\+\d{1,3}(?:[ -]?\d{2,4}){2,5})(?!\w)
+    | (?P<path>[A-Za-z]:\\[\w.\\-]*\w
+        | (?:~|\.\.?)?/[\w.@+-]++/[\w.@+/-]*\w
+        | [\w.-][\w./-]{0,199}\w\.[A-Za-z][a-z0-9]{0,4}(?![\w/(]|\.\w))
+    | (?P<id>\#?[A-Za-z0-9]\w*+(?:[.:-]\w++)*+)
+    )""",
+    re.ASCII | re.VERBOSE,
+)
+_QUANTITY = re.compile(r"\d+(?:[.:]\d+)?(?:-?[a-z]+|[KMGT]i?B|[AP]M)?|\d\d:\d\d:\d\d", re.ASCII)
+_NUMBER = re.compile(r"\d{4,}", re.ASCII)
+_CAPITALS = re.compile(r"[A-Z]{3,}(?:[_-][A-Z]+)*")
+_DIGIT = re.compile(r"[0-9]")
+_DIGITS = re.compile(r"[0-9].*[0-9].*[0-9]")
+_LETTER = r"[^\x00-\x2b\x2c\x3b-\x3f\x5b-\x5e\x60\x7b-\xa0\u2000-\u206f]"
+_SHORT = re.compile(rf"{_LETTER}{{1,32}}(?: {_LETTER}{{1,20}}){{0,2}}")
+_TOKEN = re.compile(r"[\w.~:/?#@!$&*+=%\\-]+", re.ASCII)
+_KEY = re.compile(rf"{_LETTER}{{1,40}}")
+_ID_KEY = re.compile(
+    r"(?:^|[_.-])(?i:id|ids|uuid|key|ref|code|number|no|sha|hash|port|pid|path|file|url)$"
+    r"|[a-z](?:I[Dd]s?|Key|Ref|Code|Number|Path|Url)$",
+    re.ASCII,
+)
+_VAGUE_KEYS = frozenset({"id", "name", "number", "code", "key", "value"})
+_MEDIA_KEYS = frozenset({"mimeType", "mediaType", "media_type", "mime_type"})
+
+
+def find_identifiers(part: Mapping[str, Any], role: str) -> list[Found]:
+    """The identifiers in a call, a result or a user's text, each once and in order."""
+    found: dict[Found, None] = {}
+    for each in _in_part(part, role):
+        found[each] = None
+        if len(found) == FOUND_MAX:
+            break
+    return list(found)
+
+
+def count_identifiers(part: Mapping[str, Any], role: str, count: Callable[[str], int]) -> bytes:
+    """`Mark.identifier_tokens`: `count_pair` for each of `find_identifiers`, in two bytes. 0 stands
+    for a cost that a byte does not hold."""
+    pairs = [count_pair(each.key, each.value, count) for each in find_identifiers(part, role)]
+    return bytes([cost if cost < 256 else 0 for pair in pairs for cost in pair])
+
+
+def count_pair(key: str, value: str, count: Callable[[str], int]) -> tuple[int, int]:
+    """The costs of a key and of a value in a list. `count` gives the tokens of a text."""
+    return count(key) + 1, count(f" {value}") + 1
+
+
+def found_costs(found: Found, position: int, counted: bytes) -> tuple[int, int]:
+    """`count_pair` for the identifier at this position of its part: from `counted`, the result of
+    `count_identifiers`, or else upper bounds."""
+    pair = counted[2 * position : 2 * position + 2]
+    if len(pair) == 2 and all(pair):
+        return pair[0], pair[1]
+    return count_pair(found.key, found.value, _bytes)
+
+
+def _in_part(part: Mapping[str, Any], role: str) -> Iterator[Found]:
+    kind = part_kind(part)
+    if kind == TEXT and role in ("user", "tool"):
+        yield from in_text(part["text"])
+    if kind in (CALL, CALL_AND_RESULT):
+        yield from _in_json(part.get("input"))
+    if kind in (RESULT, CALL_AND_RESULT):
+        output = next((part[name] for name in OUTPUT_FIELDS if name in part), None)
+        if part["type"] == "tool-result" and type(output) is dict:
+            output = output.get("value", output)
+        for found in _in_json(output):
+            yield found._replace(is_output=True)
+
+
+def in_text(text: str) -> Iterator[Found]:
+    """The values in a text that their shape shows to be identifiers."""
+    if len(text) > TEXT_CHARS_MAX:
+        # Without the two words that the cut may have split.
+        half = TEXT_CHARS_MAX // 2
+        text = f"{text[:half].rpartition(' ')[0]} {text[-half:].partition(' ')[2]}"
+    for match in _IN_TEXT.finditer(text):
+        value, kind = match[0], match.lastgroup or ""
+        strength = _id_strength(value) if kind == "id" else CODE if kind == "date" else EXACT
+        if strength and len(value) <= VALUE_CHARS_MAX and SIGN not in value:
+            yield Found(kind, value, strength, False)
+
+
+def _id_strength(word: str) -> int:
+    """0 for an ordinary word, and for a quantity such as `20th` or `1.5GB`."""
+    if _DIGIT.search(word) is None:
+        return CODE if _CAPITALS.fullmatch(word) else 0
+    if _NUMBER.fullmatch(word):
+        return EXACT if len(word) > 4 else CODE
+    return 0 if len(word) < 3 or _QUANTITY.fullmatch(word) else EXACT
+
+
+def _in_json(root: Any) -> Iterator[Found]:
+    pending: list[tuple[str, Any, int]] = [("", root, 0)]
+    chars = 2 * JSON_CHARS_MAX
+    for _ in range(VALUES_MAX):
+        if not pending or chars < 0:
+            return
+        key, value, nesting = pending.pop()
+        if type(value) is str:
+            chars -= min(len(value), JSON_CHARS_MAX)
+            value = _decoded(value)
+        if type(value) is str:
+            yield from _in_string(key, value)
+        elif type(value) is int and _ID_KEY.search(key) and abs(value) < 10**40:
+            yield Found(key, str(value), EXACT, True)
+        elif type(value) is list and nesting < NESTING_MAX:
+            pending += [(key, each, nesting + 1) for each in value[:VALUES_MAX][::-1]]
+        elif type(value) is dict and nesting < NESTING_MAX:
+            pending += [(*member, nesting + 1) for member in _members(key, value)][::-1]
+
+
+def _decoded(text: str) -> Any:
+    """The value of a string that is a JSON object or array; else the string."""
+    if len(text) > JSON_CHARS_MAX or not text.lstrip(" \t\r\n").startswith(("{", "[")):
+        return text
+    # The decoder's own limit of depth differs between replicas.
+    depth = 0
+    for bracket in re.findall(r'"(?:[^"\\]++|\\.)*+"?|([\[\]{}])', text):
+        depth += (bracket in ("[", "{")) - (bracket in ("]", "}"))
+        if depth > NESTING_MAX:
+            return text
+    try:
+        return msgspec.json.decode(text)
+    except msgspec.MsgspecError:
+        return text
+
+
+def _members(key: str, value: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
+    """The members of the object at `key`, each with the key under which its values are listed."""
+    if value.get("type") == "text" and "text" in value:
+        yield key, value["text"]  # a block of content
+    elif _MEDIA_KEYS.isdisjoint(value) or not ("data" in value or "blob" in value):
+        for name, each in value.items():
+            if not _KEY.fullmatch(name) or _DIGITS.search(name) or "/" in name or "@" in name:
+                yield key, name  # a map by id
+                yield key, each
+            elif name in _VAGUE_KEYS and key and "." not in key:
+                yield f"{key}.{name}", each
+            else:
+                yield name, each
+
+
+def _in_string(key: str, text: str) -> Iterator[Found]:
+    if not key or len(text) > VALUE_CHARS_MAX or SIGN in text or SIGN in key:
+        yield from in_text(text)
+        return
+    found = list(in_text(text))
+    if _ID_KEY.search(key) and _TOKEN.fullmatch(text):
+        yield Found(key, text, EXACT, True)
+    elif found and found[0].value == text:
+        yield Found(key, text, found[0].strength, True)
+    elif _SHORT.fullmatch(text) and not found and not _QUANTITY.fullmatch(text):
+        yield Found(key, text, WORD, True)
+    else:
+        yield from found
+
+
+def list_text(entries: Iterable[Identifier]) -> str:
+    """The entries that are shown, with a line for each key."""
+    values: dict[str, list[str]] = {}
+    for entry in entries:
+        if entry.is_shown:
+            values.setdefault(entry.key, []).append(entry.value)
+    return "\n".join([HEADING, *[f"{key}: {', '.join(each)}" for key, each in values.items()]])
+
+
+def list_tokens(entries: Iterable[Identifier]) -> int:
+    """The cost of `list_text` as a message."""
+    shown = [entry for entry in entries if entry.is_shown]
+    keys = dict(sorted([(entry.key, entry.key_tokens) for entry in shown]))  # the highest
+    return HEADING_TOKENS + sum(keys.values()) + sum([entry.value_tokens for entry in shown])
+
+
+def recounted_entries(
+    entries: Sequence[Identifier], counts: Sequence[int]
+) -> tuple[Identifier, ...]:
+    """The entries with the costs of `count_pair`, one pair after the other. They get bounds if the
+    counts are those of another list."""
+    if len(counts) != 2 * len(entries):
+        counts = [cost for each in entries for cost in count_pair(each.key, each.value, _bytes)]
+    return tuple(
+        msgspec.structs.replace(entry, key_tokens=counts[2 * at], value_tokens=counts[2 * at + 1])
+        for at, entry in enumerate(entries)
+    )
+
+
+def _bytes(text: str) -> int:
+    """An upper bound for the tokens of a text in any vocabulary: a token has at least one byte."""
+    return len(text.encode())
