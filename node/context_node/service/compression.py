@@ -80,6 +80,9 @@ def _output(output: Any, method: Compression, count: Count) -> Any:
         return _text(output, method, count)
     if type(output) not in (list, dict):
         return output
+    if type(output) is dict and [type(each) for each in output.values()] == [str]:
+        # Gemini has no other place for a text, as in {"output": "…"}.
+        return {name: _text(text, method, count) for name, text in output.items()}
     blocks = output if type(output) is list else [output]
     if all(type(each) is dict and type(each.get("type")) is str for each in blocks):
         if type(output) is dict:
