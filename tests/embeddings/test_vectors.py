@@ -192,3 +192,21 @@ async def test_every_replica_gives_the_same_results(tmp_path: Path) -> None:
             assert [hit.seq for hit in first.results] == [2]
         finally:
             await cluster.stop()
+
+
+async def test_recall_finds_by_meaning_and_says_when_the_model_is_late(tmp_path: Path) -> None:
+    async def recall(node: Served, question: str) -> Any:
+        message = {"message": {"role": "user", "content": question}}
+        return (await node.ask("POST", "/contexts/c/messages?recall=true", message))["recall"]
+
+    async with topic_model() as model, served(tmp_path, embeddings=model.options()) as node:
+        policy = {"strategy": "last_n", "config": {"limit": 2}}
+        await node.chat("c", DOG, *["Fine."] * 10, TRAIN, *["Fine."] * 6, policy=policy)
+        await search(node, "puppy")
+        found = await recall(node, "puppy")
+        assert (1 in found["seqs"], 12 in found["seqs"]) == (True, False)
+        assert found["embeddings"] == "complete"
+        model.held = "railway"
+        found = await recall(node, "railway")
+        assert (12 in found["seqs"], found["embeddings"]) == (True, "unavailable")
+        model.release.set()

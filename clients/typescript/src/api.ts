@@ -37,13 +37,16 @@ export interface components {
         /**
          * RecallResponse
          * @description The messages that were recalled for the question, and the size of their block. If there are
-         *         none, `skipped` says why. Only for a key with the scope `read`.
+         *         none, `skipped` says why. Only for a key with the scope `read`. `embeddings` is as in a
+         *         search, on a node with a model.
          */
         RecallResponse: {
             seqs: number[];
             tokens: number;
             /** @enum {string} */
             skipped?: "archive_unavailable" | "no_match" | "no_room" | "not_needed" | "search_failed" | "search_off" | "timeout";
+            /** @enum {string} */
+            embeddings?: "complete" | "off" | "partial" | "unavailable";
         };
         /**
          * WindowResponse

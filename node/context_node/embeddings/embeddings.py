@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from math import inf
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -61,13 +62,13 @@ class Embeddings:
         return bool(self._model.fingerprint)
 
     async def related(
-        self, context_id: str, meta: ContextMeta, branch: Branch, text: str
+        self, context_id: str, meta: ContextMeta, branch: Branch, text: str, wait_s: float = inf
     ) -> Related:
         """The messages of a branch whose meaning is closest to a text. Never fails, and waits for
-        the model at most `timeout_s`."""
+        the model at most `wait_s` and its `timeout_s`."""
         if not (text := model_input(text)):
             return Related({}, "complete")
-        query, fingerprint = await self._model.query(text), self._model.fingerprint
+        query, fingerprint = await self._model.query(text, wait_s), self._model.fingerprint
         try:
             if query is not None:
                 found = await self._related(context_id, meta, branch, query, fingerprint)

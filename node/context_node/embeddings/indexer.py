@@ -233,8 +233,10 @@ class Indexer:
                 await self.in_thread(partial(self._store.begin_model, self._name, fingerprint))
                 self._scans = dict.fromkeys(range(self._shards.count), (0.0, ""))
                 if stored:
-                    event = {"event": "embedding_model_changed"}
-                    logger.info("the model is another one; embedding everything again", extra=event)
+                    logger.info(
+                        "the model has changed, so everything is embedded again",
+                        extra={"event": "embedding_model_changed"},
+                    )
                 stored = fingerprint
             self._model.adopt(stored)
 

@@ -139,7 +139,7 @@ class Model:
             return [vector for text in texts for vector in await self.embed([text])]
         return [await self._shortened(texts[0][: len(texts[0]) // 2])]
 
-    async def query(self, text: str) -> bytes | None:
+    async def query(self, text: str, wait_s: float) -> bytes | None:
         """The vector of a query; None if the model fails, is late or has too much to do."""
         fingerprint = self.fingerprint
         if not fingerprint:
@@ -152,7 +152,7 @@ class Model:
         vector = None
         self._waiting += 1
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with asyncio.timeout(min(wait_s, self._timeout_s)):
                 vector = await self._shortened(text)
             self._misses = 0
         except (RunError, TimeoutError) as error:

@@ -148,7 +148,10 @@ class Recaller:
         is_complete = len(shown) >= count_in(search.branch.ranges)
         if is_complete and search.free_tokens >= 0:
             return Candidates("not_needed")
-        scores = await self._searcher.scores(replica, context, search.question, search.branch)
+        # A late model leaves half of the time for keywords.
+        scores, _, coverage = await self._searcher.scores(
+            replica, context, search.question, search.branch, self._timeout_s / 2
+        )
         # The open message may still change, and a quote never does.
         ranked = sorted(scores.keys() - {context.meta.open_seq}, key=lambda at: (-scores[at], -at))
         outside = [seq for seq in ranked if seq not in shown]
@@ -156,6 +159,7 @@ class Recaller:
         best_outside, best_inside = (scores[seqs[0]] if seqs else 0 for seqs in (outside, inside))
         is_wanted = is_worth_a_block(best_outside, best_inside, search.ratio)
         found = Candidates("not_needed" if inside and (search.ratio or not outside) else "no_match")
+        found = replace(found, embeddings=coverage)
         if not is_wanted and search.free_tokens >= 0:
             return found
         quoter = Quoter(search.question, context.meta.config, search.tokens_max)

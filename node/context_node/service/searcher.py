@@ -1,11 +1,13 @@
 """Scores the messages of one branch for a text, for search and for recall.
 
-    scores = await searcher.scores(replica, context, "Where did we meet?")    # {41: 7.2, 42: 5.8}
+    found = await searcher.scores(replica, context, "Where did we meet?")
+    found.scores    # {41: 7.2, 42: 5.8}
 
 It sees every applied message, needs neither a flush nor the archive, and may be cancelled.
 """
 
 from collections.abc import Mapping
+from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from context_node.admission.scheduler import next_slice
@@ -45,15 +47,24 @@ class Searcher:
         """Whether this node keeps the index. If not, nothing has a score."""
 
     async def scores(
-        self, replica: Replica, context: Context, text: str, branch: Branch | None = None
-    ) -> dict[int, float]:
+        self,
+        replica: Replica,
+        context: Context,
+        text: str,
+        branch: Branch | None = None,
+        wait_s: float = inf,
+    ) -> Matches:
         """By seq, how much a message of the branch is worth in a window that ends with `text`;
-        above 0. The default is the active branch."""
+        above 0. The default is the active branch. The wait for the embedding model ends after
+        `wait_s`, or at its own time limit."""
         searched = _searched(context, branch)
-        own = (await self._own_scores(replica, context, searched, text, RECALL_CANDIDATES)).scores
+        own, weights, coverage = await self._own_scores(
+            replica, context, searched, text, RECALL_CANDIDATES, wait_s=wait_s
+        )
         near = ranking.neighbour_scores(own, searched.branch)
         sizes = await searched.sizes(replica, own.keys() | near.keys())
-        return _without_erased(replica, context, ranking.for_window(own, near, sizes))
+        scores = _without_erased(replica, context, ranking.for_window(own, near, sizes))
+        return Matches(scores, weights, coverage)
 
     async def matches(
         self, replica: Replica, context: Context, text: str, branch: Branch | None = None
@@ -74,6 +85,7 @@ class Searcher:
         text: str,
         count: int,
         closeness_min: float = 0,
+        wait_s: float = inf,
     ) -> Matches:
         """The scores of the best `count` messages, without regard to their neighbours."""
         if not self.is_on:
@@ -82,7 +94,7 @@ class Searcher:
         if self._embeddings is None:
             return found
         close, coverage = await self._embeddings.related(
-            context.id, context.meta, searched.branch, text
+            context.id, context.meta, searched.branch, text, wait_s
         )
         scores = ranking.with_meanings(found.scores, close, searched.messages, closeness_min)
         return Matches(scores, found.weights, coverage)

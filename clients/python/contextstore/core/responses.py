@@ -22,7 +22,7 @@ class Appended:
     """The position of the first message of a batch."""
     recall: dict[str, Any] | None = None
     """If recall was on for the question: the `seqs` that its block quotes and its `tokens`, or why
-    it was `skipped`."""
+    it was `skipped`. With an embedding model also `embeddings`, as in `SearchResults`."""
 
     def __post_init__(self) -> None:
         if not self.first_seq:

@@ -4,6 +4,8 @@ from typing import Literal
 
 import msgspec
 
+from context_node.contexts.api.searches import Coverage
+
 When = Literal["asked", "auto", "always"]
 
 Skipped = Literal[
@@ -40,6 +42,8 @@ class RecallResult(msgspec.Struct, frozen=True, omit_defaults=True):
     seqs: tuple[int, ...]
     tokens: int
     skipped: Skipped | None = None
+    embeddings: Coverage = "off"
+    """Of its search, if there was one."""
 
 
 def skipped(reason: Skipped) -> RecallResult:

@@ -239,6 +239,7 @@ def _join(
         outcome, recalled = compact(window, plan), None
     else:
         outcome, recalled = compact_with_recall(context, plan, command.recall, first_seq + position)
+        recalled = msgspec.structs.replace(recalled, embeddings=command.recall.embeddings)
     for found in command.found:
         bring_back(state, context, found.unit)
     is_rewritten = outcome.changed or bool(late) or (former is not None and former.is_rewritten)

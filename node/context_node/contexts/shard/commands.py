@@ -18,6 +18,7 @@ import msgspec
 
 from context_node.contexts.api.recall import RecallSettings, Skipped
 from context_node.contexts.api.requests import RestoredMessage, RestoreEnd
+from context_node.contexts.api.searches import Coverage
 from context_node.contexts.shard.audit import Actor, NoteCall
 from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.file_state import FileCommand
@@ -125,6 +126,7 @@ class Candidates(msgspec.Struct, frozen=True, array_like=True):
     """As in `RecallSettings`; 0 recalls in any case."""
     other_score: float = 0
     """The best score of a message in the window that is not among the `quotes`."""
+    embeddings: Coverage = "off"
 
 
 class SwitchBranch(msgspec.Struct, frozen=True, array_like=True, tag="branch/1"):

@@ -11,6 +11,7 @@ from context_node.contexts.api.recall import (
     Skipped,
     When,
 )
+from context_node.contexts.api.searches import Coverage
 from context_node.http.schema.fields import Count, Seq
 
 
@@ -28,11 +29,13 @@ class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 
 class RecallResponse(msgspec.Struct, frozen=True):
     """The messages that were recalled for the question, and the size of their block. If there are
-    none, `skipped` says why. Only for a key with the scope `read`."""
+    none, `skipped` says why. Only for a key with the scope `read`. `embeddings` is as in a
+    search, on a node with a model."""
 
     seqs: list[Seq]
     tokens: Count
     skipped: Skipped | msgspec.UnsetType = msgspec.UNSET
+    embeddings: Coverage | msgspec.UnsetType = msgspec.UNSET
 
 
 def recall_settings(given: Recall | None) -> RecallSettings | None:
