@@ -11,8 +11,10 @@ from context_node.embeddings import indexer
 from context_node.embeddings.options import FILE_NAME
 from context_node.embeddings.vectors import quantised
 from support.machine.waiting import until as until_true
+from support.nodes.backed_up_nodes import back_up, in_memory
 from support.nodes.clusters import TestCluster, until
 from support.nodes.embedding_models import TopicModel, topic_model
+from support.nodes.restored_nodes import restore
 from support.nodes.served_nodes import Served, served
 
 DOG, TRAIN, SOUP = "Our terrier is called Bruno.", "The railway is closed.", "That broth was salty."
@@ -74,6 +76,7 @@ async def test_keywords_serve_while_the_model_fails_and_vectors_follow(tmp_path:
         assert await search(node, "locomotive") == [1]
 
 
+@pytest.mark.slow
 async def test_a_late_model_does_not_hold_up_a_search(tmp_path: Path) -> None:
     async with topic_model() as model, served(tmp_path, embeddings=model.options(0.05)) as node:
         await node.chat("c", DOG)
@@ -83,6 +86,7 @@ async def test_a_late_model_does_not_hold_up_a_search(tmp_path: Path) -> None:
         model.release.set()
 
 
+@pytest.mark.slow
 async def test_a_text_that_is_too_long_for_the_model_is_shortened(tmp_path: Path) -> None:
     async with topic_model() as model, served(tmp_path, embeddings=model.options()) as node:
         model.chars_max = 300
@@ -91,6 +95,7 @@ async def test_a_text_that_is_too_long_for_the_model_is_shortened(tmp_path: Path
         assert [await search(node, text) for text in ("puppy", "platform")] == [[2], [3]]
 
 
+@pytest.mark.slow
 async def test_a_fork_takes_the_vectors_of_its_source_and_outlives_it(tmp_path: Path) -> None:
     async with topic_model() as model, served(tmp_path, embeddings=model.options()) as node:
         await node.chat("c", TRAIN, DOG)
@@ -210,3 +215,20 @@ async def test_recall_finds_by_meaning_and_says_when_the_model_is_late(tmp_path:
         found = await recall(node, "railway")
         assert (12 in found["seqs"], found["embeddings"]) == (True, "unavailable")
         model.release.set()
+
+
+@pytest.mark.slow
+async def test_a_restored_backup_is_embedded_and_gives_the_same_results(tmp_path: Path) -> None:
+    destination, path = in_memory(), "/contexts/c/search?q=puppy"
+    async with topic_model() as model:
+        async with served(tmp_path / "old", embeddings=model.options()) as node:
+            await node.chat("c", TRAIN, DOG, SOUP)
+            assert await search(node, "puppy") == [2]
+            before, manifest = await node.ask("GET", path), await back_up(node.node, destination)
+        async with served(tmp_path / "new", embeddings=model.options()) as node:
+            indexing = node.node.node.embeddings.indexer
+            await until_true(lambda: not indexing.queued, "the empty node to be examined")
+            await restore(node.node.service, destination, manifest)
+            await until_true(lambda: model.texts.count(DOG) == 2, "the restored messages")
+            await search(node, "puppy")
+            assert await node.ask("GET", path) == before
