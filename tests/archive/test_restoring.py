@@ -79,6 +79,8 @@ def test_everything_is_restored_exactly(lost: Lost, node: RunningNode) -> None:
     output = done.stdout.decode()
     assert done.returncode == 0, (output, done.stderr)
     check_equal(node, lost)
+    nearest = ask(node, "/contexts/long/context?at_version=1&nearest=earlier")
+    assert nearest["version"] == lost.contexts["long"]["version"] > 1
     report = re.search(
         r"Verified ([\d,]+) contexts, ([\d,]+) messages, ([\d,]+) bytes in \S+ s; blake2b of"
         r" everything: ([0-9a-f]{64})",
