@@ -81,7 +81,7 @@ def test_a_backup_knows_every_table_and_column_of_the_state() -> None:
     assert columns == {table: set(names) for table, names in COPIED_COLUMNS.items()}
     # The state outside the tables belongs to the cluster, not to its users.
     assert set(MachineRecord.__struct_fields__) == {
-        *("next_ordinal", "cluster", "erasures", "restore", "uploads"),
+        *("next_ordinal", "cluster", "erasures", "erased_messages", "restore", "uploads"),
         *("archive_id", "archive_epoch", "has_trimmed", "retention", "keys_since_ms"),
     }
     assert set(vars(ClusterState())) == {

@@ -1,6 +1,7 @@
-"""A context may be deleted or purged while a compactor works on it."""
+"""A context may be deleted or purged, or lose a message, while a compactor works on it."""
 
 import asyncio
+import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -68,3 +69,29 @@ async def test_deleted_contexts_say_nothing_about_the_endpoint(tmp_path: Path) -
         await until(lambda: not compactors.counters.running, "the end of all runs")
         assert compactors.counters.failures == {"conflict": 6}
         assert not compactors.paused_count() and not node.node.runs.errors()
+
+
+async def test_a_summary_is_written_again_without_an_erased_message(tmp_path: Path) -> None:
+    go = asyncio.Event()
+
+    async def summary(asked: Asked) -> web.StreamResponse:
+        await go.wait()
+        return web.json_response(
+            chat(" and ".join(re.findall("secret-.", asked.raw.decode())) or "-")
+        )
+
+    async with endpoint(summary) as model, compacting_node(tmp_path) as node:
+        await node.policy("summarize", {"endpoint": model.url, "model": "m"})
+        await node.context("c")
+        for text in ("Hello", "Hi", "secret-a", "secret-b"):
+            role = "user" if text in ("Hello", "secret-a") else "assistant"
+            message = {"role": role, "content": text}
+            await node.api.call("POST", "/v1/contexts/c/messages", {"message": message})
+        await node.talk("c", 15)
+        await until(lambda: bool(model.asked), "a run")
+
+        await node.api.call("DELETE", "/v1/contexts/c/messages/3")  # while it is summarized
+        go.set()
+        assert re.findall("secret-.", str(await node.summarised("c"))) == ["secret-b"]
+        await node.api.call("DELETE", "/v1/contexts/c/messages/4")  # after that
+        assert "secret" not in str(await node.summarised("c"))
