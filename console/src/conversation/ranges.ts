@@ -39,6 +39,7 @@ const REASONS: Record<string, string> = {
   bytes: "The window had too many bytes. The oldest messages left.",
   compact: "The policy or your app replaced them.",
   rebuild: "The window was built again.",
+  erasure: "A message was erased.",
   pin: "A pinned message needed the room.",
   append: "A newer message took their place.",
   configuration: "The settings changed.",
