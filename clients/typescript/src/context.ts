@@ -621,12 +621,16 @@ export class Context {
     this.shared.saved.take(this.id);
   }
 
-  /** The window with its messages as they are stored. */
+  /** The window with its messages as they are stored. `explain` is as in `window`. */
   async context(
-    options: { ifVersion?: number; budgetTokens?: number } = {},
+    options: { ifVersion?: number; budgetTokens?: number; explain?: boolean } & Pick<
+      PageOptions,
+      "media"
+    > = {},
   ): Promise<WindowResponse> {
     await this.configure();
-    const query = { if_version: options.ifVersion, budget_tokens: options.budgetTokens };
+    const { ifVersion: if_version, budgetTokens: budget_tokens, explain, media } = options;
+    const query = { if_version, budget_tokens, explain: explain ? "true" : undefined, media };
     return read(await this.send("GET", "/context", { query }));
   }
 
