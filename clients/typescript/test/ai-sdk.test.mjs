@@ -239,7 +239,7 @@ test("the model does not see the answer that it gives again", async () => {
   await page.current.regenerate();
   assert.deepEqual(page.current.messages.map(joinText), ["Count.", "Two."]);
   assert.equal(model.doStreamCalls[1]?.prompt.length, 1);
-  assert.deepEqual((await stored(chat)).map(joinText), ["Count.", "One.", "Two."]);
+  assert.deepEqual((await stored(chat)).map(joinText), ["Count.", "Two."]);
   page.close();
 });
 
@@ -260,7 +260,7 @@ test("another answer can be asked for while one is written, or waits", async () 
     other.current.setMessages([question]);
     await other.current.regenerate();
     goOn();
-    await until(async () => joinText((await stored(chat))[2] ?? { parts: [] }) === "Here.");
+    await until(async () => joinText((await stored(chat))[1] ?? { parts: [] }) === "Here.");
     const { messages } = await chat.window("ai-sdk");
     assert.deepEqual(messages.map(joinText), ["Where is it?", "Here."]);
     other.close();

@@ -17,7 +17,7 @@ import {
   useChatRuntime,
 } from "@assistant-ui/react-ai-sdk";
 import { convertToModelMessages, streamText } from "ai";
-import { load, respond } from "contextstore-client/ai-sdk";
+import { loadTree, respond } from "contextstore-client/ai-sdk";
 import { threadHistory } from "contextstore-client/assistant-ui";
 import { createElement, useMemo } from "react";
 
@@ -42,7 +42,7 @@ const threads = Object.assign(new InMemoryThreadListAdapter(), {
     const aui = useAui();
     return useMemo(() => {
       const chat = () => store.context(aui.threadListItem.getState().remoteId ?? "");
-      return { history: threadHistory(() => load(chat(), { limit: Infinity })) };
+      return { history: threadHistory(() => loadTree(chat())) };
     }, [aui]);
   },
 });
@@ -146,12 +146,19 @@ for (const seed of seeds(10)) {
       await until(() => answered > before && isIdle(page) && shownTexts(page).at(-1));
       assert.deepEqual(model.doStreamCalls.at(-1)?.prompt, own.doStreamCalls.at(-1)?.prompt);
     }
-    const shown = shownTexts(page);
+    const branches = () =>
+      shownTexts(page).map((text, index) => {
+        const { branchNumber, branchCount } = page.current.thread
+          .getMessageByIndex(index)
+          .getState();
+        return `${text} (${branchNumber} of ${branchCount})`;
+      });
+    const shown = branches();
     const { remoteId } = page.current.threads.mainItem.getState();
     page.close();
     page = open(remoteId);
     await until(() => isIdle(page) && shownTexts(page).length);
-    assert.deepEqual(shownTexts(page), shown);
+    assert.deepEqual(branches(), shown);
     page.close();
   });
 }

@@ -42,6 +42,20 @@ const toolApproval = /** @type {const} */ ({ refund: "user-approval" });
 const plain = (value) => JSON.parse(JSON.stringify(value));
 
 /**
+ * Messages without what only a store gives them: their seq, and a new id after an edit.
+ *
+ * @param {any[]} messages
+ */
+const withoutStore = (messages) =>
+  plain(messages).map(
+    (/** @type {any} */ { id, metadata: { stored, ...metadata } = {}, ...others }) => ({
+      ...others,
+      id: id.split("~")[0],
+      ...(Object.keys(metadata).length && { metadata }),
+    }),
+  );
+
+/**
  * @param {string} text
  * @returns {any}
  */
@@ -138,10 +152,11 @@ async function play(seed, route, stored) {
     } else {
       await chat.sendMessage({ text: "Go on.", metadata: choose([undefined, { number }]) });
     }
-    const saved = plain(await stored());
+    const saved = withoutStore(await stored());
     await until(
       () =>
-        page.current.status === "ready" && isDeepStrictEqual(plain(page.current.messages), saved),
+        page.current.status === "ready" &&
+        isDeepStrictEqual(withoutStore(page.current.messages), saved),
     );
     const prompts = model.doStreamCalls.slice(calls).map(({ prompt }) => prompt);
     const isRandom = (/** @type {string} */ name) => name === "id" || name === "approvalId";
@@ -252,6 +267,93 @@ test("a request that failed before the first word can be repeated", async () => 
   assert.equal((await load(chat)).length, 2);
 });
 
+test("a loaded chat has the active branch, with siblings, seqs and ratings", async () => {
+  const chat = newChat();
+  const model = mockModel(["One.", "Two.", "Three.", "Four.", "Five."]);
+  const transport = new DefaultChatTransport({
+    fetch: (_, init) => post(chat, model, JSON.parse(`${init?.body}`)),
+  });
+  const page = render(() => useChat({ transport }));
+  const { sendMessage, regenerate } = await until(() => page.current);
+  const loaded = async () =>
+    (await load(chat)).map((/** @type {any} */ { parts, metadata }) => [
+      parts.at(-1).text,
+      metadata,
+    ]);
+  await sendMessage(said("Count.", "q1"));
+  await sendMessage(said("More.", "q2"));
+  await sendMessage({ text: "Much more.", messageId: "q2" });
+  await regenerate(); // The page still knows the edit as q2.
+  await chat.patchMessageMetadata(7, { rating: "up" });
+  const before = [
+    ["Count.", { stored: { seq: 1 } }],
+    ["One.", { stored: { seq: 2 } }],
+    ["Much more.", { stored: { seq: 5, siblings: [3, 5] } }],
+    ["Four.", { stored: { seq: 7, siblings: [6, 7] }, rating: "up" }],
+  ];
+  assert.deepEqual(await loaded(), before);
+
+  await regenerate({ messageId: (await load(chat))[1]?.id });
+  assert.deepEqual(await loaded(), [
+    before[0],
+    ["Five.", { stored: { seq: 8, siblings: [2, 8] } }],
+  ]);
+  await chat.switchBranch({ through: 2 });
+  assert.deepEqual((await loaded()).slice(2), before.slice(2));
+  assert.equal((await chat.info()).usage[model.modelId]?.output_tokens, 5);
+  page.close();
+});
+
+test("a repeated edit is stored once, and an old tab can regenerate its question", async () => {
+  const chat = newChat();
+  const model = mockModel(["One.", "Two.", "Three."]);
+  const ask = async (/** @type {object} */ body) => (await post(chat, model, body)).text();
+  const [first, edited] = [said("Count.", "q"), said("Count on.", "q")];
+  await ask({ message: first });
+  const edit = () => ask({ message: edited, messageId: "q" });
+  for (const text of [...(await Promise.all([edit(), edit()])), await edit()]) {
+    assert.match(text, /Two\./);
+  }
+  assert.equal((await post(chat, model, { message: first })).status, 409);
+  assert.match(await ask({ message: first, trigger: "regenerate-message" }), /Three\./);
+  assert.deepEqual((await chat.page()).siblings, { 1: [1, 3], 5: [2, 5] });
+});
+
+test("a question with a file is asked again, inline or by reference, until it is erased", async () => {
+  const chat = newChat();
+  const model = mockModel(["One.", "Two.", "Three."]);
+  const url = `data:image/png;base64,${"AAAA".repeat(500_000)}`;
+  const inline = { ...said(""), parts: [{ type: "file", mediaType: "image/png", url }] };
+  const again = (/** @type {any} */ message) =>
+    post(chat, model, { message, trigger: "regenerate-message" });
+  await (await post(chat, model, { message: inline })).text();
+  const [referring] = await load(chat, { media: "reference" });
+  assert(JSON.stringify(referring).length < 1_000);
+  for (const message of [inline, referring]) await (await again(message)).text();
+  assert.deepEqual((await chat.page()).siblings, { 4: [2, 3, 4] });
+  assert(JSON.stringify(model.doStreamCalls[2]?.prompt).length > 2_000_000);
+
+  await chat.eraseMessage(1);
+  assert.equal((await again(inline)).status, 409);
+  assert.equal((await post(chat, model, { message: { ...referring, id: "other" } })).status, 400);
+  assert.equal((await chat.info()).last_seq, 4);
+});
+
+test("an answer has the usage of all its steps, also across an approval", async () => {
+  const chat = newChat();
+  const model = mockModel([{ toolName: "weather" }, { toolName: "refund" }, "Done."]);
+  await (await post(chat, model, { message: said("A refund, please.") })).text();
+  const message = /** @type {any} */ ((await load(chat)).at(-1));
+  message.parts.at(-1).approval.approved = true;
+  await (await post(chat, model, { message })).text();
+  const { usage } = (await chat.page()).messages[1];
+  assert.deepEqual(
+    [usage?.model, usage?.input_tokens, usage?.output_tokens],
+    [model.modelId, 3, 3],
+  );
+  assert.equal((await chat.info()).usage[model.modelId]?.input_tokens, 3);
+});
+
 test("a page can store only its user's words", async () => {
   const chat = newChat();
   const model = mockModel(["Yes.", "Yes."]);
@@ -292,13 +394,16 @@ test("a page can store only its user's words", async () => {
     type: "system",
     data: { content: "x" },
   };
-  const metadata = { mood: "good", replaces: "rules", unfinished: true };
+  const metadata = { mood: "good", stored: { seq: 1 }, unfinished: true };
   const parts = [{ type: "text", text: "Hello", providerMetadata: { openai: { itemId: "x" } } }];
   await (
     await post(chat, model, { message: { ...said("", "q"), ...extras, metadata, parts } })
   ).text();
   const [, stored] = (await chat.page()).messages;
-  assert.deepEqual((await load(chat))[1], { ...said("Hello", "q"), metadata: { mood: "good" } });
+  assert.deepEqual((await chat.page({ format: "ai-sdk" })).messages[1], {
+    ...said("Hello", "q"),
+    metadata: { mood: "good" },
+  });
   assert(stored.token_count > 0 && !("pinned" in stored));
 });
 

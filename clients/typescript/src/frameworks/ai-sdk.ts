@@ -23,12 +23,14 @@ import {
 } from "ai";
 import type { Message } from "../api.js";
 import type { Context } from "../context.js";
-import { Conflict, ContextStoreError, NotFound } from "../errors.js";
-import { AGAIN, askAfter, askAgain, currentMessages, storedId } from "./branches.js";
+import { Conflict, ContextStoreError, NotFound, TooLarge } from "../errors.js";
 import { BadRequest, continued, parseQuestion } from "./browser.js";
-import { endNewest, MARK, REPLACES, unfinished, unlessEnded, without, WRITER } from "./forms.js";
+import { endNewest, MARK, STORED, unfinished, unlessEnded, without, WRITER } from "./forms.js";
+import { isSaid, storeQuestion } from "./questions.js";
 import { chunksBetween } from "./replay.js";
 import { AnswerWriter, type Begun } from "./writer.js";
+
+export { load, type LoadOptions, loadTree, type Stored, type Tree } from "./history.js";
 
 /** An answer that did not grow for this time has lost its writer. */
 const ABANDONED_MS = 120_000;
@@ -55,8 +57,8 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   tools?: TOOLS;
   /**
    * Whether the page's `messages` decide what a question follows, as assistant-ui needs it for
-   * edits and branches. Stored messages that the page lacks at its end are then replaced, also
-   * those of another tab.
+   * edits and branches. A page that lacks the newest messages, such as those of another tab, then
+   * starts a branch.
    */
   branches?: boolean;
 };
@@ -77,10 +79,10 @@ export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
 /**
  * Store the question of `useChat`, ask the model, and respond with the answer, which is stored
  * while it grows. The answer goes on if the page is closed. A repeated request gets the same
- * answer.
+ * answer. An edit and `regenerate` start a branch, and the answer keeps its usage.
  *
- * The response is 400 for a message that is neither a user's nor a stored answer, and 409 for a
- * question whose id has other words already.
+ * The response is 400 for a message that is neither a user's nor a stored answer, 409 for a
+ * question whose id has other words already, and 413 for one that is too large.
  *
  * @param chat - The context of the chat. Check yourself who may use it.
  * @param request - The JSON body that `useChat` has sent.
@@ -101,6 +103,8 @@ export async function respond<TOOLS extends ToolSet = {}>(
   } catch (error) {
     if (error instanceof BadRequest) return new Response(error.message, { status: 400 });
     if (error instanceof Conflict) return new Response(error.message, { status: 409 });
+    if (error instanceof TooLarge) return new Response(error.message, { status: 413 });
+    if (isAboutMessage(error)) return new Response(error.message, { status: 400 });
     // The message has the tenant's usage, which is not for its users.
     if (error instanceof ContextStoreError && error.status === 429) {
       return new Response("A limit of the app is reached.", { status: 429 });
@@ -126,7 +130,7 @@ export async function respond<TOOLS extends ToolSet = {}>(
   }
   const chunks = toUIMessageStream({
     ...options,
-    stream: asked.stream,
+    stream: writer.counted(asked.stream),
     originalMessages: [answer],
     generateMessageId: () => answer.id,
   });
@@ -139,14 +143,6 @@ export async function respond<TOOLS extends ToolSet = {}>(
   // The page gets the end of the answer when all of it is stored.
   const stored = new TransformStream<UIMessageChunk>({ flush: () => saved });
   return createUIMessageStreamResponse({ stream: shown.pipeThrough(stored) });
-}
-
-/**
- * The newest `limit` messages as a page had them, for `useChat`. Unlike the history, they lack what
- * an edit or `regenerate` has replaced.
- */
-export function load(chat: Context, { limit = 50 } = {}): Promise<UIMessage[]> {
-  return currentMessages(chat, limit);
 }
 
 type AskedModel = Pick<Parameters<typeof toUIMessageStream>[0], "stream">;
@@ -162,44 +158,42 @@ async function begin(
     throw new BadRequest("A message needs an id and parts.");
   }
   if (message.role === "assistant") return beginAgain(chat, message, tools);
-  const question = without(parseQuestion(message), MARK, WRITER, REPLACES, "turn", "marker");
-  if (question.id.includes(AGAIN)) throw new BadRequest(`An id cannot have ${AGAIN} in it.`);
+  const question = without(parseQuestion(message), MARK, WRITER, STORED, "turn", "marker");
   const isAgain = trigger === "regenerate-message";
-  const isEdit = !isAgain && messageId === question.id;
-  let seq: number;
-  if (branches && messages) {
-    const path = messages.slice(0, -1).map((each) => each?.id);
-    seq = await askAfter(chat, question, path, isEdit);
-  } else if (isAgain || isEdit) {
-    seq = await askAgain(chat, question, isEdit);
-  } else {
-    seq = (await chat.append(question, { format: "ai-sdk" })).seq;
-  }
+  const seq = await storeQuestion(chat, question, {
+    isAgain,
+    isEdit: !isAgain && messageId === question.id,
+    path: branches ? messages?.slice(0, -1).map((each) => each?.id) : undefined,
+  });
 
-  const { last_seq, messages: following } = await chat.page({ afterSeq: seq });
+  const page = await chat.page({ afterSeq: seq - 1, media: "reference" });
+  const [stored, ...following] = page.messages;
+  if (stored?.seq !== seq || stored.erased) {
+    throw new Conflict("This question was replaced or erased. Load the messages again.");
+  }
   const asked = following.findIndex(({ role }) => role === "user");
-  // After `regenerate`, the last answer counts.
   const last = following
     .slice(0, asked < 0 ? undefined : asked)
     .filter(({ role }) => role === "assistant")
     .at(-1);
   if (!isAgain && (asked >= 0 || (last && !isFailed(last)))) return replayed(chat, last);
-  const first = following.find(({ role }) => role === "user" || role === "assistant");
-  const marks = { [REPLACES]: first && storedId(first) };
-  if (first) {
-    await endNewest(chat);
-    await chat.compact([], { covers: [first.seq, last_seq] });
-  }
+  const { last_seq: ifSeq } = page;
+  const old = following.find(isSaid);
   const answer: UIMessage = { id: generateId(), role: "assistant", parts: [] };
-  const window = await chat.window("ai-sdk");
   try {
+    let parent = page.head_seq;
+    if (old) {
+      await endNewest(chat, ifSeq);
+      parent = (await chat.switchBranch({ before: old.seq, ifSeq })).head_seq;
+    }
+    const window = await chat.window("ai-sdk");
     // Before the model is asked: of two equal requests, one fails here.
-    const form = unfinished(answer, marks);
-    const { token_estimate } = await chat.append(form, { window, ifSeq: last_seq });
-    return { answer, marks, window, tokens: token_estimate };
+    const { token_estimate } = await chat.append(unfinished(answer), { window, parent, ifSeq });
+    return { answer, window, tokens: token_estimate };
   } catch (error) {
     unlessEnded(error);
-    const [other] = (await chat.page({ afterSeq: last_seq, limit: 1 })).messages;
+    const [other] = (await chat.page({ afterSeq: ifSeq, limit: 1, media: "reference" })).messages;
+    if (!other) throw error;
     return replayed(chat, other);
   }
 }
@@ -211,21 +205,22 @@ async function beginAgain(
   tools: ToolSet | undefined,
 ): Promise<Begun | Response> {
   const before = await chat.info().catch(unlessMissing);
-  const [stored] = (await chat.page({ limit: 1, format: "ai-sdk" })).messages as UIMessage[];
+  const options = { limit: 1, media: "reference" } as const;
+  const [stored] = (await chat.page({ ...options, format: "ai-sdk" })).messages as UIMessage[];
   if (!before || stored?.role !== "assistant" || stored.id !== sent.id) {
     throw new BadRequest("Only the newest answer can go on. Load the messages again.");
   }
-  const { [MARK]: isWritten, [REPLACES]: replaces } = (stored.metadata ?? {}) as any;
+  const isWritten = (stored.metadata as any)?.[MARK];
   const runsHere = (part: any) => {
     const tool = tools?.[getToolName(part)];
     return Boolean(part.providerExecuted || (tool ? tool.execute : part.approval));
   };
   const next = isWritten ? undefined : continued(stored, sent, runsHere);
   if (next || (!isWritten && isInterrupted(stored, sent))) {
-    const answer = without(next ?? stored, REPLACES);
-    const marks = { [REPLACES]: replaces };
+    const answer = next ?? stored;
+    const usage = (await chat.page(options)).messages[0]?.usage;
     try {
-      const first = unfinished(answer, marks);
+      const first = unfinished(answer);
       const window = await chat.step("ai-sdk", first, { ifVersion: before.version });
       // The window has ended denied calls. The SDK must do that itself, or the page never knows.
       const decided = answer.parts
@@ -235,13 +230,19 @@ async function beginAgain(
         if (decided.some(({ toolCallId }) => toolCallId === part.toolCallId))
           part.state = "approval-responded";
       }
-      return { answer, marks, window, tokens: window.appended.token_estimate };
+      return { answer, usage, window, tokens: window.appended.token_estimate };
     } catch (error) {
       unlessEnded(error);
     }
   }
-  const [newest] = (await chat.page({ afterSeq: before.last_seq - 1, limit: 1 })).messages;
+  const [newest] = (await chat.page({ ...options, afterSeq: before.head_seq - 1 })).messages;
   return replayed(chat, newest, sent);
+}
+
+/** Whether the store has rejected a part, a file or the id of the page's message. */
+function isAboutMessage(error: unknown): error is ContextStoreError {
+  if (!(error instanceof ContextStoreError)) return false;
+  return Boolean(error.details?.sha256) || /^message\b/.test(error.details?.field ?? "");
 }
 
 function unlessMissing(error: unknown): undefined {
@@ -262,7 +263,7 @@ export async function stop(chat: Context): Promise<Response> {
  * a moment ago, from its beginning to its end. Without one, the response is 204.
  */
 export async function resume(chat: Context): Promise<Response> {
-  const [newest] = (await chat.page({ limit: 1 })).messages;
+  const [newest] = (await chat.page({ limit: 1, media: "reference" })).messages;
   if (!newest || !isCurrent(newest)) return new Response(null, { status: 204 });
   return replayed(chat, newest);
 }
@@ -290,11 +291,14 @@ async function* replay(
 ): AsyncGenerator<UIMessageChunk, void, undefined> {
   let timer: ReturnType<typeof setTimeout> | undefined;
   try {
-    const afterSeq = (answer?.seq ?? 0) - 1;
-    const forms = answer?.role === "assistant" ? chat.follow({ afterSeq, signal: end.signal }) : [];
+    const afterSeq = answer?.parent ?? (answer?.seq ?? 0) - 1;
+    // A switch of the branch and an erasure end an answer too.
+    const onErased = (seq: number) => seq === answer?.seq && end.abort();
+    const options = { afterSeq, signal: end.signal, onErased, onBranch: () => end.abort() };
+    const forms = answer?.role === "assistant" ? chat.follow(options) : [];
     for await (const message of forms) {
-      if (message.seq > afterSeq + 1) break; // The next question has ended the answer.
-      const form = without(message as unknown as UIMessage, MARK, WRITER, REPLACES);
+      if (message.seq !== answer?.seq) break; // The next question has ended the answer.
+      const form = without(message as unknown as UIMessage, MARK, WRITER);
       yield* chunksBetween(before, form);
       if (!message.metadata[MARK]) break;
       before = form;

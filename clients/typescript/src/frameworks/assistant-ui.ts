@@ -1,17 +1,17 @@
 /**
  * The history of the threads of assistant-ui, where `respond` stores the messages:
  *
- *     const history = threadHistory(() => load(threadId));
+ *     const history = threadHistory(() => loadFromServer(threadId));
  */
 
 import type { ThreadHistoryAdapter } from "@assistant-ui/react";
-import type { UIMessage } from "ai";
+import type { Tree } from "./history.js";
 
 /**
- * A history for `useChatRuntime`. `load` returns the messages of the thread as the AI SDK has them,
- * from your server: `load(chat, { limit: Infinity })`. Give `respond` the option `branches`.
+ * A history for `useChatRuntime`, with all branches. `load` returns the result of `loadTree(chat)`
+ * from your server. Give `respond` the option `branches`.
  */
-export function threadHistory(load: () => Promise<readonly UIMessage[]>): ThreadHistoryAdapter {
+export function threadHistory(load: () => Promise<Tree>): ThreadHistoryAdapter {
   const nothing = async () => {}; // The route has stored it already.
   const adapter: ThreadHistoryAdapter = {
     async load() {
@@ -19,16 +19,7 @@ export function threadHistory(load: () => Promise<readonly UIMessage[]>): Thread
     },
     append: nothing,
     withFormat: () => ({
-      async load() {
-        const messages = (await load()) as any[];
-        return {
-          headId: messages.at(-1)?.id ?? null,
-          messages: messages.map((message, index) => ({
-            parentId: messages[index - 1]?.id ?? null,
-            message,
-          })),
-        };
-      },
+      load: load as () => Promise<any>,
       append: nothing,
       update: nothing,
     }),

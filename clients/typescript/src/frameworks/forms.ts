@@ -14,26 +14,24 @@ export const MARK = "unfinished";
  * grow, so no form equals an earlier one.
  */
 export const WRITER = "writer";
-/** The field with the id of the first message that an edit or a new answer has replaced. */
-export const REPLACES = "replaces";
+/** The field with the seq and the siblings of a loaded message. It is never stored. */
+export const STORED = "stored";
 
 /** An answer that is still being written. `last` is its form before, if this request wrote it. */
-export function unfinished(answer: UIMessage, marks: object, last?: any): object {
+export function unfinished(answer: UIMessage, last?: any): object {
   const by = (writer: string) => {
-    const form = marked(storable(answer), { ...marks, [MARK]: true, [WRITER]: writer });
+    const form = marked(storable(answer), { [MARK]: true, [WRITER]: writer });
     return snapshot({ ...form, open: true }).form;
   };
   const grown = last && by(last.metadata[WRITER]);
   return grown && findChanges(last, grown) ? grown : by(generateId());
 }
 
-/** A message with more metadata. Fields that are undefined are left out. */
+/** A message with more metadata. */
 export function marked(message: UIMessage, marks: object): UIMessage {
-  const given = Object.entries(marks).filter(([, value]) => value !== undefined);
-  if (!given.length) return message;
   return {
     ...message,
-    metadata: { ...(message.metadata as object), ...Object.fromEntries(given) },
+    metadata: { ...(message.metadata as object), ...marks },
   };
 }
 
@@ -55,10 +53,12 @@ export function unlessEnded(error: unknown): void {
   if (!(error instanceof Conflict)) throw error;
 }
 
-/** End the newest message, if it is an answer. */
-export async function endNewest(chat: Context): Promise<void> {
-  const [newest] = (await chat.page({ limit: 1, format: "ai-sdk" })).messages;
-  if (newest?.role === "assistant") await end(chat, newest).catch(unlessEnded);
+/** End the newest message, if it is an answer. With `ifSeq`, a later answer is not ended. */
+export async function endNewest(chat: Context, ifSeq?: number): Promise<void> {
+  const page = await chat.page({ limit: 1, format: "ai-sdk", media: "reference" });
+  const [newest] = page.messages;
+  if (newest?.role !== "assistant" || page.last_seq !== (ifSeq ?? page.last_seq)) return;
+  await end(chat, newest).catch(unlessEnded);
 }
 
 /** End an answer that is still being written, or waits for an approval. */

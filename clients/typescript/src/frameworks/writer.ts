@@ -4,14 +4,17 @@ import {
   convertToModelMessages,
   type ModelMessage,
   readUIMessageStream,
+  type TextStreamPart,
   type ToolSet,
   type UIMessage,
   type UIMessageChunk,
 } from "ai";
+import type { MessageUsage } from "../api.js";
 import type { Context } from "../context.js";
 import { Conflict } from "../errors.js";
 import type { Window } from "../window.js";
-import { MARK, marked, storable, unfinished, without } from "./forms.js";
+import { MARK, storable, unfinished, without } from "./forms.js";
+import { withStep } from "./usage.js";
 
 /** Time between two saves of a growing answer. */
 const SAVE_MS = 100;
@@ -23,8 +26,8 @@ const STEPS = "finishedSteps";
 /** An answer that this request alone writes. Its beginning is stored. */
 export interface Begun {
   answer: UIMessage;
-  /** The fields that its stored metadata has besides the page's. */
-  marks: object;
+  /** What its earlier steps have used, if it goes on after an approval or a result. */
+  usage?: MessageUsage;
   window: Window<"ai-sdk">;
   /** The size of its beginning. */
   tokens: number;
@@ -33,6 +36,7 @@ export interface Begun {
 /** Stores an answer while it grows, for everybody who follows the chat. */
 export class AnswerWriter {
   private newest: UIMessage;
+  private usage: MessageUsage | undefined;
   private window: { version: number };
   /** The size of the answer at its beginning, and after each finished step. */
   private readonly sizes: number[];
@@ -50,9 +54,22 @@ export class AnswerWriter {
     private readonly tools: ToolSet | undefined,
   ) {
     this.newest = begun.answer;
+    this.usage = begun.usage;
     this.window = begun.window;
     this.sizes = [begun.tokens];
     this.lengths = [begun.answer.parts.length];
+  }
+
+  /** The stream of the model. The usage in it is stored with the next form. */
+  counted(stream: ReadableStream<TextStreamPart<ToolSet>>): typeof stream {
+    return stream.pipeThrough(
+      new TransformStream({
+        transform: (part, controller) => {
+          if (part.type === "finish-step") this.usage = withStep(this.usage, part);
+          controller.enqueue(part);
+        },
+      }),
+    );
   }
 
   /** Store the forms of the answer until its end. Throws `Conflict` if it was ended. */
@@ -83,7 +100,7 @@ export class AnswerWriter {
         if (step || this.newest !== saved) {
           saved = step ?? this.newest;
           savedAt = now();
-          last = unfinished(saved, begun.marks, last);
+          last = unfinished(this.withUsage(saved), last);
           const { token_estimate } = await chat.append(last, { window: this.window });
           if (step) {
             this.sizes.push(token_estimate);
@@ -106,9 +123,11 @@ export class AnswerWriter {
 
   /** Store the last form. */
   async finish(): Promise<void> {
-    await this.chat.append(storable(marked(this.newest, this.begun.marks)), {
-      window: this.window,
-    });
+    await this.chat.append(storable(this.withUsage(this.newest)), { window: this.window });
+  }
+
+  private withUsage(answer: UIMessage): UIMessage {
+    return { ...answer, ...(this.usage && { usage: this.usage }) };
   }
 
   /** The messages for a later step, if those that the SDK has collected do not fit the budget. */
@@ -155,6 +174,6 @@ function withSteps(stream: ReadableStream<UIMessageChunk>): ReadableStream<UIMes
 
 /** Whether an answer is still the newest message, and unfinished. */
 async function isOpen(chat: Context, id: string): Promise<boolean> {
-  const [newest] = (await chat.page({ limit: 1 })).messages;
+  const [newest] = (await chat.page({ limit: 1, media: "reference" })).messages;
   return newest?.id === id && Boolean(newest.metadata[MARK]);
 }

@@ -1,0 +1,126 @@
+/**
+ * Stores the question of a page: a new one, an edit, or one that is asked again.
+ *
+ * `useChat` sends an edit under the id of the old question, but an id names one stored message. So
+ * each later version is stored as `ID~edit~SEQ`, and a page may know it by the id of any version.
+ */
+
+import type { UIMessage } from "ai";
+import type { Message, Part } from "../api.js";
+import type { Context } from "../context.js";
+import { Conflict, NotFound } from "../errors.js";
+import { read, toHex } from "../exchange.js";
+import { BadRequest } from "./browser.js";
+import { endNewest } from "./forms.js";
+
+const EDIT = "~edit~";
+/** Number of messages at the end of a page that the store may lack, because requests failed. */
+const UNKNOWN_MAX = 20;
+
+/** How a page has sent a question. */
+export interface Asking {
+  isEdit: boolean;
+  /** Whether it wants another answer. */
+  isAgain: boolean;
+  /** The ids of the page's messages before the question, if they decide what it follows. */
+  path?: string[];
+}
+
+/** Store a question unless it is there. Returns its seq. Throws `BadRequest` and `Conflict`. */
+export async function storeQuestion(
+  chat: Context,
+  question: UIMessage,
+  { isEdit, isAgain, path }: Asking,
+): Promise<number> {
+  const append = async (message: UIMessage, position?: object) => {
+    if (position) await endNewest(chat);
+    return (await chat.append(message, { format: "ai-sdk", ...position })).seq;
+  };
+  const found = isEdit || isAgain || path ? await findVersions(chat, question.id) : undefined;
+  if (!found) return append(question, path && (await positionAfter(chat, path)));
+  const { named, active, head_seq, last_seq } = found;
+  if (named.role !== "user") throw new BadRequest("Only a user's message can be edited.");
+
+  if (isEdit) {
+    const isRepeated = active && active.seq !== named.seq && head_seq <= active.seq + 1;
+    if (isRepeated && (await isSame(active, question))) return active.seq;
+  } else {
+    if (active && (await isSame(active, question))) return active.seq;
+    if (await isSame(named, question)) {
+      await endNewest(chat);
+      await chat.switchBranch({ through: named.seq });
+      return named.seq;
+    }
+    // The page still has the erased words. Only an edit may store them again.
+    if (named.erased || active?.erased) {
+      throw new Conflict("This question was erased. Load the messages again.");
+    }
+  }
+  const id = `${firstId(question.id)}${EDIT}${last_seq + 1}`;
+  return append({ ...question, id }, { replaces: named.seq });
+}
+
+/** The message with this id, and the version of it that the active branch has, if any. */
+async function findVersions(chat: Context, id: string) {
+  let named: Message;
+  try {
+    const path = `/messages/by-id/${encodeURIComponent(id)}`;
+    named = read(await chat.send("GET", path, { query: { media: "reference" } }));
+  } catch (error) {
+    if (!(error instanceof NotFound)) throw error;
+    // In the format `ai-sdk`, a message without an id is named by its seq.
+    const seq = Number(/^seq-([1-9]\d{0,14})$/.exec(id)?.[1]);
+    const options = { afterSeq: seq - 1, limit: 1, branch: "all", media: "reference" } as const;
+    const [message] = seq ? (await chat.page(options)).messages : [];
+    if (!message) return undefined;
+    named = message;
+  }
+  const page = await chat.page({ afterSeq: named.seq - 1, limit: 1, media: "reference" });
+  const active = page.messages.find(
+    (each) => firstId(each.id ?? `seq-${each.seq}`) === firstId(id),
+  );
+  return { ...page, named, active };
+}
+
+/** The options of an append behind the last stored message of `path`; none for the branch's end. */
+async function positionAfter(chat: Context, path: string[]): Promise<object | undefined> {
+  let afterSeq = 0;
+  for (const [index, id] of [...path].reverse().entries()) {
+    if (index === UNKNOWN_MAX)
+      throw new Conflict("These messages are not stored. Load them again.");
+    const found = typeof id === "string" && id ? await findVersions(chat, id) : undefined;
+    if (!found) continue;
+    if (!found.active) return { parent: found.named.seq };
+    afterSeq = found.active.seq;
+    break;
+  }
+  // Instructions that the server has added stay.
+  const next = (await chat.page({ afterSeq, media: "reference" })).messages.find(isSaid);
+  return next && { replaces: next.seq };
+}
+
+/** Whether a message is a question or an answer. */
+export function isSaid({ role }: Message): boolean {
+  return role === "user" || role === "assistant";
+}
+
+function firstId(id: string): string {
+  return id.split(EDIT)[0]!;
+}
+
+/** Whether both have the same words, files and data. */
+async function isSame(stored: Message, question: UIMessage): Promise<boolean> {
+  const content = async (parts: Part[]) => {
+    const each = async ({ text, url, data }: any) => [text, url && (await toHash(url)), data];
+    return JSON.stringify(await Promise.all(parts.map(each)));
+  };
+  return (await content(stored.parts)) === (await content(question.parts));
+}
+
+/** The SHA-256 of a file, which a page may have inline and the store by reference; else the URL. */
+async function toHash(url: string): Promise<string> {
+  if (!url.startsWith("data:")) return url.replace(/^\/v1\/contexts\/[^/]+\/files\//, "");
+  const file = await fetch(url).catch(() => undefined);
+  if (!file) return url;
+  return toHex(new Uint8Array(await crypto.subtle.digest("SHA-256", await file.arrayBuffer())));
+}

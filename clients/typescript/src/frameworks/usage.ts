@@ -1,0 +1,21 @@
+/** Sums what the provider counts for the steps of an answer. */
+
+import type { TextStreamPart, ToolSet } from "ai";
+import type { MessageUsage } from "../api.js";
+
+/** `usage` with that of a finished step. The sum has the model of the last step. */
+export function withStep(
+  usage: MessageUsage | undefined,
+  step: Extract<TextStreamPart<ToolSet>, { type: "finish-step" }>,
+): MessageUsage {
+  const { inputTokens, outputTokens, inputTokenDetails, outputTokenDetails } = step.usage;
+  const sum = (before = 0, added = 0) => before + added;
+  return {
+    model: step.response.modelId,
+    input_tokens: sum(usage?.input_tokens, inputTokens),
+    output_tokens: sum(usage?.output_tokens, outputTokens),
+    cache_read_tokens: sum(usage?.cache_read_tokens, inputTokenDetails?.cacheReadTokens),
+    cache_write_tokens: sum(usage?.cache_write_tokens, inputTokenDetails?.cacheWriteTokens),
+    reasoning_tokens: sum(usage?.reasoning_tokens, outputTokenDetails?.reasoningTokens),
+  };
+}
