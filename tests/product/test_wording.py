@@ -40,7 +40,7 @@ HOME_MADE = {
 OTHER_SENSES = (
     # A model's answer.
     r"model (can )?answer(ed)?|provider s answer|parts that answer|answer tokens",
-    r"(turns|store) py answer|chat nextjs app answer|formats provider answers",
+    r"(turns|store) py answer|formats provider answers",
     # The last message of a branch, as in Git.
     r"head seq|new head|ends at head|^head$|(branches|switches|commands|bodies|windows) py head",
     # Plain English.

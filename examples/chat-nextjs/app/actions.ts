@@ -1,34 +1,81 @@
 "use server";
 
-import type { UIMessage } from "ai";
-import { after } from "next/server";
-import { respond, stop } from "contextstore-client/ai-sdk";
-import { ask } from "./answer";
-import { openChat } from "./store";
+// What a page may do. Anyone can call these with any arguments: `openChat` and `myChats` keep each
+// of them to the current user's chats.
 
-/** Store a question, or the answer with an approval, and let the model go on. */
-export async function send(id: string, message: UIMessage) {
-  const answer = await respond(openChat(id), { messages: [message] }, ask);
-  after(() => answer.text()); // The pages get it from the store, while it is written.
+import { stop } from "contextstore-client/ai-sdk";
+import { myChats, openChat } from "@/lib/store";
+
+/** A page of the sidebar. */
+export async function listChats(cursor?: string) {
+  const { contexts, next_cursor } = await (await myChats()).page(cursor);
+  const chats = contexts.map(({ id, metadata, preview }) => ({
+    id: id.slice(id.indexOf(":") + 1),
+    title: `${metadata.title || preview || "Untitled chat"}`,
+  }));
+  return { chats, cursor: next_cursor };
+}
+
+/** Without a title, a chat is named by its first question. */
+export async function renameChat(id: string, title: string) {
+  const chat = await openChat(id);
+  await chat.info(); // Throws for a deleted chat, which `update` would create again.
+  await chat.update({ metadata: { title: title.trim().slice(0, 200) || null } });
+}
+
+export async function deleteChat(id: string) {
+  await (await openChat(id)).delete({ purge: true });
+}
+
+export async function eraseMyData() {
+  await (await myChats()).erase();
+}
+
+/** The newest messages of the active branch, or those before a seq. */
+export async function loadMessages(id: string, beforeSeq?: number) {
+  return (await openChat(id)).page({ beforeSeq, limit: 30, media: "reference" });
+}
+
+/** Lets the browser follow the chat without a key. */
+export async function createTicket(id: string) {
+  return (await openChat(id)).ticket();
 }
 
 /** End the answer that is being written. */
-export async function end(id: string) {
-  await stop(openChat(id));
+export async function stopAnswer(id: string) {
+  await stop(await openChat(id));
 }
 
-/** The newest messages, or those before a seq. */
-export async function load(id: string, beforeSeq?: number) {
-  return openChat(id).page({ beforeSeq, limit: 20, format: "ai-sdk" });
+/** Show another version of a message, with what followed it. */
+export async function showVersion(id: string, seq: number) {
+  const chat = await openChat(id);
+  await stop(chat);
+  await chat.switchBranch({ through: Number(seq) });
 }
 
-/** What the model sees now. */
-export async function look(id: string) {
-  const { messages, segments, used_tokens, token_budget } = await openChat(id).context();
-  return { messages, segments, used_tokens, token_budget };
+export async function rateMessage(id: string, seq: number, rating: "up" | "down" | null) {
+  if (![null, "up", "down"].includes(rating)) throw new Error("A rating is up, down or null.");
+  return (await openChat(id)).patchMessageMetadata(Number(seq), { rating });
 }
 
-/** Lets a browser follow a chat without a key. Check here who may read it. */
-export async function ticket(id: string) {
-  return openChat(id).ticket();
+export async function eraseMessage(id: string, seq: number) {
+  await (await openChat(id)).eraseMessage(Number(seq));
+}
+
+/** What the model sees now, and the tokens that the chat has used on all branches. */
+export async function inspect(id: string) {
+  const chat = await openChat(id);
+  const [{ usage }, window] = await Promise.all([
+    chat.info(),
+    chat.context({ explain: true, media: "reference" }),
+  ]);
+  const { explanation = [], used_tokens, token_budget } = window;
+  const isCut = explanation.some(({ state }) => state === "evicted");
+  const messages = window.messages.map(({ role, parts, token_count }) => {
+    const labels = parts.map((part) =>
+      part.type === "step-start" ? "" : (part.text ?? `[${part.type}]`),
+    );
+    return { role, text: labels.join(" ").slice(0, 200), token_count };
+  });
+  return { messages, isCut, used_tokens, token_budget, usage };
 }

@@ -1,7 +1,7 @@
 import type { ReactNode } from "react";
 import "./styles.css";
 
-export const metadata = { title: "Context Store" };
+export const metadata = { title: "Chat" };
 
 export default function Layout({ children }: { children: ReactNode }) {
   return (

@@ -1,141 +1,436 @@
-// What people do with the chat, in a real browser.
+// What people do with the chat, in a real browser against a real node.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
+import { readFileSync } from "node:fs";
+import { after, afterEach, before, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
+import {
+  answered,
+  ask,
+  barriers,
+  button,
+  confirm,
+  DEADLINE_MS,
+  eventually,
+  field,
+  LAST_WORDS,
+  photo,
+  picture,
+  questions,
+  ready,
+  reload,
+  send,
+  titles,
+} from "./page.mjs";
 import { start } from "./servers.mjs";
 
-const LAST_WORDS = "to see a tool with an approval.";
+/** The model repeats a question, so this one has an answer of several seconds. */
+const LONG = `Where is my order?${" please".repeat(900)}`;
 let servers;
-let count = 0;
 /** A page with an EventSource, whose ticket expires while the other journeys run. */
 let events;
+/** The browser profiles of a journey, and the errors that their scripts have thrown. */
+const profiles = [];
+const errors = [];
 
 before(async () => {
   servers = await start();
   events = await followEvents();
 });
+afterEach(async () => {
+  for (const profile of profiles.splice(0)) await profile.close();
+  assert.deepEqual(errors.splice(0), []);
+});
 after(() => servers.stop());
 
-async function open(id = `journey-${++count}`) {
-  const page = await servers.browser.newPage({ viewport: { width: 1000, height: 560 } });
-  page.setDefaultTimeout(60_000);
-  await page.goto(`${servers.chatUrl}/${id}`);
+/** A tab of a new user, or of the user of the tab `other`. */
+async function open({ url = servers.chatUrl, other, width = 1200 } = {}) {
+  const profile =
+    other?.context() ?? (await servers.browser.newContext({ viewport: { width, height: 720 } }));
+  if (!other) profiles.push(profile);
+  const page = await profile.newPage();
+  page.setDefaultTimeout(DEADLINE_MS);
+  page.on("pageerror", (error) => errors.push(error.message));
+  await page.goto(url);
+  await ready(page);
   return page;
 }
 
-async function ask(page, text) {
-  await page.getByPlaceholder("Ask something").fill(text);
-  await page.getByRole("button", { name: "Send" }).click();
+async function newChat(page) {
+  await page.getByRole("link", { name: "New chat" }).click();
+  await page.getByText("How can I help?").waitFor();
+  await ready(page);
 }
 
-/** Wait for the whole answer to a question. */
-async function answered(page, question) {
-  const answer = page.locator("article").filter({ hasText: `You asked: “${question}”` });
-  await answer.filter({ hasText: LAST_WORDS }).waitFor();
-}
-
-/** Take a picture for the README, if SCREENSHOTS names a folder. */
-async function picture(page, name) {
-  const folder = process.env.SCREENSHOTS;
-  if (folder) await page.screenshot({ path: `${folder}/${name}.png` });
-}
-
-test("a question is answered, and the window is shown beside it", async () => {
-  const page = await open();
-  const topics = [
-    "Where is my order",
-    "And the bill",
-    "Can I pay later",
-    "Is it insured",
-    "And now",
-  ];
-  for (const question of topics.map((topic) => `${topic}?`)) {
-    await page.getByPlaceholder("Ask something").fill(question);
-    await page.getByRole("button", { name: "Send" }).dblclick();
-    await answered(page, question);
+/** The context of the page's chat, as the store has it. */
+async function stored(page) {
+  const end = `:${page.url().split("/").at(-1)}`;
+  for await (const { id } of servers.store.list()) {
+    if (id.endsWith(end)) return servers.store.context(id);
   }
-  await page.getByText("messages left out").waitFor();
-  await picture(page, "window");
-  assert.equal(await page.locator("article").count(), 10);
+}
+
+async function edit(page, index, text) {
+  await button(page.locator("article.user").nth(index), "Edit").click();
+  await page.getByRole("textbox", { name: "Edited message" }).fill(text);
+  await page.keyboard.press("Enter");
+  return answered(page, text);
+}
+
+const versions = (page) => page.getByRole("group", { name: "Versions" }).allInnerTexts();
+
+async function attach(page, file) {
+  const chooser = page.waitForEvent("filechooser");
+  await button(page, "Attach files").click();
+  await (await chooser).setFiles(file);
+  await button(page, `Remove ${file.name}`).waitFor();
+}
+
+test("a question is answered in Markdown, which runs and loads nothing", async () => {
+  const page = await open();
+  await field(page).fill("Is **this** <img src=x onerror=alert(1)> ![a](/spy) [b](javascript:c)?");
+  await button(page, "Send").dblclick();
+  await button(page, "Good answer").waitFor();
+  await reload(page);
+  const answer = page.locator("article.assistant");
+  assert.equal(await page.locator("article").count(), 2);
+  assert.equal(await answer.locator("strong").first().innerText(), "this");
+  assert.match(await answer.innerText(), /<img src=x/);
+  assert.equal(await answer.locator("img, [href^=javascript]").count(), 0);
+});
+
+test("an edit and a regenerated answer are versions, in all tabs", async () => {
+  const page = await open();
+  const first = await (await ask(page, "Where is my order?")).locator(".markdown").innerText();
+  await ask(page, "And the bill?");
+  const other = await open({ url: page.url(), other: page });
+  await edit(page, 1, "And the receipt?");
+  const answer = await edit(page, 1, "And the invoice?");
+  assert.match(await answer.innerText(), /Questions that I see: 2/);
+  await eventually(() => versions(other), ["3 of 3"]);
+  await button(page, "Previous version").click();
+  await answered(other, "And the receipt?");
+  await reload(page);
+  assert.deepEqual(await questions(page), ["Where is my order?", "And the receipt?"]);
+  assert.deepEqual(await versions(page), ["2 of 3"]);
+
+  await button(page.locator("article.assistant").first(), "Regenerate").click();
+  await eventually(() => versions(page), ["2 of 2"]);
+  const again = await answered(page, "Where is my order?");
+  assert.notEqual(await again.locator(".markdown").innerText(), first);
+  await reload(page);
+  assert.deepEqual(await questions(page), ["Where is my order?"]);
+  await button(page, "Previous version").click();
+  await eventually(() => versions(page), ["1 of 2", "3 of 3"]);
+  assert.equal(await page.locator(".markdown").first().innerText(), first);
+  assert.match(await (await ask(page, "Thanks.")).innerText(), /Questions that I see: 3/);
+  await eventually(() => questions(other), ["Where is my order?", "And the invoice?", "Thanks."]);
+});
+
+test("a photo of several MB reaches the model, and comes back by reference", async () => {
+  const page = await open();
+  await ask(page, "Can I pay later?");
+  await newChat(page);
+  await ask(page, "Do you ship to Norway?");
+  await newChat(page);
+  const file = await photo(page);
+  assert(file.buffer.length > 3e6);
+  await attach(page, file);
+  const received = new RegExp(`view.png, ${file.buffer.length} bytes`);
+  assert.match(await (await ask(page, "What is this?")).innerText(), received);
+  await reload(page);
+  assert((await page.content()).length < 200_000);
+  const image = page.getByRole("img", { name: "view.png" });
+  await eventually(() => image.evaluate((each) => each.naturalWidth), 1600);
+  const url = await image.evaluate((each) => each.src);
+  const part = await page.request.get(url, { headers: { Range: "bytes=100-199" } });
+  assert.deepEqual([part.status(), await part.body()], [206, file.buffer.subarray(100, 200)]);
+
+  // An edit and another answer keep the photo.
+  const answer = await edit(page, 0, "Can I order this as a poster?");
+  assert.match(await answer.innerText(), received);
+  await button(answer, "Regenerate").click();
+  await eventually(() => versions(page), ["2 of 2", "2 of 2"]);
+  assert.match(await (await answered(page, "Can I order this as a poster?")).innerText(), received);
+  await button(page, "Good answer").click();
+  await button(page, "What the model sees").click();
+  await page.getByText("of 2,000 tokens").waitFor();
+  assert.equal(await page.getByText("left out").count(), 0, "other branches do not count");
+  await picture(page, "chat");
+  for (const colorScheme of ["light", "dark"]) {
+    await page.emulateMedia({ colorScheme });
+    assert.deepEqual(await barriers(page), []);
+  }
+});
+
+test("files can be pasted and dropped, and none runs as a page", async () => {
+  const page = await open();
+  await field(page).evaluate((field) => {
+    const transfer = (name, type, text) => {
+      const data = new DataTransfer();
+      data.items.add(new File([text + " a".repeat(10_000)], name, { type }));
+      return data;
+    };
+    const script = "<script>localStorage.ran = 1</script>";
+    const svg = `<svg xmlns="http://www.w3.org/2000/svg">${script}</svg>`;
+    const options = { bubbles: true, cancelable: true };
+    const clipboardData = transfer("pasted.html", "text/html", script);
+    field.dispatchEvent(new ClipboardEvent("paste", { ...options, clipboardData }));
+    const dataTransfer = transfer("dropped.svg", "image/svg+xml", svg);
+    document.body.dispatchEvent(new DragEvent("drop", { ...options, dataTransfer }));
+  });
+  await eventually(() => page.locator(".composer .attachment").count(), 2);
+  await picture(page, "files");
+  await ask(page, "Read these.");
+  await reload(page);
+  for (const name of ["pasted.html", "dropped.svg"]) {
+    const download = page.waitForEvent("download");
+    await page.getByRole("link", { name }).click();
+    assert.match(readFileSync(await (await download).path(), "utf8"), /<script>/);
+  }
+  // Someone may also open the address of a stored file.
+  const url = await page.getByRole("link", { name: "dropped.svg" }).evaluate((link) => link.href);
+  assert(url.startsWith(servers.chatUrl));
+  const tab = await page.context().newPage();
+  await tab.goto(url).catch((error) => assert.match(error.message, /Download is starting/));
+  assert.equal(await page.evaluate(() => localStorage.ran), undefined);
+});
+
+test("an erased message leaves the page, the title, the model and its file", async () => {
+  const page = await open();
+  await attach(page, {
+    name: "pin.bin",
+    mimeType: "application/pdf",
+    buffer: Buffer.alloc(300_000),
+  });
+  const answer = await ask(page, "My PIN is marmalade.");
+  const url = await page.locator("article .attachment").evaluate((link) => link.href);
+  const other = await open({ url: page.url(), other: page });
+  await confirm(page, answer, "Erase message");
+  await confirm(page, page.locator("article.user"), "Erase message");
+  await eventually(() => other.getByText("This message was erased.").count(), 2);
+  await eventually(() => page.getByText("marmalade").count(), 0);
+  await reload(page);
+  await ask(page, "What is my PIN?");
+  await picture(page, "erased");
+  assert.doesNotMatch(await page.content(), /marmalade/);
+  assert.equal((await page.request.get(url)).status(), 404);
+});
+
+test("thumbs and the used tokens stay, and the console shows the chat", async () => {
+  const page = await open();
+  await ask(page, "Where is my order?");
+  const pressed = () =>
+    page.locator("[aria-pressed=true]").evaluateAll((all) => all.map((each) => each.title));
+  await button(page, "Good answer").click();
+  await eventually(pressed, ["Good answer"]);
+  await button(page, "Bad answer").click();
+  await eventually(pressed, ["Bad answer"]);
+  await reload(page);
+  assert.deepEqual(await pressed(), ["Bad answer"]);
+  const chat = await stored(page);
+  assert.equal((await chat.page()).messages[1].metadata.rating, "down");
+  await button(page, "Bad answer").click();
+  await eventually(pressed, []);
+
+  await ask(page, "And the bill?");
+  const counts = (await page.locator("article small").allInnerTexts()).map((text) =>
+    text.match(/\d+/g),
+  );
+  const sum = (index) => Number(counts[0][index]) + Number(counts[1][index]);
+  await button(page, "What the model sees").click();
+  await page.getByText(`fake: ${sum(0)} in · ${sum(1)} out`).waitFor();
+  const link = await page.getByRole("link", { name: "Open in the console" }).getAttribute("href");
+  assert.equal(link, `${servers.storeUrl}/#/${chat.id}`);
+});
+
+test("the sidebar has the chats by last message, to rename and delete", async () => {
+  const page = await open();
+  await ask(page, "First");
+  await newChat(page);
+  await ask(page, "Second");
+  await eventually(() => titles(page), ["Second", "First"]);
+  const item = (title) => page.locator("nav li", { hasText: title });
+  await item("First").hover();
+  await button(item("First"), "Rename").click();
+  await page.keyboard.type("Renamed\n");
+  await eventually(() => titles(page), ["Second", "Renamed"]);
+  await reload(page);
+  assert.deepEqual(await titles(page), ["Second", "Renamed"]);
+  await page.getByRole("link", { name: "Renamed" }).click();
+  await answered(page, "First");
+  await ask(page, "More");
+  await eventually(() => titles(page), ["Renamed", "Second"]);
+  // The browser has an older form of this page.
+  await page.goBack();
+  await answered(page, "Second");
+  await page.goForward();
+  await answered(page, "More");
+
+  const chat = await stored(page);
+  const { user } = (await chat.info()).metadata;
+  await confirm(page, item("Renamed"), "Delete chat");
+  await page.waitForURL((url) => !url.href.endsWith(chat.id.split(":")[1]));
+  await eventually(() => titles(page), ["Second"]);
+  await assert.rejects(chat.info(), { name: "NotFound" });
+
+  const more = Array.from({ length: 35 }, (_, number) => `Chat ${number}`);
+  for (const [number, content] of more.entries()) {
+    const id = chat.id.replace(/:.*/, `:more-${100 + number}`);
+    await servers.store.context(id, { metadata: { user } }).append({ role: "user", content });
+  }
+  await reload(page);
+  assert.equal((await titles(page)).length, 30);
+  await button(page, "Older chats").click();
+  await eventually(() => titles(page), [...more.reverse(), "Second"]);
+});
+
+test("a user reaches, exports and erases only their own chats", async () => {
+  const [ada, bob] = [await open(), await open()];
+  await attach(ada, {
+    name: "ada.pdf",
+    mimeType: "application/pdf",
+    buffer: Buffer.alloc(300_000, 1),
+  });
+  await ask(ada, "I am Ada.");
+  await edit(ada, 0, "I am Ada Lovelace.");
+  const url = await ada.locator("article .attachment").evaluate((link) => link.href);
+  const chat = await stored(ada);
+  await bob.goto(ada.url());
+  await ready(bob);
+  assert.doesNotMatch(await bob.content(), /Ada/);
+  assert.match(await (await ask(bob, "I am Bob.")).innerText(), /Questions that I see: 1/);
+  assert.equal((await bob.request.get(url)).status(), 404);
+  assert.equal((await fetch(url, { redirect: "manual" })).status, 307);
+
+  const download = ada.waitForEvent("download");
+  await ada.getByRole("link", { name: "Export my data" }).click();
+  const exported = readFileSync(await (await download).path(), "utf8");
+  for (const text of ["I am Ada.", "I am Ada Lovelace.", "AQEB".repeat(1_000)]) {
+    assert(exported.includes(text));
+  }
+  assert(!exported.includes("Bob"));
+
+  await confirm(ada, ada.locator("nav footer"), "Erase my data");
+  await ada.getByText("Your chats will be here.").waitFor();
+  await assert.rejects(chat.info(), { name: "NotFound" });
+  await reload(bob);
+  assert.deepEqual([await titles(bob), await questions(bob)], [["I am Bob."], ["I am Bob."]]);
+});
+
+test("text that is typed during a send stays, and a failed send loses nothing", async () => {
+  const page = await open();
+  /** The next request waits, until the test decides what becomes of it. */
+  const hold = () => new Promise((done) => page.route("**/api/chats/*", done, { times: 1 }));
+  let held = hold();
+  await send(page, "One");
+  await page.keyboard.type("Two");
+  await (await held).continue();
+  await answered(page, "One");
+  assert.equal(await field(page).inputValue(), "Two");
+
+  await attach(page, { name: "note.txt", mimeType: "text/plain", buffer: Buffer.from("Hello") });
+  held = hold();
+  await button(page, "Send").click();
+  await page.keyboard.type("Three");
+  await (await held).abort();
+  await page.getByText("Not sent.").waitFor();
+  await eventually(() => field(page).inputValue(), "Two\nThree");
+  await picture(page, "error");
+
+  // This time the question is stored, and only the response is lost.
+  held = hold();
+  await send(page, "Two");
+  await (await held).fetch();
+  await (await held).abort();
+  await eventually(() => field(page).inputValue(), "Two");
+  await button(page, "Send").click();
+  await answered(page, "Two");
+  await send(page, "Fail");
+  await page.getByText("The model has failed.").waitFor();
+  await reload(page);
+  assert.deepEqual(await questions(page), ["One", "Two", "Fail"]);
+  await page.getByRole("link", { name: "note.txt" }).waitFor();
+  await edit(page, 2, "Succeed");
+});
+
+test("on a phone the sidebar opens over the chat", async () => {
+  const page = await open({ width: 390 });
+  await ask(page, `Where is ${"x".repeat(200)}?`);
+  const overflows = (each) => each.scrollWidth > each.clientWidth;
+  assert(!(await page.locator(".messages").evaluate(overflows)));
+  assert(!(await page.locator("nav").isVisible()));
+  await button(page, "Show chats").click();
+  await picture(page, "phone");
+  await button(page, "Delete chat").focus();
+  await page.keyboard.press("Enter");
+  await picture(page, "dialog");
+  assert.deepEqual(await barriers(page), []);
+  await button(page, "Cancel").click();
+  await newChat(page);
+  assert(!(await page.locator("nav").isVisible()));
+  await picture(page, "empty");
 });
 
 test("a tool waits for an approval", async () => {
   const page = await open();
-  await ask(page, "I want my money back for B-12.");
-  await page.getByRole("button", { name: "Allow" }).waitFor();
-  await page.getByText("of 200 tokens").waitFor();
+  await send(page, "I want my money back for B-12.");
+  await button(page, "Allow").waitFor();
+  await reload(page);
   await picture(page, "approval");
-  await page.getByRole("button", { name: "Allow" }).click();
+  await button(page, "Allow").click();
   await page.locator("article").getByText("Done. The money is on its way.").waitFor();
   assert.equal(await page.locator("article").count(), 2);
 
-  await ask(page, "A refund for B-13, please.");
-  await page.getByRole("button", { name: "Deny" }).click();
+  await send(page, "A refund for B-13, please.");
+  await button(page, "Deny").click();
   await page.locator("article").getByText("Then I leave it as it is.").waitFor();
 });
 
-test("a reload in the middle of an answer shows the rest", async () => {
+test("an answer goes on after a reload, until a button stops it", async () => {
   const page = await open();
-  // The model repeats the question, so its answer takes longer than the reload. A question
-  // above the budget of 200 tokens would reach it shortened.
-  const question = `Where is my order?${" please".repeat(100)}`;
-  await ask(page, question);
-  await page.locator("article").getByText("You asked").waitFor();
-  await page.reload();
-  assert(!(await page.locator("article.assistant").innerText()).includes(LAST_WORDS));
-  await answered(page, question);
-  assert.equal(await page.locator("article").count(), 2);
-});
-
-test("a button stops an answer", async () => {
-  const page = await open();
-  await ask(page, `Where is my order?${" please".repeat(100)}`);
-  const button = page.getByRole("button", { name: "Stop" });
-  await button.click();
-  await button.waitFor({ state: "hidden" });
+  await send(page, LONG);
+  const answer = page.locator("article.assistant").first();
+  await answer.getByText("You asked").waitFor();
+  await reload(page);
+  const { length } = await answer.innerText();
+  await eventually(async () => (await answer.innerText()).length > length, true);
+  await button(page, "Stop").click();
+  await button(page, "Stop").waitFor({ state: "hidden" });
   await ask(page, "Never mind.");
-  await answered(page, "Never mind.");
-  assert(!(await page.locator("article.assistant").first().innerText()).includes(LAST_WORDS));
+  assert(!(await answer.innerText()).includes(LAST_WORDS));
 });
 
-test("a second tab follows live", async () => {
-  const [page, other] = [await open("tabs"), await open("tabs")];
-  await ask(page, "Where is my order?");
-  await other.locator("article").getByText("You asked").waitFor();
-  await answered(other, "Where is my order?");
-  await ask(other, "And the bill?");
-  await answered(page, "And the bill?");
-});
-
-test("a thousand messages scroll back while new ones come", async () => {
-  const chat = servers.store.context("long");
-  const message = (number) => ({ id: `m${number}`, role: "user", content: `Message ${number}.` });
-  await chat.append(Array.from({ length: 1_000 }, (_, index) => message(index + 1)));
-  const page = await open("long");
-  let last = 1_000;
-  const shown = (number) =>
-    page.locator("article").getByText(`Message ${number}.`, { exact: true });
-  while (!(await shown(1).isVisible())) {
+test("a long chat scrolls back while new messages come, and the model sees its end", async () => {
+  const page = await open();
+  await ask(page, "Message 0.");
+  const chat = await stored(page);
+  const message = (number) => ({ role: "user", content: `Message ${number}.`, token_count: 50 });
+  await chat.append(Array.from({ length: 100 }, (_, index) => message(index + 1)));
+  await reload(page);
+  let last = 100;
+  await eventually(async () => {
     await page.locator(".messages").evaluate((list) => list.scrollTo(0, -list.scrollHeight));
     await chat.append(message(++last));
-  }
-  await shown(last).waitFor();
-  const texts = await page.locator("article").allInnerTexts();
-  assert.deepEqual(
-    texts.map((text) => text.trim()),
-    Array.from({ length: last }, (_, index) => `Message ${index + 1}.`),
-  );
+    return (await questions(page))[0];
+  }, "Message 0.");
+  const all = Array.from({ length: last + 1 }, (_, index) => `Message ${index}.`);
+  await eventually(() => questions(page), all);
+  await button(page, "What the model sees").click();
+  await page.getByText("Older messages are left out").waitFor();
 });
 
 test("an answer goes on when the node dies and comes back", async () => {
   const page = await open();
-  await ask(page, "Where is my order?");
+  const question = LONG.slice(0, 1_418);
+  await send(page, question);
   await page.locator("article").getByText("You asked").waitFor();
   await servers.killStore();
+  await page.getByText("No connection").waitFor();
   await servers.startStore();
-  await answered(page, "Where is my order?");
+  await answered(page, question);
+  await page.getByText("No connection").waitFor({ state: "hidden" });
   assert.equal(await page.locator("article").count(), 2);
 });
 
@@ -161,7 +456,8 @@ async function followEvents() {
   await chat.append({ role: "user", content: "Before." });
   const ticket = await chat.ticket();
   const url = `${servers.storeUrl}/v1/contexts/events/stream?ticket=${ticket}`;
-  const page = await open();
+  const page = await servers.browser.newPage();
+  await page.goto(servers.chatUrl);
   await page.evaluate((url) => {
     const events = new EventSource(url);
     window.texts = [];

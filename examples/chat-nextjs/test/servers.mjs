@@ -46,6 +46,7 @@ export async function start() {
     CONTEXTSTORE_PUBLIC_URL: storeUrl,
     CONTEXTSTORE_API_KEY: KEY, // for the chat
     CONTEXTSTORE_API_KEYS: KEY, // for the node
+    FAKE_WORD_MS: "5",
   };
   delete env.AI_GATEWAY_API_KEY;
   const options = ["--port", storePort, "--data-dir", data, "--cors-origins", chatUrl];
@@ -66,7 +67,7 @@ export async function start() {
   const command = [next, "start", "-H", "localhost", "-p", chatPort];
   const chat = spawn(process.execPath, command, { env, stdio: "ignore" });
   processes.push(chat);
-  await answers(`${chatUrl}/ready`);
+  await answers(`${chatUrl}/icon.svg`);
   return {
     store: new Store({ baseUrl: storeUrl, apiKey: KEY }),
     storeUrl,

@@ -1,0 +1,25 @@
+import { type ChatRequest, respond } from "contextstore-client/ai-sdk";
+import { after } from "next/server";
+import { ask, tools } from "@/lib/model";
+import { openChat } from "@/lib/store";
+
+/**
+ * A question, an edit, a request for another answer, or an approval. The response says only whether
+ * it is stored: all pages get the answer from the store, while it is written.
+ */
+export async function POST(request: Request, { params }: RouteContext<"/api/chats/[id]">) {
+  // A form on another site cannot send this type.
+  if (request.headers.get("Content-Type") !== "application/json") {
+    return new Response("Send JSON.", { status: 415 });
+  }
+  const chat = await openChat((await params).id);
+  const body: ChatRequest | null = await request.json().catch(() => null);
+  if (!body?.message) return new Response("Send a message.", { status: 400 });
+  const response = await respond(chat, body, ask, {
+    tools,
+    messageMetadata: ({ part }) => (part.type === "error" ? { failed: true } : undefined),
+  });
+  if (!response.ok) return response;
+  after(() => response.text()); // Keeps a serverless function alive until the answer is stored.
+  return new Response(null, { status: 204 });
+}

@@ -1,0 +1,149 @@
+"use client";
+
+import type { UIMessage } from "ai";
+import type { Page } from "contextstore-client";
+import type { ChatRequest } from "contextstore-client/ai-sdk";
+import { Menu, PanelRight, Square } from "lucide-react";
+import { useEffect, useRef, useState } from "react";
+import { stopAnswer } from "@/app/actions";
+import { IconButton } from "./buttons";
+import { Composer } from "./composer";
+import { MessageView } from "./message";
+import { Parts } from "./parts";
+import { useShell } from "./shell";
+import { type Source, useMessages } from "./use-messages";
+import { Window } from "./window";
+
+/** A chat: its messages, the field for the next question, and what the model sees. */
+export function Chat({ id, source, first }: { id: string; source: Source; first: Page }) {
+  const { messages, siblings, previous, isOffline, loadOlder, change } = useMessages(
+    id,
+    source,
+    first,
+  );
+  const { chats, refresh, attempt, setNotice } = useShell();
+  const [isSending, setSending] = useState(false);
+  /** A new question, until it comes from the store. */
+  const [pending, setPending] = useState<UIMessage>();
+  const [showsWindow, setShowsWindow] = useState(false);
+  const list = useRef<HTMLDivElement>(null);
+  const top = useRef<HTMLDivElement>(null);
+  const last = messages.at(-1);
+  if (pending && messages.some((each) => each.id === pending.id)) setPending(undefined);
+
+  useEffect(() => {
+    if (previous === null) return;
+    const observer = new IntersectionObserver(
+      (entries) => {
+        if (!entries.at(-1)!.isIntersecting) return;
+        loadOlder().catch(() => setNotice("Could not load older messages. Scroll up again."));
+      },
+      { root: list.current, rootMargin: "300px" },
+    );
+    observer.observe(top.current!);
+    return () => observer.disconnect();
+  }, [previous]);
+
+  /** Returns whether the request is stored. */
+  async function send(request: ChatRequest): Promise<boolean> {
+    setNotice("");
+    setSending(true);
+    list.current!.scrollTo(0, 0); // The list is reversed, so this is its end.
+    const response = await fetch(`/api/chats/${id}`, {
+      method: "POST",
+      headers: { "Content-Type": "application/json" },
+      body: JSON.stringify(request),
+      redirect: "error", // to the page for signing in
+    }).catch(() => undefined);
+    setSending(false);
+    if (response?.ok) {
+      refresh().catch(() => {}); // The next message mends the sidebar.
+      return true;
+    }
+    const isExplained = response?.headers.get("Content-Type")?.startsWith("text/plain");
+    setNotice(`Not sent. ${(isExplained && (await response?.text())) || "Try again."}`);
+    return false;
+  }
+
+  async function ask(question: UIMessage) {
+    setPending(question);
+    const isSent = await send({ message: question });
+    if (!isSent) setPending(undefined);
+    return isSent;
+  }
+
+  const title = chats.find((chat) => chat.id === id)?.title ?? (last ? "Chat" : "New chat");
+  const consoleUrl = `${source.baseUrl}/#/${source.prefix}${source.contextId}`;
+  return (
+    <>
+      <main>
+        <header>
+          <IconButton
+            label="Show chats"
+            icon={Menu}
+            className="icon menu"
+            popoverTarget="sidebar"
+          />
+          <h1>{title}</h1>
+          <IconButton
+            label="What the model sees"
+            icon={PanelRight}
+            aria-expanded={showsWindow}
+            onClick={() => setShowsWindow(!showsWindow)}
+          />
+        </header>
+        <div className="messages" ref={list}>
+          <div role="log" aria-label="Messages">
+            <div ref={top} />
+            {!last && !pending && (
+              <div className="welcome">
+                <h2>How can I help?</h2>
+                <p>Ask something, attach a photo, or ask for a refund.</p>
+              </div>
+            )}
+            {messages.map((message, index) => (
+              <MessageView
+                // Versions of a message share a key, so the switcher keeps the focus.
+                key={siblings[message.seq]?.[0] ?? message.seq}
+                chatId={id}
+                message={message}
+                before={messages[index - 1]}
+                versions={siblings[message.seq]}
+                isLast={message === last}
+                isSending={isSending}
+                send={send}
+                onChange={(fields) => change(message.seq, fields)}
+              />
+            ))}
+            {pending && (
+              <div className="user pending">
+                <Parts chatId={id} message={pending} />
+              </div>
+            )}
+          </div>
+        </div>
+        <p className="status" role="status">
+          {isOffline && "No connection to the store. Trying again…"}
+        </p>
+        <Composer chatId={id} onSend={ask}>
+          {Boolean(last?.metadata?.unfinished) && (
+            <IconButton
+              label="Stop"
+              icon={Square}
+              className="icon stop"
+              onClick={() => attempt("stop the answer", () => stopAnswer(id))}
+            />
+          )}
+        </Composer>
+      </main>
+      {showsWindow && (
+        <Window
+          id={id}
+          messages={messages}
+          consoleUrl={consoleUrl}
+          onClose={() => setShowsWindow(false)}
+        />
+      )}
+    </>
+  );
+}

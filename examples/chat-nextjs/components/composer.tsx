@@ -1,0 +1,166 @@
+"use client";
+
+import { type FileUIPart, generateId, type UIMessage } from "ai";
+import { ArrowUp, Paperclip, X } from "lucide-react";
+import { type ReactNode, useEffect, useRef, useState } from "react";
+import { Attachment } from "./attachment";
+import { IconButton } from "./buttons";
+import { useShell } from "./shell";
+
+/** The default limit of a node. A larger file is rejected before it is uploaded. */
+const FILE_BYTES_MAX = 32 * 2 ** 20;
+
+interface Props {
+  chatId: string;
+  /** The question to edit. Without one, this writes a new question. */
+  edited?: UIMessage;
+  /** Returns whether the question is stored. */
+  onSend: (question: UIMessage) => Promise<boolean>;
+  onCancel?: () => void;
+  /** More buttons. */
+  children?: ReactNode;
+}
+
+/** A question with attachments. If it cannot be sent, it returns to the field. */
+export function Composer({ chatId, edited, onSend, onCancel, children }: Props) {
+  const { setNotice } = useShell();
+  const field = useRef<HTMLTextAreaElement>(null);
+  const picker = useRef<HTMLInputElement>(null);
+  const [files, setFiles] = useState(edited?.parts.filter((part) => part.type === "file") ?? []);
+  /** The number of sends and file reads in progress. Before its scripts run, the page is busy. */
+  const [busy, setBusy] = useState(1);
+  /** A question that has failed may be stored. With the same id, it is not stored twice. */
+  const failed = useRef<UIMessage>(undefined);
+
+  useEffect(() => setBusy(0), []);
+
+  async function whileBusy<T>(work: Promise<T>): Promise<T> {
+    setBusy((count) => count + 1);
+    return work.finally(() => setBusy((count) => count - 1));
+  }
+
+  async function attach(chosen: FileList | null) {
+    for (const file of [...(chosen ?? [])]) {
+      if (file.size > FILE_BYTES_MAX) {
+        setNotice(`${file.name} is larger than ${FILE_BYTES_MAX / 2 ** 20} MB.`);
+        continue;
+      }
+      await whileBusy(toPart(file)).then(
+        (part) => setFiles((all) => [...all, part]),
+        () => setNotice(`${file.name} cannot be read.`),
+      );
+    }
+  }
+
+  async function send() {
+    const input = field.current!;
+    const text = input.value.trim();
+    if (busy || (!text && !files.length)) return;
+    const parts = [...files, ...(text ? [{ type: "text", text } as const] : [])];
+    const isRetry = JSON.stringify(failed.current?.parts) === JSON.stringify(parts);
+    const id = edited?.id ?? (isRetry ? failed.current!.id : generateId());
+    const question: UIMessage = { id, role: "user", parts };
+    if (edited) return void (await whileBusy(onSend(question)));
+
+    // Before the request, so that what is typed during it stays.
+    input.value = "";
+    input.focus();
+    setFiles([]);
+    failed.current = (await whileBusy(onSend(question))) ? undefined : question;
+    if (!failed.current) return;
+    input.value = [text, input.value].filter(Boolean).join("\n");
+    setFiles((added) => [...files, ...added]);
+  }
+
+  // A file may be dropped anywhere. It goes to the edit if it lands there.
+  useEffect(() => {
+    const target = edited ? field.current!.parentElement! : document.documentElement;
+    const onDrag = (event: DragEvent) => {
+      if (!event.dataTransfer?.types.includes("Files") || event.defaultPrevented) return;
+      event.preventDefault();
+      if (event.type === "drop") attach(event.dataTransfer.files);
+    };
+    const end = new AbortController();
+    target.addEventListener("dragover", onDrag, { signal: end.signal });
+    target.addEventListener("drop", onDrag, { signal: end.signal });
+    return () => end.abort();
+  });
+
+  return (
+    <div className="composer">
+      {files.length > 0 && (
+        <ul aria-label="Attachments">
+          {files.map((file, index) => (
+            <li key={index}>
+              <Attachment chatId={chatId} file={file} />
+              <IconButton
+                label={`Remove ${file.filename ?? "file"}`}
+                icon={X}
+                onClick={() => setFiles(files.toSpliced(index, 1))}
+              />
+            </li>
+          ))}
+        </ul>
+      )}
+      <textarea
+        ref={field}
+        aria-label={edited ? "Edited message" : "Message"}
+        placeholder="Ask something"
+        defaultValue={edited?.parts
+          .flatMap((part) => (part.type === "text" ? part.text : []))
+          .join("\n")}
+        autoFocus
+        onKeyDown={(event) => {
+          if (event.nativeEvent.isComposing) return;
+          if (event.key === "Escape") onCancel?.();
+          if (event.key !== "Enter" || event.shiftKey) return;
+          event.preventDefault();
+          send();
+        }}
+        onPaste={(event) => {
+          // Office programs put a picture of the copied text next to it.
+          if (event.clipboardData.types.includes("text/rtf")) return;
+          if (event.clipboardData.files.length) event.preventDefault();
+          attach(event.clipboardData.files);
+        }}
+      />
+      <div className="buttons">
+        <input
+          ref={picker}
+          type="file"
+          multiple
+          hidden
+          onChange={({ target }) => {
+            attach(target.files);
+            target.value = ""; // So the same file can be chosen again.
+          }}
+        />
+        <IconButton label="Attach files" icon={Paperclip} onClick={() => picker.current!.click()} />
+        {children}
+        {onCancel && (
+          <button className="secondary" onClick={onCancel}>
+            Cancel
+          </button>
+        )}
+        <IconButton
+          label={edited ? "Send edit" : "Send"}
+          icon={ArrowUp}
+          className="icon send"
+          disabled={busy > 0}
+          onClick={send}
+        />
+      </div>
+    </div>
+  );
+}
+
+function toPart(file: File): Promise<FileUIPart> {
+  const mediaType = file.type || "application/octet-stream";
+  return new Promise((resolve, reject) => {
+    const reader = new FileReader();
+    reader.onload = () =>
+      resolve({ type: "file", mediaType, filename: file.name, url: `${reader.result}` });
+    reader.onerror = reject;
+    reader.readAsDataURL(file);
+  });
+}

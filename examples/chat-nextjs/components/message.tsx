@@ -1,0 +1,163 @@
+"use client";
+
+import { isToolUIPart, type UIMessage } from "ai";
+import type { Message } from "contextstore-client";
+import type { ChatRequest } from "contextstore-client/ai-sdk";
+import {
+  ChevronLeft,
+  ChevronRight,
+  Eraser,
+  Pencil,
+  RefreshCw,
+  ThumbsDown,
+  ThumbsUp,
+} from "lucide-react";
+import { useState } from "react";
+import { eraseMessage, rateMessage, showVersion } from "@/app/actions";
+import { ConfirmButton, IconButton } from "./buttons";
+import { Composer } from "./composer";
+import { Parts } from "./parts";
+import { useShell } from "./shell";
+import { ERASED } from "./use-messages";
+
+interface Props {
+  chatId: string;
+  message: Message;
+  /** The message before it. */
+  before: Message | undefined;
+  /** The seqs of all its versions, if it has several. */
+  versions: number[] | undefined;
+  isLast: boolean;
+  /** Whether a request is on its way. */
+  isSending: boolean;
+  send: (request: ChatRequest) => Promise<boolean>;
+  /** Shows a change at once. The stream reports it only while it is connected. */
+  onChange: (fields: Partial<Message>) => void;
+}
+
+/** One message with its buttons. */
+export function MessageView(props: Props) {
+  const { chatId, message, before, versions, isLast, isSending, send, onChange } = props;
+  const { seq, role, metadata, erased, usage } = message;
+  const { attempt, refresh } = useShell();
+  const [isEditing, setEditing] = useState(false);
+  const shown = toUIMessage(message);
+  const isWritten = isLast && Boolean(metadata?.unfinished);
+  const isEmpty = message.parts.every(({ type }) => type === "step-start");
+  const question = role === "user" ? isLast && message : before?.role === "user" && before;
+
+  async function edit(edited: UIMessage) {
+    const isSent = await send({ message: edited, messageId: edited.id });
+    setEditing(!isSent);
+    return isSent;
+  }
+
+  function decide(id: string, approved: boolean) {
+    const parts = shown.parts.map((part) =>
+      isToolUIPart(part) && part.approval?.id === id
+        ? { ...part, state: "approval-responded", approval: { id, approved } }
+        : part,
+    );
+    send({ message: { ...shown, parts } as UIMessage });
+  }
+
+  function rate(chosen: "up" | "down") {
+    const rating = metadata.rating === chosen ? null : chosen;
+    attempt("save your rating", async () => onChange(await rateMessage(chatId, seq, rating)));
+  }
+
+  const erase = () =>
+    attempt("erase the message", async () => {
+      await eraseMessage(chatId, seq);
+      onChange(ERASED);
+      await refresh(); // It may be the title.
+    });
+
+  if (isEditing && !erased) {
+    return (
+      <Composer chatId={chatId} edited={shown} onSend={edit} onCancel={() => setEditing(false)} />
+    );
+  }
+  return (
+    <article
+      className={role}
+      aria-label={role === "user" ? "You" : "Assistant"}
+      aria-busy={isWritten}
+    >
+      <Parts chatId={chatId} message={shown} onDecide={isLast && !isSending ? decide : undefined} />
+      {erased && <p className="note">This message was erased.</p>}
+      {metadata?.failed ? (
+        <p className="note failed">The model has failed. Regenerate to try again.</p>
+      ) : (
+        isEmpty && !erased && !isWritten && <p className="note">No answer.</p>
+      )}
+      {isWritten && <span className="writing" />}
+      <footer>
+        {versions && <Switcher chatId={chatId} seq={seq} versions={versions} />}
+        {role === "user" && !erased && (
+          <IconButton label="Edit" icon={Pencil} onClick={() => setEditing(true)} />
+        )}
+        {question && !question.erased && !isWritten && (
+          <IconButton
+            label="Regenerate"
+            icon={RefreshCw}
+            disabled={isSending}
+            onClick={() => send({ message: toUIMessage(question), trigger: "regenerate-message" })}
+          />
+        )}
+        {role === "assistant" && !erased && !isWritten && (
+          <>
+            <IconButton
+              label="Good answer"
+              icon={ThumbsUp}
+              aria-pressed={metadata.rating === "up"}
+              onClick={() => rate("up")}
+            />
+            <IconButton
+              label="Bad answer"
+              icon={ThumbsDown}
+              aria-pressed={metadata.rating === "down"}
+              onClick={() => rate("down")}
+            />
+          </>
+        )}
+        {!erased && !isWritten && (
+          <ConfirmButton
+            label="Erase message"
+            icon={Eraser}
+            warning="Its text and files are erased, also for the model. This cannot be undone."
+            onConfirm={erase}
+          />
+        )}
+        {usage && (
+          <small>
+            {usage.input_tokens} tokens in · {usage.output_tokens} out
+          </small>
+        )}
+      </footer>
+    </article>
+  );
+}
+
+/** "2 of 3", with buttons for the other versions of a message. */
+function Switcher({ chatId, seq, versions }: { chatId: string; seq: number; versions: number[] }) {
+  const { attempt } = useShell();
+  const index = versions.indexOf(seq);
+  const button = (other: number | undefined) => ({
+    // Not `disabled`, which would take the keyboard's focus.
+    "aria-disabled": !other,
+    onClick: () => other && attempt("show this version", () => showVersion(chatId, other)),
+  });
+  return (
+    <span className="switcher" role="group" aria-label="Versions">
+      <IconButton label="Previous version" icon={ChevronLeft} {...button(versions[index - 1])} />
+      {index + 1} of {versions.length}
+      <IconButton label="Next version" icon={ChevronRight} {...button(versions[index + 1])} />
+    </span>
+  );
+}
+
+/** The store keeps the parts of the AI SDK's messages as they are. */
+function toUIMessage({ id, seq, role, parts }: Message): UIMessage {
+  return { id: id ?? `seq-${seq}`, role, parts } as UIMessage;
+}

@@ -1,0 +1,89 @@
+import { getToolName, isToolUIPart, type UIMessage } from "ai";
+import { Wrench } from "lucide-react";
+import { memo } from "react";
+import ReactMarkdown, { type Components } from "react-markdown";
+import remarkGfm from "remark-gfm";
+import { Attachment } from "./attachment";
+
+interface Props {
+  chatId: string;
+  message: UIMessage;
+  /** Allows or denies a tool call. Only the newest answer has it. */
+  onDecide?: (approvalId: string, approved: boolean) => void;
+}
+
+const TOOL_STATES: Record<string, string> = {
+  "approval-requested": "needs your approval",
+  "output-available": "done",
+  "output-denied": "denied",
+  "output-error": "failed",
+};
+
+/** The content of a message. Add your own kinds of parts here. */
+export function Parts({ chatId, message, onDecide }: Props) {
+  return message.parts.map((part, index) => {
+    if (part.type === "file") return <Attachment key={index} chatId={chatId} file={part} />;
+    if (part.type === "text") {
+      if (message.role === "user")
+        return (
+          <p key={index} className="bubble">
+            {part.text}
+          </p>
+        );
+      return <Markdown key={index} text={part.text} />;
+    }
+    if (part.type === "reasoning" && part.text) {
+      return (
+        <details key={index}>
+          <summary>Reasoning</summary>
+          <Markdown text={part.text} />
+        </details>
+      );
+    }
+    if (!isToolUIPart(part)) return null;
+    return (
+      <div key={index} className="tool">
+        <Wrench />
+        <code>
+          {getToolName(part)} {JSON.stringify(part.input)}
+        </code>
+        <span>{TOOL_STATES[part.state] ?? "running"}</span>
+        {part.state === "approval-requested" && onDecide && (
+          <>
+            <button className="secondary" onClick={() => onDecide(part.approval.id, false)}>
+              Deny
+            </button>
+            <button className="primary" onClick={() => onDecide(part.approval.id, true)}>
+              Allow
+            </button>
+          </>
+        )}
+      </div>
+    );
+  });
+}
+
+const link = (href: string | undefined, text: React.ReactNode) => (
+  <a href={href || undefined} target="_blank" rel="noreferrer">
+    {text}
+  </a>
+);
+
+const ELEMENTS: Components = {
+  a: ({ href, children }) => link(href, children),
+  // An image would load without a click, and its URL could carry the chat to any server.
+  img: ({ src, alt }) => link(`${src}`, alt || "Image"),
+  // It may scroll, so the keyboard must reach it.
+  pre: ({ children }) => <pre tabIndex={0}>{children}</pre>,
+};
+
+/** HTML in the text is shown as text. */
+const Markdown = memo(function Markdown({ text }: { text: string }) {
+  return (
+    <div className="markdown">
+      <ReactMarkdown remarkPlugins={[remarkGfm]} components={ELEMENTS}>
+        {text}
+      </ReactMarkdown>
+    </div>
+  );
+});

@@ -1,0 +1,106 @@
+import { type Message, type Page, Store } from "contextstore-client";
+import { useEffect, useState } from "react";
+import { createTicket, loadMessages } from "@/app/actions";
+
+/** Where the browser follows a chat. */
+export interface Source {
+  baseUrl: string;
+  prefix: string;
+  contextId: string;
+}
+
+/** What is left of an erased message. */
+export const ERASED: Partial<Message> = { parts: [], metadata: {}, erased: true };
+
+/** Time without a stream after which the page says so, and the pause after a failure. */
+const RETRY_MS = 3_000;
+
+/** The active branch of a chat, live from the store. So each open page shows the same. */
+export function useMessages(id: string, { baseUrl, prefix, contextId }: Source, first: Page) {
+  const [shown, setShown] = useState(first);
+  const [isOffline, setOffline] = useState(false);
+
+  function change(seq: number, fields: Partial<Message>) {
+    const changed = (each: Message) => (each.seq === seq ? { ...each, ...fields } : each);
+    setShown((old) => ({ ...old, messages: old.messages.map(changed) }));
+  }
+
+  useEffect(() => {
+    const closed = new AbortController();
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    const store = new Store({
+      baseUrl,
+      prefix,
+      retryMs: Infinity, // A phone may be offline for hours and then return.
+      ticket() {
+        timer ??= setTimeout(() => setOffline(true), RETRY_MS);
+        return createTicket(id);
+      },
+      async fetch(url, init) {
+        const response = await fetch(url, init);
+        if (!response.ok) return response;
+        clearTimeout(timer);
+        timer = undefined;
+        setOffline(false);
+        return response;
+      },
+    });
+
+    /** Read the newest messages, and follow them until the branch changes or the chat is deleted. */
+    async function followBranch(keepsOlder: boolean) {
+      const page = await loadMessages(id);
+      if (closed.signal.aborted) return;
+      setShown((old) => (keepsOlder ? joined(old, page) : page));
+      const switched = new AbortController();
+      const messages = store.context(contextId).follow({
+        afterSeq: page.head_seq,
+        media: "reference",
+        signal: AbortSignal.any([closed.signal, switched.signal]),
+        onBranch: () => switched.abort(),
+        onErased: (seq) => change(seq, ERASED),
+        onMetadata: ({ seq, metadata }) => change(seq, { metadata }),
+      });
+      for await (const message of messages) {
+        // A message that names its parent may be a new version, and only a page has the siblings.
+        if (switched.signal.aborted || ("parent" in message && message.seq > page.head_seq)) return;
+        // A message that grows comes again.
+        const before = (all: Message[]) => all.filter(({ seq }) => seq < message.seq);
+        setShown((old) => ({ ...old, messages: [...before(old.messages), message] }));
+      }
+    }
+
+    (async () => {
+      // `first` may be old: the browser's back button brings it again.
+      for (let isFirst = true; !closed.signal.aborted; isFirst = false) {
+        try {
+          await followBranch(!isFirst);
+        } catch {
+          setOffline(true);
+          await new Promise((done) => setTimeout(done, RETRY_MS));
+        }
+      }
+    })();
+    return () => {
+      closed.abort();
+      clearTimeout(timer);
+    };
+  }, [id, baseUrl, prefix, contextId]);
+
+  async function loadOlder() {
+    const older = await loadMessages(id, shown.previous!);
+    setShown((old) => (old.previous === shown.previous ? prepended(older, old) : old));
+  }
+
+  return { ...shown, isOffline, loadOlder, change };
+}
+
+/** A new page, behind the older messages that are shown and are still on its branch. */
+function joined(shown: Page, page: Page): Page {
+  const index = shown.messages.findIndex(({ seq }) => seq === page.messages[0]?.seq);
+  return index > 0 ? prepended({ ...shown, messages: shown.messages.slice(0, index) }, page) : page;
+}
+
+function prepended(older: Page, page: Page): Page {
+  const messages = [...older.messages, ...page.messages];
+  return { ...older, messages, siblings: { ...older.siblings, ...page.siblings } };
+}

@@ -1,0 +1,65 @@
+"use client";
+
+import type { Message } from "contextstore-client";
+import { ExternalLink, X } from "lucide-react";
+import { useEffect, useState } from "react";
+import { inspect } from "@/app/actions";
+import { IconButton } from "./buttons";
+
+interface Props {
+  id: string;
+  /** When they change, the window is read again. */
+  messages: Message[];
+  consoleUrl: string;
+  onClose: () => void;
+}
+
+const format = (count = 0) => count.toLocaleString("en");
+
+/** What the model sees, and what the chat has cost. It is for developers. */
+export function Window({ id, messages, consoleUrl, onClose }: Props) {
+  const [seen, setSeen] = useState<Awaited<ReturnType<typeof inspect>>>();
+
+  useEffect(() => {
+    if (!messages.length) return setSeen(undefined);
+    const read = () => inspect(id).then(setSeen, () => setSeen(undefined));
+    const timer = setTimeout(read, 200); // not for each word
+    return () => clearTimeout(timer);
+  }, [id, messages]);
+
+  return (
+    <aside aria-label="What the model sees">
+      <header>
+        <h2>What the model sees</h2>
+        <IconButton label="Close" icon={X} onClick={onClose} />
+      </header>
+      {!messages.length && <p>Nothing yet.</p>}
+      {seen && (
+        <>
+          <progress aria-label="Tokens" max={seen.token_budget} value={seen.used_tokens} />
+          <p>
+            {format(seen.used_tokens)} of {format(seen.token_budget)} tokens
+          </p>
+          <ol tabIndex={0} aria-label="Messages in the window">
+            {seen.isCut && <li className="gap">Older messages are left out</li>}
+            {seen.messages.map(({ role, text, token_count }, index) => (
+              <li key={index} data-role={role}>
+                <span>{text}</span>
+                <small>{format(token_count)}</small>
+              </li>
+            ))}
+          </ol>
+          <h2>Tokens used</h2>
+          {Object.entries(seen.usage ?? {}).map(([model, { input_tokens, output_tokens }]) => (
+            <p key={model}>
+              {model}: {format(input_tokens)} in · {format(output_tokens)} out
+            </p>
+          ))}
+          <a className="row" href={consoleUrl} target="_blank" rel="noreferrer">
+            <ExternalLink /> Open in the console
+          </a>
+        </>
+      )}
+    </aside>
+  );
+}

@@ -1,0 +1,70 @@
+/** A model that runs offline. It says what it gets, and calls a tool if it is asked for a refund. */
+
+import { type LanguageModel, simulateReadableStream } from "ai";
+
+type Model = Extract<LanguageModel, { specificationVersion: "v4" }>;
+type Prompt = Parameters<Model["doStream"]>[0]["prompt"];
+
+/** One after the other, so that a regenerated answer differs. */
+const OPENINGS = ["Gladly.", "Good question.", "Let me see.", "Of course.", "Here you are."];
+let calls = 0;
+
+export const fakeModel: Model = {
+  specificationVersion: "v4",
+  provider: "fake",
+  modelId: "fake",
+  supportedUrls: {},
+  doGenerate: () => Promise.reject(new Error("The fake model can only stream.")),
+  async doStream({ prompt }) {
+    const question = textOf(prompt.at(-1));
+    if (question === "Fail") throw new Error("The fake model was asked to fail.");
+    if (/refund|money back/i.test(question)) {
+      const input = JSON.stringify({ order: /\b[A-Z]+-\d+\b/.exec(question)?.[0] ?? "A-17" });
+      const toolCallId = crypto.randomUUID();
+      const call = { type: "tool-call", toolCallId, toolName: "refund", input };
+      return toStream(prompt, [call], "tool-calls");
+    }
+    const words = compose(prompt).split(/(?= )/);
+    const deltas = words.map((delta) => ({ type: "text-delta", id: "1", delta }));
+    const parts = [{ type: "text-start", id: "1" }, ...deltas, { type: "text-end", id: "1" }];
+    return toStream(prompt, parts, "stop");
+  },
+};
+
+function compose(prompt: Prompt): string {
+  const last = prompt.at(-1);
+  if (last?.role === "tool") {
+    const isDenied = /denied/.test(JSON.stringify(last));
+    return isDenied ? "Then I leave it as it is." : "Done. The money is on its way.";
+  }
+  const questions = prompt.filter(({ role }) => role === "user");
+  const files = (last?.role === "user" ? last.content : []).filter((part) => part.type === "file");
+  return [
+    `${OPENINGS[calls++ % OPENINGS.length]} You asked: “${textOf(last)}”\n`,
+    ...files.map((file) => `- **File:** \`${file.filename}\`, ${sizeOf(file.data)} bytes`),
+    `- **Questions that I see:** ${questions.length}`,
+    `- **The oldest:** “${textOf(questions[0]).slice(0, 60)}”\n`,
+    "Ask me for a refund to see a tool with an approval.",
+  ].join("\n");
+}
+
+/** The words of a question. */
+function textOf(message: Prompt[number] | undefined): string {
+  if (message?.role !== "user") return "";
+  // The content of a text file comes as a text before it.
+  return message.content.findLast((part) => part.type === "text")?.text ?? "";
+}
+
+function sizeOf(file: { type: string; data?: string | Uint8Array }): number {
+  return Buffer.byteLength(file.data ?? "", "base64");
+}
+
+function toStream(prompt: Prompt, parts: object[], unified: string) {
+  // A guess: four characters are a token, and a file has 1,000.
+  const text = JSON.stringify(prompt, (name, value) => (name === "data" ? "x".repeat(4e3) : value));
+  const input = Math.ceil(text.length / 4);
+  const usage = { inputTokens: { total: input }, outputTokens: { total: parts.length } };
+  const chunks: any[] = [...parts, { type: "finish", finishReason: { unified }, usage }];
+  const chunkDelayInMs = Number(process.env.FAKE_WORD_MS ?? 30);
+  return { stream: simulateReadableStream({ chunks, chunkDelayInMs }) };
+}

@@ -1,0 +1,33 @@
+/** The only way to the store. Both functions reach nothing but the current user's chats. */
+
+import "server-only";
+import { createHash } from "node:crypto";
+import { Store } from "contextstore-client";
+import { notFound } from "next/navigation";
+import { settings } from "./model";
+import { currentUser } from "./user";
+
+/** Reads CONTEXTSTORE_URL and CONTEXTSTORE_API_KEY. */
+const store = new Store();
+
+/**
+ * A chat of the current user. The id of its context begins with the user, so another user who has
+ * the same link gets an empty chat.
+ */
+export async function openChat(id: string) {
+  if (typeof id !== "string" || !/^[\w-]{1,64}$/.test(id)) notFound();
+  const user = await currentUser();
+  // A user's id may have characters that the id of a context cannot have.
+  const owner = createHash("sha256").update(user.id).digest("hex").slice(0, 24);
+  return store.context(`${owner}:${id}`, { ...settings, metadata: { user: user.id } });
+}
+
+/** All chats of the current user. */
+export async function myChats() {
+  const metadata = { user: (await currentUser()).id };
+  return {
+    page: (cursor?: string) => store.listPage({ metadata, newestFirst: true, limit: 30, cursor }),
+    export: () => store.export({ metadata }),
+    erase: () => store.erase({ metadata }),
+  };
+}
