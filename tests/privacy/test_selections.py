@@ -136,6 +136,35 @@ async def test_a_selector_that_may_be_a_mistake_erases_nothing(tmp_path: Path) -
         assert await one.ids() == own | others
 
 
+async def test_a_value_selects_no_other_user_whose_value_looks_alike(tmp_path: Path) -> None:
+    async with served(tmp_path, shards=1) as one, AsyncStore(one.url) as store:
+        users = {"zero": 0, "hex": "0e12", "nobody": None, "number": 42, "text": "42"}
+        for name, user in users.items():
+            await one.chat(name, metadata={"user": user})
+        cases: list[tuple[Any, list[str]]] = [
+            ("0e12", ["hex"]),
+            ("null", []),
+            ("42", ["number", "text"]),
+            (42.0, ["number"]),
+        ]
+
+        for value, ids in cases:
+            exported = [line["id"] async for line in store.export(metadata={"user": value})]
+            planned = await store.erase(metadata={"user": value}, dry_run=True)
+            assert sorted(exported) == planned.ids == ids, value
+
+
+async def test_an_export_has_no_fork_of_another_user(tmp_path: Path) -> None:
+    async with served(tmp_path, shards=1) as one, AsyncStore(one.url) as store:
+        await one.chat("chat", "Hello", **ANA)
+        await one.fork("chat", **OTHER)
+        shared = await one.fork("chat", metadata={"shared": True})
+
+        exported = {line["id"] async for line in store.export(metadata={"user": "ana"})}
+
+        assert exported == {"chat", shared}
+
+
 async def test_the_export_of_a_user_comes_back_by_an_import(tmp_path: Path) -> None:
     async with served(tmp_path / "data") as one, AsyncStore(one.url) as store:
         own, others = await fill(one)
@@ -164,9 +193,9 @@ async def test_the_export_of_a_user_comes_back_by_an_import(tmp_path: Path) -> N
         assert [each.exit_code for each in (by_command, *imports)] == [0, 0, 0]
         lines = (tmp_path / "b.jsonl").read_bytes().splitlines()
         assert lines == sorted(file.read_bytes().splitlines())
-        assert [line["id"] for line in before] == sorted(own) and await one.ids() == own | others
+        assert len(before) == 5 and await one.ids() == {line["id"] for line in before} | others
         by_id = {line["id"]: line for line in await exported()}
-        assert [line for line in before if line["metadata"] == ANA["metadata"]] == [*by_id.values()]
+        assert before == [*by_id.values()]
         assert by_id["a-3"]["deleted"] and by_id["a-2"]["retention"] == "30d"
         _, rated, edited = by_id["a-2"]["messages"]
         assert (by_id["a-2"]["head_seq"], rated["metadata"]) == (2, {"rating": 1})

@@ -286,6 +286,7 @@ class AsyncStore:
     ) -> AsyncGenerator[dict[str, Any], None]:
         """The contexts that `erase` would erase, each with all its `messages` (`GET /export`).
 
+        Forks with other values in `metadata` belong to other users, and are left out.
         As lines of JSON, `contextstore import` reads them. So their ids keep the store's prefix.
 
         Raises:

@@ -284,6 +284,7 @@ class Store:
     ) -> Generator[dict[str, Any], None, None]:
         """The contexts that `erase` would erase, each with all its `messages` (`GET /export`).
 
+        Forks with other values in `metadata` belong to other users, and are left out.
         As lines of JSON, `contextstore import` reads them. So their ids keep the store's prefix.
 
         Raises:

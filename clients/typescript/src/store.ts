@@ -196,7 +196,8 @@ export class Store {
   /**
    * The contexts that `erase` would erase, each a line of JSON with all its `messages`
    * (`GET /export`). A route can return the response as it is. `contextstore import` reads it, so
-   * the ids keep the store's prefix. Reading the body throws if the export breaks off.
+   * the ids keep the store's prefix. Reading the body throws if the export breaks off. Forks with
+   * other values in `metadata` belong to other users, and are left out.
    *
    * @throws `TypeError` as `erase` does.
    */

@@ -19,7 +19,7 @@ from context_node.contexts.api.errors import ApiError, OutcomeUnknown
 from context_node.contexts.api.requests import ListContexts
 from context_node.contexts.shard.audit import Actor
 from context_node.contexts.shard.context import ContextMeta, read_meta
-from context_node.contexts.shard.index_terms import root_term
+from context_node.contexts.shard.index_terms import root_term, scalar_text
 from context_node.contexts.shard.lineage import ancestor_mark
 from context_node.contexts.shard.list_filter import ListFilter
 from context_node.replication.replica import Replica
@@ -37,7 +37,7 @@ PURGES_AT_ONCE = 100
 
 
 class Selector(msgspec.Struct, frozen=True):
-    """The contexts whose id has `prefix` and whose metadata has these values, as in a list."""
+    """The contexts whose id has `prefix` and whose metadata has these values."""
 
     prefix: str
     metadata: Mapping[str, str]
@@ -45,7 +45,16 @@ class Selector(msgspec.Struct, frozen=True):
     """Only forks whose id begins with this count: the prefix of the API key."""
 
     def filter(self) -> ListFilter:
+        """A list that has at least the matches."""
         return ListFilter(ListContexts(self.prefix, "any", self.metadata))
+
+    def compare(self, metadata: bytes) -> list[bool | None]:
+        """For each value, whether this JSON object has it; None if it has no value in that field."""
+        present = msgspec.json.decode(metadata) if self.metadata else {}
+        return [
+            None if present.get(name) is None else _is_spelled(present[name], text)
+            for name, text in self.metadata.items()
+        ]
 
 
 class Selected(msgspec.Struct, frozen=True, array_like=True):
@@ -56,6 +65,8 @@ class Selected(msgspec.Struct, frozen=True, array_like=True):
     messages: int
     is_match: bool
     """If not, it is selected only as a fork."""
+    is_foreign: bool
+    """Whether its metadata has another value than the selector: it is another user's fork."""
     root_id: str
     mark: bytes
     ancestors: tuple[bytes, ...]
@@ -99,12 +110,14 @@ class Selections(Writes):
         return page
 
     async def selected(self, selector: Selector) -> AsyncIterator[Selected]:
-        """The contexts of all pages."""
+        """The contexts of all pages, for an export. So the forks of other users are left out: what
+        they share is in their source, and the rest is not this user's to read."""
         start: PageStart | None = FIRST_PAGE
         while start is not None:
             page = await self.select(selector, start)
             for one in page.contexts:
-                yield one
+                if not one.is_foreign:
+                    yield one
             start = page.next
 
     async def erase(self, selector: Selector, start: PageStart, actor: Actor) -> Selection:
@@ -131,13 +144,13 @@ class Selections(Writes):
         self, shard: int, selector: Selector, after: str, limit: int
     ) -> tuple[list[Selected], str | None]:
         """The matches after an id. If more follow, also the id after which they do."""
-        replica, wanted, found = await self._stored_replica(shard), selector.filter(), []
-        positions = find_positions(replica, wanted, (0, after), limit + 1)
+        replica, found = await self._stored_replica(shard), []
+        positions = find_positions(replica, selector.filter(), (0, after), limit + 1)
         for _, context_id in positions[:limit]:
             row = replica.store.context_by_id(context_id)
             if (
                 row is not None
-                and (one := _selected(row.id, read_meta(row.record), wanted)).is_match
+                and (one := _selected(row.id, read_meta(row.record), selector)).is_match
             ):
                 found.append(one)
         return found, positions[limit - 1][1] if len(positions) > limit else None
@@ -150,8 +163,8 @@ class Selections(Writes):
         families after an ordinal. If more may follow, also the ordinal after which they do."""
         replica = await self._stored_replica(shard)
         rows = replica.store.listings.with_terms(list(map(root_term, roots)), after, PAGE_CONTEXTS)
-        wanted, ancestors = selector.filter(), set(marks)
-        members = [_selected(row.id, read_meta(row.record), wanted) for row in rows]
+        ancestors = set(marks)
+        members = [_selected(row.id, read_meta(row.record), selector) for row in rows]
         found = [
             one
             for one in members
@@ -225,13 +238,20 @@ class Selections(Writes):
         return [one for one in contexts if one.id in purged]
 
 
-def _selected(context_id: str, meta: ContextMeta, wanted: ListFilter) -> Selected:
-    lineage = meta.lineage
+def _is_spelled(value: object, text: str) -> bool:
+    """Stricter than a list, which reads the id "0e12" as the number 0. That is another user."""
+    is_number = type(value) in (int, float)
+    return scalar_text(value) == (text.removesuffix(".0") if is_number else text)
+
+
+def _selected(context_id: str, meta: ContextMeta, selector: Selector) -> Selected:
+    lineage, values = meta.lineage, selector.compare(meta.metadata)
     return Selected(
         context_id,
         meta.incarnation,
         meta.last_seq,
-        wanted.matches(context_id, meta),
+        context_id.startswith(selector.prefix) and all(values),
+        False in values,
         context_id if lineage is None else lineage.root_id,
         ancestor_mark(context_id, meta.created_at_ms),
         () if lineage is None else lineage.ancestors,
