@@ -49,7 +49,7 @@ class Selector(msgspec.Struct, frozen=True):
         return ListFilter(ListContexts(self.prefix, "any", self.metadata))
 
     def compare(self, metadata: bytes) -> list[bool | None]:
-        """For each value, whether this JSON object has it; None if it has no value in that field."""
+        """For each value, whether this JSON object has it; None if that field has no value."""
         present = msgspec.json.decode(metadata) if self.metadata else {}
         return [
             None if present.get(name) is None else _is_spelled(present[name], text)
