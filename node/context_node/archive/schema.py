@@ -108,6 +108,7 @@ MIGRATIONS: Final = (
         ALTER node_data SET STATISTICS 0;
     ALTER TABLE {schema}.contexts
         ALTER metadata SET STATISTICS 0,
+        ALTER preview SET STATISTICS 0,
         ALTER node_preamble SET STATISTICS 0,
         ALTER node_data SET STATISTICS 0;
 
