@@ -237,7 +237,7 @@ async def test_a_failed_export_ends_without_the_last_chunk(
     async with http_api(service) as api:
         await api.append("c1")
 
-        async def failing(context_id: str):  # type: ignore[no-untyped-def]
+        async def failing(*arguments: object):  # type: ignore[no-untyped-def]
             yield b"{}\n"
             raise RuntimeError("disk")
 

@@ -96,7 +96,7 @@ def test_the_examples_of_quick_start_and_windows_work(tmp_path: Path) -> None:
 
 def test_every_policy_on_the_policies_page_is_accepted(tmp_path: Path) -> None:
     policies = [json.loads(block) for block in blocks(page("using/policies.md"), "json")]
-    assert len(policies) >= 7
+    assert len(policies) >= 8
     with running_node(tmp_path / "data", "--shards", "2") as node:
         for body in policies:
             assert send(f"{node.url}/v1/contexts/chat-1", "PUT", body)["policy"] == body["policy"]

@@ -123,6 +123,7 @@ def test_w5_all_reads_are_the_same_after_an_eviction_from_memory(tmp_path: Path)
         for one in (node, twin):
             await write_all_kinds(one.service)
         before = await everything(node.service)
+        await node.flush_all()
         for _ in range(3):
             node.forget_all()
             assert not any(replica.machine.contexts for replica in node.replicas)

@@ -335,6 +335,7 @@ class Life:
             source.plan,
             source.version,
             source.last_seq,
+            source.head_seq,
         )
         stored = render_window(facts, source.window.items).body
         return cast(Json, json.loads(window_as(stored, format, model)))
