@@ -76,6 +76,17 @@ def test_gemini_gets_no_call_behind_a_message_of_its_own() -> None:
     assert roles("gpt-5.5") == ["user", "assistant", "assistant"]
 
 
+@pytest.mark.parametrize("format", ["gemini", "ai-sdk-model"])
+def test_a_call_joins_all_answers_whose_questions_were_erased(format: str) -> None:
+    field = "contents" if format == "gemini" else "messages"
+    own = window(stored([ASKED, TEXT, ASKED, TEXT, ASKED, CALL]), format)[field]
+    left = [message for message in stored(own, format) if message["seq"] not in (3, 5)]
+
+    _, answer = window(left, format, "gemini-3.8-flash")[field]
+
+    assert json.dumps(answer).count("I will look.") == 2 and "weather" in json.dumps(answer)
+
+
 def test_media_of_results_stands_behind_them_for_older_gemini_models() -> None:
     call = {"type": "tool_use", "id": "a", "name": "photo", "input": {}}
     result = {"type": "tool_result", "tool_use_id": "a", "content": [PIXEL]}

@@ -86,14 +86,16 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
             content.pop()
         if not content and turn.speaker == USER:
             content = [{"type": "text", "text": left_out(turn.pieces)}]
-        role = written[-1][0] if written else seam.role
-        if content and role == turn.speaker == ASSISTANT and _joins(turn, rules):
-            if not written:
-                raise CrossesSeam
-            written[-1][1].extend(turn.pieces)
-            written[-1][2].extend(content)
-        elif content:
+        if content:
             written.append((turn.speaker, list(turn.pieces), content))
+        joins = bool(content) and turn.speaker == ASSISTANT and _joins(turn, rules)
+        while joins and (written[-2][0] if len(written) > 1 else seam.role) == ASSISTANT:
+            if len(written) == 1:
+                raise CrossesSeam
+            _, pieces, content = written.pop()
+            written[-1][1].extend(pieces)
+            written[-1][2].extend(content)
+            joins = bool(turn.calls)
         if turn.speaker == ASSISTANT:
             written += _answers(turn, rules, omitted)
     messages = [_message(*each, omitted) for each in written]

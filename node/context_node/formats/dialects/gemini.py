@@ -289,6 +289,8 @@ def _say(contents: list[_Content], said: _Content, rules: ModelRules) -> None:
             raise CrossesSeam
         last.pieces.extend(said.pieces)
         last.parts.extend(said.parts)
+        if any(one.kind == CALL for one in said.pieces):  # The model may have spoken before, too.
+            _say(contents, contents.pop(), rules)
     elif said.parts:
         contents.append(said)
 
