@@ -211,6 +211,23 @@ def test_an_existing_context_is_never_replaced_by_a_fork() -> None:
     assert refused.code == "context_exists"
 
 
+def test_a_trimmed_fork_makes_no_copy_of_a_shared_message_that_an_erasure_would_miss() -> None:
+    shard = StoredShard()
+    shard.put(token_budget=60)
+    for _ in range(10):
+        shard.append(user(12), assistant(12))
+    assert isinstance(fork(shard, "c", "d", 20), Put)
+    made = shard.context("d")
+    assert made is not None
+    mark = Archived("d", made.meta.incarnation, 20, 0, 18)
+    assert shard.apply(NoteArchived(shard.at_ms, (mark,)))[0] == Done()
+    shard.flush()
+
+    shard.pin(1, context_id="d")
+
+    assert 1 in shard.seqs("d") and not shard.machine.changes.messages
+
+
 def test_h6_messages_that_forks_share_are_never_trimmed() -> None:
     shard = StoredShard()
     shard.put(token_budget=60)

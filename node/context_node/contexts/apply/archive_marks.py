@@ -13,6 +13,7 @@ from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import NoteArchived, StoredMessage, UseArchive
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.shard_state import ShardState
+from context_node.contexts.shard.sources import owner_of
 from context_node.contexts.window.items import LIVE
 
 
@@ -76,13 +77,15 @@ def _gaps(held: Iterable[tuple[int, int]], begin: int, upto: int) -> Iterable[tu
 
 def bring_back(state: ShardState, context: Context, restored: Iterable[StoredMessage]) -> None:
     """Put messages that a command brought from the archive back into the hot store if the window
-    holds them, because windows are read from there."""
+    holds them, because windows are read from there. A fork has its shared messages in the rows of
+    its sources: nothing would read, trim or erase a copy."""
     trimmed = context.meta.trimmed_seq
     if not trimmed:
         return
     held = {item.seq for item in context.window.items if item.kind == LIVE}
     for message in restored:
-        if message.seq <= trimmed and message.seq in held:
+        is_own = owner_of(context.ordinal, context.meta.sources, message.seq) == context.ordinal
+        if is_own and message.seq <= trimmed and message.seq in held:
             row = (rowid(context.ordinal, message.seq), message.body, message.info)
             state.changes.messages.append(row)
             state.changes.pending_bytes += len(message.body) + len(message.info)
