@@ -3,7 +3,6 @@ windows, exactly as if they were on the node (H6)."""
 
 import asyncio
 import json
-import signal
 import urllib.error
 import urllib.request
 from pathlib import Path
@@ -320,10 +319,9 @@ def test_clients_learn_which_messages_cannot_be_read(own: PostgresServer, tmp_pa
         )
         whole = history(node, "talk")
         assert whole == archived(own.dsn, "talk")
+        # A restart empties the cache. After a kill, the log would bring the messages back.
+        node.stop()
         own.stop()
-        # Empty the cache of archived messages by a restart.
-        node.send(signal.SIGKILL)
-        node.wait_end()
     with running_node(tmp_path / "data", *words, CONTEXTSTORE_ARCHIVE_POSTGRES=own.dsn) as node:
         url = f"{node.url}/v1/contexts/talk"
         for path in ("messages?from_seq=1", "tail?limit=5", "export"):

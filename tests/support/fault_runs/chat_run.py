@@ -144,5 +144,7 @@ class ChatRun(ClusterRun):
 
 
 async def _run(*words: str, **environment: str) -> None:
-    done = await asyncio.to_thread(lambda: run_command(*words, fresh=True, **environment))
+    done = await asyncio.to_thread(
+        lambda: run_command(*words, stdin=b"", timeout_s=DEADLINE_S, fresh=True, **environment)
+    )
     expect(done.returncode, 0, f"{words[:2]} said {done.stdout!r} {done.stderr!r}")
