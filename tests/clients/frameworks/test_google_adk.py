@@ -4,6 +4,7 @@ from collections.abc import AsyncGenerator
 from typing import Any
 
 import pytest
+from evicted_secret import BUDGET, POLICY, QUESTIONS, check_recalled
 from google.adk.agents import LlmAgent
 from google.adk.errors._stale_session_error import StaleSessionError
 from google.adk.errors.already_exists_error import AlreadyExistsError
@@ -133,3 +134,29 @@ async def test_an_erased_event_leaves_its_session(async_store: AsyncStore, chat_
     found = await service.get_session(**names)
     assert found is not None
     assert [event.content.parts[0].text for event in found.events] == ["one", "three"]
+
+
+async def test_the_model_gets_recalled_messages(async_store: AsyncStore, chat_id: str) -> None:
+    inputs: list[Any] = []
+
+    def weather(city: str) -> str:
+        """The temperature."""
+        return "-3"
+
+    def note(callback_context: Any, llm_request: LlmRequest) -> None:
+        inputs.append([part.text for each in llm_request.contents for part in each.parts])
+
+    service = ContextStoreSessionService(async_store, budget=BUDGET)
+    model = Scripted(model="fake")
+    agent = LlmAgent(name="a", model=model, tools=[weather], before_model_callback=note)
+    runner = Runner(agent=agent, app_name=chat_id, session_service=service)
+    chat = service._chat(
+        await service.create_session(app_name=chat_id, user_id="u", session_id="s")
+    )
+    await chat.update(policy=POLICY)
+    for question in QUESTIONS:
+        message = types.Content(role="user", parts=[types.Part(text=question)])
+        async for _ in runner.run_async(user_id="u", session_id="s", new_message=message):
+            pass
+
+    check_recalled(inputs[-2:-1], [message async for message in chat.history()])

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from chat_model import ScriptedModel
+from evicted_secret import BUDGET, POLICY, QUESTIONS, check_recalled
 from langchain.agents import create_agent
 from langchain.agents.middleware import ModelRequest, ModelResponse, wrap_model_call
 from langchain_core.language_models import GenericFakeChatModel
@@ -216,3 +217,16 @@ def test_a_run_without_a_thread_is_rejected(store: Store) -> None:
     agent = create_agent(ScriptedModel(inputs=[]), middleware=[ContextStoreWindow(store)])
     with pytest.raises(ValueError, match="needs a thread"):
         agent.invoke({"messages": [HumanMessage("Hello.")]})
+
+
+def test_the_model_gets_recalled_messages(store: Store, chat_id: str) -> None:
+    model = ScriptedModel(inputs=[])
+    agent = create_agent(model, middleware=[ContextStoreWindow(store)])
+    chat = store.context(chat_id)
+    chat.update(budget=BUDGET, policy=POLICY)
+    messages: list[Any] = []
+    for question in QUESTIONS:
+        state: Any = {"messages": [*messages, HumanMessage(question)]}
+        messages = agent.invoke(state, {"configurable": {"thread_id": chat_id}})["messages"]
+
+    check_recalled(model.inputs[-1:], [*chat.history(), *messages])

@@ -4,6 +4,7 @@ import random
 from typing import Any
 
 import pytest
+from evicted_secret import BUDGET, POLICY, QUESTIONS, check_recalled
 from llama_index.core.agent.workflow import FunctionAgent
 from llama_index.core.base.llms.types import (
     ChatMessage,
@@ -159,3 +160,15 @@ async def test_requests_do_not_grow_with_the_turns(chat_id: str) -> None:
             await agent.run("Is it warm?", memory=ContextStoreMemory(chat_id, store, budget=200))
             counts.append(network.requests - before)
     assert set(counts[1:]) == {counts[1]}
+
+
+def test_the_model_gets_recalled_messages(store: Store, chat_id: str) -> None:
+    chat = store.context(chat_id)
+    chat.update(budget=BUDGET, policy=POLICY)
+    memory = ContextStoreMemory(chat_id, store)
+    for question in QUESTIONS:
+        memory.put(ChatMessage(question))
+    shown = memory.get()
+    memory.set([ChatMessage("Hello."), *shown])
+
+    check_recalled([[each.content for each in shown]], list(chat.history()))

@@ -15,6 +15,7 @@ from agents import (
     function_tool,
 )
 from agents.models.interface import Model
+from evicted_secret import BUDGET, POLICY, QUESTIONS, check_recalled
 from openai.types.responses import ResponseFunctionToolCall, ResponseOutputMessage
 
 from contextstore import AsyncStore
@@ -175,3 +176,16 @@ async def test_a_call_whose_result_was_erased_gets_a_marker(
 
     outputs = [item["output"] for item in await session.get_items() if "output" in item]
     assert outputs == ["[no result was received for this call]"]
+
+
+async def test_the_model_gets_recalled_messages(async_store: AsyncStore, chat_id: str) -> None:
+    model = Scripted()
+    agent = Agent("a", model=model, tools=[weather])
+    chat = async_store.context(chat_id)
+    await chat.update(budget=BUDGET, policy=POLICY)
+    session = ContextStoreSession(chat_id, async_store)
+    config = RunConfig(tracing_disabled=True, call_model_input_filter=session.fit)
+    for question in QUESTIONS:
+        await Runner.run(agent, question, session=session, run_config=config)
+
+    check_recalled(model.inputs[-2:-1], [message async for message in chat.history()])

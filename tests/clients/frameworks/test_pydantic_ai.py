@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from evicted_secret import BUDGET, POLICY, QUESTIONS, check_recalled
 from pydantic_ai import Agent, DeferredToolRequests, DeferredToolResults
 from pydantic_ai.messages import BinaryContent, ModelMessage, ModelResponse, TextPart, ToolCallPart
 from pydantic_ai.models.function import AgentInfo, FunctionModel
@@ -105,3 +106,26 @@ async def test_large_photos_come_back_until_the_policy_clears_them(
         *["[old image cleared]"] * 2,
         photo.data,
     ]
+
+
+async def test_the_model_gets_recalled_messages(async_store: AsyncStore, chat_id: str) -> None:
+    inputs: list[Any] = []
+
+    def answer(messages: list[ModelMessage], info: AgentInfo) -> ModelResponse:
+        inputs.append([part for message in messages for part in message.parts])
+        if messages[-1].parts[-1].part_kind == "tool-return":
+            return ModelResponse([TextPart("No.")])
+        return ModelResponse([ToolCallPart("weather", {}, f"c{len(inputs)}")])
+
+    def weather() -> str:
+        return "-3"
+
+    agent: Agent[Any, str] = Agent(FunctionModel(answer), tools=[weather])
+    chat = async_store.context(chat_id)
+    await chat.update(budget=BUDGET, policy=POLICY)
+    for question in QUESTIONS:
+        history = ContextStoreHistory(chat_id, async_store)
+        await agent.run(question, message_history=await history.load(), capabilities=[history])
+
+    check_recalled(inputs[-2:-1], [message async for message in chat.history()])
+    assert str(inputs[-1]).count("<recalled>") <= 1
