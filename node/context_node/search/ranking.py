@@ -20,6 +20,10 @@ from context_node.contexts.shard.branches import Branch
 K1, B = 0.9, 0.4
 """The parameters of BM25, as Anserini has them."""
 
+RARITY_POWER: Final = 1.5
+"""BM25 takes the inverse document frequency once, and the cosine of tf-idf twice. A question has
+many common words, and no list of stop words fits all languages."""
+
 NEIGHBOUR_SHARE: Final = 0.8
 NEIGHBOUR_REACH: Final = 4
 """An answer seldom repeats the words of its question. So a message gets a share of the best score
@@ -41,8 +45,9 @@ Key = TypeVar("Key")
 
 
 def word_weight(messages: int, matching: float) -> float:
-    """The inverse document frequency of a word that `matching` of the `messages` have; above 0."""
-    return log(1 + (max(0, messages - matching) + 0.5) / (matching + 0.5))
+    """The weight of a word that `matching` of the `messages` have; above 0."""
+    rarity = log(1 + (max(0, messages - matching) + 0.5) / (matching + 0.5))
+    return float(rarity**RARITY_POWER)
 
 
 def best(scores: Mapping[int, float], count: int) -> list[tuple[int, float]]:
