@@ -76,6 +76,15 @@ def test_w1_a_block_takes_only_a_share_of_what_the_question_leaves() -> None:
     assert ask(chat(11), everything, 1_000, size=190).skipped == "no_room"
 
 
+def test_a_block_leaves_room_for_a_long_answer_before_its_question() -> None:
+    shard = chat(10)
+    shard.append(user(), assistant(40))
+
+    assert ask(shard, dict.fromkeys(range(1, 21), 1.0), 1_000).tokens == 80
+
+    assert shard.seqs()[-4:] == [21, 22, None, 23]
+
+
 def test_auto_compares_the_best_scores_outside_and_inside_the_window() -> None:
     assert ask(chat(11), {1: 1.4, 22: 1}, ratio=1.5).skipped == "not_needed"
     assert ask(chat(11), {1: 1.6, 22: 1}, ratio=1.5).seqs == (1,)

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from context_node import tokens
 from context_node.admission.scheduler import next_slice
-from context_node.contexts.api.errors import ArchiveUnavailable
+from context_node.contexts.api.errors import ApiError, ArchiveUnavailable
 from context_node.contexts.api.recall import RecallResult, RecallSettings, Skipped
 from context_node.contexts.api.requests import Append
 from context_node.contexts.apply.recalls import is_worth_a_block, question_position
@@ -133,6 +133,8 @@ class Recaller:
             found = Candidates("timeout")
         except ArchiveUnavailable:
             found = Candidates("archive_unavailable")
+        except ApiError:
+            found = Candidates("search_failed")  # If the shard is gone, the proposal says so.
         except Exception:
             logger.exception(
                 "the search for a recall failed",

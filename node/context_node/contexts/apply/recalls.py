@@ -29,9 +29,10 @@ from context_node.contexts.window.items import LIVE, RECALLED, SYSTEM_ROLES, Ite
 from context_node.contexts.window.parts import TEXT
 from context_node.contexts.window.window import Window
 
-MANUAL_DIVISOR = 4
-"""Where the client or a compactor compacts, an eviction loses messages that no summary has. So
-there a block takes only the free room, or this fraction of the room if that is more."""
+SURE_DIVISOR = 4
+"""A block may always take this fraction of the room. It takes more only if the turn before its
+question stays. Where the client or a compactor compacts, all messages must stay for that, because
+an eviction loses what no summary has."""
 
 
 def question_position(messages: Sequence[PreparedMessage]) -> int | None:
@@ -86,10 +87,17 @@ def _tokens_max(window: Window, plan: Plan) -> int:
     """The maximum size of a new block."""
     bare = Window()
     bare.replace_items(without_blocks(window.items))
-    most = block_tokens_max(bare, plan)
-    if plan.strategy.manual:
-        return min(most, max(free_tokens(bare, plan), plan.room(bare) // MANUAL_DIVISOR))
-    return most
+    room, spare = plan.room(bare), free_tokens(bare, plan)
+    if not plan.strategy.manual:
+        analysis = plan.analyse(bare)
+        latest = sum(
+            unit.tokens
+            for unit in analysis.units
+            if not unit.in_prefix and (unit.floor or unit.turn >= analysis.last_turn - 1)
+        )
+        # With this size, the target of a compaction still has room for the turn before.
+        spare = max(spare, int(plan.trigger_ratio * (room - latest / plan.target_ratio)))
+    return min(block_tokens_max(bare, plan), max(spare, room // SURE_DIVISOR))
 
 
 class _Choice:
