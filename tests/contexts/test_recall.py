@@ -91,7 +91,7 @@ def test_auto_compares_the_best_scores_outside_and_inside_the_window() -> None:
     assert ask(chat(10), {1: 1.6, 20: 1}, ratio=1.5).seqs == (1,), "this append evicts it"
 
 
-def test_a_block_leaves_when_one_of_its_messages_returns() -> None:
+def test_w10_a_block_leaves_when_one_of_its_messages_returns() -> None:
     shard = chat(11)
     ask(shard, {1: 1, 2: 1})
 
@@ -116,7 +116,7 @@ def test_a_read_with_a_smaller_budget_keeps_the_block_while_it_fits() -> None:
     shard = chat(11)
     ask(shard, {1: 1})
 
-    assert blocks(shard.window(budget=80)) == {23: [1]}
+    assert blocks(shard.window(budget=33)) == {23: [1]}
     assert shard.seqs(budget=25) == [23]
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from context_node import formats, tokens
 from context_node.contexts.api.errors import ArchiveUnavailable
+from context_node.security.api_keys import KeyRing, keys_from_environment
 from context_node.service.history import HistoryReader
 from context_node.service.searcher import Searcher
 from support.contexts.recalls import blocks
@@ -16,6 +17,7 @@ from support.contexts.window_rules import check_window
 from support.nodes.http_api import Api, http_api
 
 CHAT = "/v1/contexts/c"
+KEY = "cs_write_" + "k" * 43
 SECRET = "The code of my locker is 4711."
 QUESTION = "Which code opens my locker?"
 
@@ -64,7 +66,7 @@ def block_text(read: Any) -> str:
     return str(read["messages"][-2]["parts"][0]["text"])
 
 
-async def test_a_question_gets_an_evicted_message_in_a_block_that_the_history_lacks() -> None:
+async def test_w10_a_question_gets_an_evicted_message_in_a_block_that_the_history_lacks() -> None:
     async with chat({"when": "always"}) as api:
         before = await window(api)
         appended = await ask(api)
@@ -136,6 +138,17 @@ async def test_a_named_policy_recalls_and_shows_its_settings() -> None:
             assert (await api.call("PUT", CHAT, {"policy": wrong})).status == 400
         inline = (await api.call("PUT", CHAT, {"policy": {"recall": {}}})).json["policy"]
         assert (inline["strategy"], inline["recall"]["when"]) == ("last_n", "auto")
+
+
+async def test_s5_a_key_without_read_does_not_learn_what_matches() -> None:
+    keys = KeyRing(None, keys_from_environment([f"{KEY}=write"]))
+    async with http_api(keyring=keys) as api:
+        body, headers = {"message": said("user", QUESTION)}, {"Authorization": f"Bearer {KEY}"}
+        for _ in range(2):
+            response = await api.call(
+                "POST", f"{CHAT}/messages?create=true&recall=true", body, headers
+            )
+            assert response.status == 201 and "recall" not in response.json
 
 
 async def test_a_long_result_is_an_excerpt_that_cannot_end_its_block() -> None:

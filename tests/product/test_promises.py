@@ -28,6 +28,7 @@ NUMBERS = [
     "W7",
     "W8",
     "W9",
+    "W10",
     "S1",
     "S2",
     "S3",
@@ -43,7 +44,7 @@ NUMBERS = [
 
 def promises() -> list[tuple[str, list[str]]]:
     """The number of each promise with its tests, in the order of the page."""
-    _, *sections = re.split(r"^\*\*([HWSB]\d)\*\*$", PAGE.split("## Tests")[1], flags=re.MULTILINE)
+    _, *sections = re.split(r"^\*\*([HWSB]\d+)\*\*$", PAGE.split("## Tests")[1], flags=re.MULTILINE)
     numbers, texts = sections[::2], sections[1::2]
     return [
         (number, re.findall(r"^- `(tests/[^`]+)`$", text, re.MULTILINE))
@@ -52,7 +53,7 @@ def promises() -> list[tuple[str, list[str]]]:
 
 
 def test_every_promise_is_on_the_page_with_a_test() -> None:
-    assert re.findall(r"^- \*\*([HWSB]\d)\*\* ", PAGE, re.MULTILINE) == NUMBERS
+    assert re.findall(r"^- \*\*([HWSB]\d+)\*\* ", PAGE, re.MULTILINE) == NUMBERS
     assert [number for number, tests in promises() if tests] == NUMBERS
 
 

@@ -11,9 +11,10 @@ from context_node.contexts.api.recall import RecallResult, skipped
 from context_node.contexts.compaction.plan import (
     Outcome,
     Plan,
-    block_tokens_max,
     compact,
     free_tokens,
+    room_for_block,
+    share,
 )
 from context_node.contexts.shard.commands import Candidates
 from context_node.contexts.shard.context import Context, ContextMeta
@@ -26,8 +27,12 @@ from context_node.contexts.window.blocks import (
     without_blocks,
 )
 from context_node.contexts.window.items import LIVE, RECALLED, SYSTEM_ROLES, Item
-from context_node.contexts.window.parts import TEXT
+from context_node.contexts.window.parts import CALL, CALL_AND_RESULT, RESULT, TEXT
 from context_node.contexts.window.window import Window
+
+BLOCK_SHARE_MAX = 0.75
+"""Maximum share of a new block in the room that the floor leaves. The rest is for the latest turns,
+and lets a read with a somewhat smaller budget keep the block."""
 
 SURE_DIVISOR = 4
 """A block may always take this fraction of the room. It takes more only if the turn before its
@@ -46,7 +51,7 @@ def question_position(messages: Sequence[PreparedMessage]) -> int | None:
                 message.role == "user"
                 and not message.stays_open()
                 and any(mark.kind == TEXT and not mark.is_unseen() for mark in marks)
-                and not any(mark.call_id for mark in marks)
+                and not any(mark.kind in (CALL, RESULT, CALL_AND_RESULT) for mark in marks)
             )
             return position if is_question else None
     return None
@@ -97,7 +102,7 @@ def _tokens_max(window: Window, plan: Plan) -> int:
         )
         # With this size, the target of a compaction still has room for the turn before.
         spare = max(spare, int(plan.trigger_ratio * (room - latest / plan.target_ratio)))
-    return min(block_tokens_max(bare, plan), max(spare, room // SURE_DIVISOR))
+    return min(share(room_for_block(bare, plan), BLOCK_SHARE_MAX), max(spare, room // SURE_DIVISOR))
 
 
 class _Choice:

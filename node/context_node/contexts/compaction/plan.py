@@ -50,8 +50,8 @@ RESERVE_DIVISOR = 4
 """A floor near or above the target does not evict everything: a quarter of the target remains for
 earlier messages, as far as the trigger allows."""
 
-BLOCK_SHARE_MAX = 0.75
-"""Maximum share of a block in the room that the floor leaves. The rest is for the latest turns."""
+KEPT_BLOCK_SHARE = 0.95
+"""A compaction keeps an unread block up to this share of the room that the floor leaves."""
 
 WINDOW_BYTES_MAX = 32 << 20
 """Maximum size of a window's bodies, revision 1. It includes a share of their files
@@ -237,7 +237,7 @@ def _compact_around_block(window: Window, plan: Plan) -> Outcome:
     if not is_due(window, plan):
         return Outcome(changed=True, forced=False)
     window.replace_items(without_blocks(before))
-    if block is None or block.tokens > block_tokens_max(window, plan):
+    if block is None or block.tokens > share(room_for_block(window, plan), KEPT_BLOCK_SHARE):
         return replace(compact(window, plan), changed=True)
     trigger = 1 if plan.strategy.manual else plan.trigger_ratio
     rest = replace(
@@ -258,13 +258,13 @@ def free_tokens(window: Window, plan: Plan) -> int:
     return most - (window.tokens - window.prefix_tokens)
 
 
-def block_tokens_max(window: Window, plan: Plan) -> int:
-    """The size of the largest block that a compaction keeps. The window has no blocks."""
+def room_for_block(window: Window, plan: Plan) -> int:
+    """The tokens that the floor leaves below the trigger. The window has no blocks."""
     units = plan.analyse(window).units
     if sum([len(unit.positions) for unit in units if unit.floor]) >= plan.items_max:
         return 0
     evictable = sum([unit.tokens for unit in units if not unit.floor])
-    return share(max(0, free_tokens(window, plan) + evictable), BLOCK_SHARE_MAX)
+    return max(0, free_tokens(window, plan) + evictable)
 
 
 def _shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening | None:
