@@ -38,7 +38,7 @@ from context_node.service.searcher import Searcher
 
 logger = logging.getLogger("contextstore.recall")
 
-DEFAULT_SHARES = {"always": 0.75, "asked": 0.75, "auto": 0.2}
+DEFAULT_SHARES = {"always": 0.75, "asked": 0.75, "auto": 0.15}
 """The default size of a block, as a share of the room. `auto` is there to save cost."""
 
 DEFAULT_TOKENS_MAX = 6_000
