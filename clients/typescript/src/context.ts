@@ -688,7 +688,7 @@ export class Context {
 }
 
 /** A query string without the fields that are undefined. */
-export function buildQuery(fields: Record<string, string | number | undefined>): string {
+export function buildQuery(fields: Record<string, string | number | boolean | undefined>): string {
   const given = Object.entries(fields).filter(([, value]) => value !== undefined);
   return given.length ? `?${new URLSearchParams(given as [string, string][])}` : "";
 }
