@@ -264,8 +264,8 @@ GOLDEN: list[tuple[Command, str]] = [
     (MoveFile(1, b"d", "n"), "94ab66696c652d6d6f76652f3101c40164a16e"),
     (
         EraseMessage("c", 1, RULES, 7, 3, (StoredMessage(2, b"{}", b"i"),)),
-        "98af65726173652d6d6573736167652f31a1630194010203040703919402c4027b7dc401699095a0a0a0"
-        "a0a772657175657374",
+        "99af65726173652d6d6573736167652f31a1630194010203040703919402c4027b7dc401699095a0a0a0"
+        "a0a772657175657374c0",
     ),
     (Compare(1, "m"), "93a9636f6d706172652f3101a16d"),
     (MarkNode(1, 2, 3, True, False, True), "97ab6e6f64652d6d61726b2f31010203c3c2c3"),

@@ -15,6 +15,7 @@ from context_node.contexts.api.errors import (
     ArchiveUnavailable,
     ContextNotFound,
     Unprocessable,
+    VersionConflict,
     accepted,
 )
 from context_node.contexts.api.requests import ListContexts
@@ -39,6 +40,9 @@ from context_node.service.contexts import find_context
 from context_node.service.lists import find_positions, stored_meta
 from context_node.service.operations import Operations
 from context_node.service.routing import On, read, write
+
+ERASE_TRIES = 4
+"""Maximum number of attempts while messages are trimmed. The last one is not refused for that."""
 
 FORKS_PER_SLICE = 100
 """Number of forks that are examined before other requests may run."""
@@ -143,10 +147,19 @@ class MessageErasures(Operations):
         self, replica: Replica, context: Context, seq: int, actor: Actor
     ) -> Rewritten:
         check_seq(context.meta, seq)
+        for _ in range(ERASE_TRIES - 1):
+            trimmed_seq = context.meta.trimmed_seq
+            with suppress(VersionConflict):
+                return await self._propose_erasure(replica, context, seq, actor, trimmed_seq)
+        return await self._propose_erasure(replica, context, seq, actor, None)
+
+    async def _propose_erasure(
+        self, replica: Replica, context: Context, seq: int, actor: Actor, trimmed_seq: int | None
+    ) -> Rewritten:
         incarnation = context.meta.incarnation
         archived = await self._archived_copies(replica, context, Loss.of(context, seq))
         command = EraseMessage(
-            context.id, self._now_ms(), self._rules, incarnation, seq, archived, actor
+            context.id, self._now_ms(), self._rules, incarnation, seq, archived, actor, trimmed_seq
         )
         return cast(Rewritten, accepted(await replica.propose(command)))
 

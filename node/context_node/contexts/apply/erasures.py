@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
+from context_node.contexts.api.errors import VersionConflict
 from context_node.contexts.api.results import Appended, CommandResult, Done, Rewritten
 from context_node.contexts.apply.archive_marks import bring_back
 from context_node.contexts.apply.checks import awaits_erasures, check_seq, check_whole
@@ -41,6 +42,12 @@ def erase(
     if not awaits_erasures(context.meta):
         check_whole(context)
     check_seq(context.meta, command.seq)
+    if command.trimmed_seq is not None and command.trimmed_seq < context.meta.trimmed_seq:
+        raise VersionConflict(
+            "Messages were just moved to the archive; retry.",
+            version=context.meta.version,
+            last_seq=context.meta.last_seq,
+        )
     assert found.rows is not None
     family = _Family(state, command, found.rows)
     events = [family.erase_in(each) for each in found.sharing if not family.is_done(each)]

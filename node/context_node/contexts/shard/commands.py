@@ -312,6 +312,9 @@ class EraseMessage(msgspec.Struct, frozen=True, array_like=True, tag="erase-mess
     seq: int
     archived: tuple[StoredMessage, ...] = ()
     actor: Actor = Actor()
+    trimmed_seq: int | None = None
+    """That of the context when the leader read `archived`. The command is refused if more messages
+    were trimmed since; None accepts that they do not return."""
 
 
 class Archived(msgspec.Struct, frozen=True, array_like=True):
