@@ -58,5 +58,9 @@ def test_a_provider_accepts_each_window_of_a_long_chat(
     environment = {**tenant, **provider.environment}
     python_sdks.run(SUITE / "long_chat.py", framework, environment=environment)
     lengths = [len(request.steps) for request in provider.answered]
-    assert len(lengths) == 14
+    assert len(lengths) == 24
     assert max(lengths) < 27, "the whole chat has 27 steps or more, and has outgrown its window"
+    # The last five questions had a list of identifiers and compressed results.
+    last = str(provider.answered[-1].body)
+    assert last.count("[Values from earlier messages") == 1 and "id: WS-100" in last
+    assert '"degrees":21' in last.replace("\\", "")

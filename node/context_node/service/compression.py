@@ -29,7 +29,7 @@ TEXT_CHARS_MAX = 1 << 20
 """Longer results stay as they are."""
 
 TOON_CHARS_MAX = 1 << 16
-"""Longer results are only minified: TOON's encoder and decoder take about 1 ms for 2 kB."""
+"""Longer results are only minified: TOON's encoder and decoder take about 1 ms for each kB."""
 
 _STRING_OR_BLANKS = re.compile(r'("(?:[^"\\]++|\\.)*+")|[ \t\r\n]+')
 _ESCAPE = re.compile(r"\\\\|\\u[dD][89abAB]..\\u[dD][c-fC-F]..|\\u....")

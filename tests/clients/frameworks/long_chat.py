@@ -4,6 +4,7 @@ The test gives it a strict provider, which rejects what the real ones reject.
 """
 
 import asyncio
+import json
 import sys
 import uuid
 from collections.abc import Awaitable, Callable
@@ -13,13 +14,16 @@ from contextstore import AsyncStore, Store
 
 QUESTIONS = 7
 BUDGET = 400
+LATER_QUESTIONS = 5
+OPTIONS: Any = {"strategy": "last_n", "config": {"identifiers": True, "compress": "json"}}
+"""The policy of the later questions."""
 
 Ask: TypeAlias = Callable[[str], Awaitable[Any]]
 
 
 def weather(city: str) -> str:
     """The weather in a city."""
-    return f"It is 21 degrees in {city}. " + "The sun shines. " * 8
+    return json.dumps({"city": city, "degrees": 21, "sky": "The sun shines. " * 8}, indent=4)
 
 
 def openai_agents(chat_id: str, store: AsyncStore) -> Ask:
@@ -121,8 +125,14 @@ FRAMEWORKS = {
 async def main() -> None:
     async with AsyncStore() as store:
         ask = FRAMEWORKS[sys.argv[1]](uuid.uuid4().hex, store)
+        known = {each.id async for each in store.list()}
         for number in range(QUESTIONS):
             await ask(f"Is it warm in the town {number}?")
+        async for each in store.list():
+            if each.id not in known:
+                await store.context(each.id).update(policy=OPTIONS)
+        for number in range(LATER_QUESTIONS):
+            await ask(f"Is it warm at the station WS-10{number}?")
 
 
 if __name__ == "__main__":

@@ -165,6 +165,17 @@ def encode(value: Any) -> bytes:
         return json.dumps(value, default=json_value, allow_nan=False).encode()
 
 
+def is_identifier_list(message: Mapping[str, Any]) -> bool:
+    """Whether a message of a window in the format `parts` is its list of identifiers."""
+    is_own = message["seq"] is None and "covers" not in message
+    return is_own and "identifiers" in message["metadata"]
+
+
+def is_compressed(explained: Mapping[str, Any]) -> bool:
+    """Whether a range of an explanation has results that the window has compressed."""
+    return "saved_tokens" in explained
+
+
 def is_recalled(message: Mapping[str, Any]) -> bool:
     """Whether a message of a window in the format `parts` is a block of recalled messages."""
     return message["seq"] is None and "covers" not in message and "recalled" in message["metadata"]

@@ -6,7 +6,6 @@ runner = Runner(agent=agent, app_name="shop", session_service=ContextStoreSessio
 import uuid
 from datetime import datetime
 from hashlib import blake2b
-from itertools import pairwise
 from typing import Any
 
 from google.adk.errors._stale_session_error import StaleSessionError
@@ -23,7 +22,13 @@ from google.adk.sessions.state import State
 
 from contextstore.async_store import AsyncContext, AsyncStore
 from contextstore.core.errors import Conflict, NotFound
-from contextstore.core.messages import encode, is_recalled, with_usage
+from contextstore.core.messages import (
+    encode,
+    is_compressed,
+    is_identifier_list,
+    is_recalled,
+    with_usage,
+)
 from contextstore.core.responses import ContextInfo, Window
 from contextstore.frameworks.blanks import blank_seqs
 
@@ -180,6 +185,7 @@ class ContextStoreSessionService(BaseSessionService):
         stored = [each for each in session.events if each.invocation_id != RECALLED]
         session.events[:] = _shortened(stored, window)
         if not _left_in(window):
+            session.events[:] = _with_blocks(session.events, window)
             return
         shown = {message.get("id") for message in window.messages}
         # Events without content are in no window. They stay if no later event has left.
@@ -236,22 +242,35 @@ def _left_in(window: Window) -> list[tuple[int, int]]:
 
 
 def _shortened(events: list[Event], window: Window) -> list[Event]:
-    """The events, with copies in place of those that the window has shortened."""
-    cut = {each.get("id"): each["parts"] for each in window.messages if each.get("shortened")}
+    """The events, with copies in place of those that the window has shortened or compressed."""
+    ranges = [(at["from_seq"], at["to_seq"]) for at in window.explanation if is_compressed(at)]
+    cut = {
+        each.get("id"): each["parts"]
+        for each in window.messages
+        if each.get("shortened") or (_is_in(ranges, each["seq"] or 0) and _has_plain_results(each))
+    }
     return [_with_parts(event, cut[event.id]) if event.id in cut else event for event in events]
 
 
+def _has_plain_results(message: dict[str, Any]) -> bool:
+    """Whether all its parts are results without files."""
+    return all(isinstance(part.get("output"), str | dict) for part in message["parts"])
+
+
 def _with_blocks(events: list[Event], window: Window) -> list[Event]:
-    """The events, with each block of recalled messages as a user's event before its question."""
-    blocks = {
-        question.get("id"): block["parts"][0]["text"]
-        for block, question in pairwise(window.messages)
-        if is_recalled(block)
-    }
+    """The events, with each block of recalled messages, and the list of identifiers, as a user's
+    event before the message that follows it."""
+    blocks: dict[str | None, list[str]] = {}
+    texts: list[str] = []
+    for message in window.messages:
+        if is_recalled(message) or is_identifier_list(message):
+            texts.append(message["parts"][0]["text"])
+        elif texts and "id" in message:
+            blocks[message["id"]], texts = texts, []
     found = []
     for event in events:
         if event.id in blocks:
-            content = {"role": "user", "parts": [{"text": blocks[event.id]}]}
+            content = {"role": "user", "parts": [{"text": text} for text in blocks[event.id]]}
             named = {"id": f"{RECALLED}-{event.id}", "invocation_id": RECALLED}
             found.append(Event(**named, author="user", content=content, timestamp=event.timestamp))
         found.append(event)

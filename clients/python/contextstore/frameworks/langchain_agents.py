@@ -31,7 +31,7 @@ from langgraph.config import get_config
 
 from contextstore.core.contexts import new_key
 from contextstore.core.errors import Conflict
-from contextstore.core.messages import JsonObject, encode, json_value
+from contextstore.core.messages import JsonObject, encode, is_compressed, json_value
 from contextstore.core.responses import Window
 from contextstore.frameworks.langchain import AGAIN, window_messages
 from contextstore.store import PAGE, Context, Store
@@ -204,6 +204,8 @@ def _messages_in(window: Window, given: Sequence[BaseMessage]) -> list[BaseMessa
     have instructions, summaries, markers for missing results, only the reasoning that is still
     valid, and the shape that the context's model takes."""
     if "instructions_tokens" in window.body or ("model" in window.body and window.omitted):
+        return window_messages(window)
+    if any("identifiers" in each or is_compressed(each) for each in window.explanation):
         return window_messages(window)
     states = {each["state"] for each in window.explanation} - {"other_branch"}
     is_whole = states <= {"here", "blank"}

@@ -27,7 +27,11 @@ OTHER = "llamaindex"
 """The type of parts that only LlamaIndex knows."""
 TYPES = {"text", "tool_call", "tool_result", "image_url", OTHER}
 KEPT = "additional_kwargs"
-_BLOCK_TEXT = re.compile(r"<recalled>\n[^\n]*\n\d.*\n</recalled>", re.DOTALL)
+_BLOCK_TEXT = re.compile(
+    r"<recalled>\n[^\n]*\n\d.*\n</recalled>"
+    r"|\[Values from earlier messages, for reference]\n.+",
+    re.DOTALL,
+)
 _BLOCK: TypeAdapter[Any] = TypeAdapter(ContentBlock)
 
 
@@ -91,7 +95,7 @@ class ContextStoreMemory(BaseMemory):
 
 
 def _without_blocks(messages: list[ChatMessage]) -> list[ChatMessage]:
-    """Blocks of recalled messages belong to a window, not to the history."""
+    """Recalled blocks and the list of identifiers belong to a window, not to the history."""
     return [
         each
         for each in messages

@@ -15,7 +15,7 @@ from agents.run import CallModelData, ModelInputData
 from contextstore.async_store import AsyncStore
 from contextstore.core.contexts import new_key
 from contextstore.core.errors import Conflict, Deleted, NotFound
-from contextstore.core.messages import is_recalled
+from contextstore.core.messages import is_compressed, is_identifier_list, is_recalled
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import blank_seqs
 
@@ -131,7 +131,7 @@ class ContextStoreSession:
             window = await self._chat.window("parts", explain=True)
         except NotFound:
             return call.model_data
-        if not any(map(_is_rewritten, window.explanation)):
+        if not any(_is_rewritten(each) or is_compressed(each) for each in window.explanation):
             return call.model_data
         items = await self._shown(window)
         known = {_key(item): item for item in given}
@@ -199,7 +199,7 @@ def _are_originals(window: Window) -> bool:
     what OpenAI does not know, such as the signatures of other providers."""
     if any(each["state"] in _CHANGED or _is_erasure(each) for each in window.explanation):
         return False
-    if _splits_a_response(window):
+    if _splits_a_response(window) or any(map(is_compressed, window.explanation)):
         return False
     return all(
         message.get("source", {}).get("format") == FORMAT
@@ -230,11 +230,12 @@ def _is_text(message: Mapping[str, Any]) -> bool:
 
 
 def _summaries(window: Window) -> list[tuple[int, dict[str, str]]]:
-    """The summaries and recalled blocks of a window as items, each with the last seq before it."""
+    """The summaries, blocks and identifiers of a window as items, each with the seq before it."""
     found, seq = [], 0
     for message in window.messages:
         seq = max(seq, message["seq"] or 0)
-        if (message.get("covers") or is_recalled(message)) and _is_text(message):
+        is_own = message.get("covers") or is_recalled(message) or is_identifier_list(message)
+        if is_own and _is_text(message):
             text = "\n\n".join(part["text"] for part in message["parts"])
             found.append((seq, {"role": message["role"], "content": text}))
     return found

@@ -26,7 +26,7 @@ from pydantic_ai.ui.vercel_ai.request_types import UIMessage
 
 from contextstore.async_store import AsyncContext, AsyncStore
 from contextstore.core.errors import NotFound
-from contextstore.core.messages import JsonObject, is_recalled, with_usage
+from contextstore.core.messages import JsonObject, is_compressed, is_recalled, with_usage
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import read, with_blanks
 
@@ -113,8 +113,9 @@ class _Run(AbstractCapability[Any]):
         if self._first_version is None:
             return request_context
         window = window or await self._chat.window("parts", explain=True)
-        has_blocks = any(map(is_recalled, window.messages))
-        if window.body["rewritten_version"] < self._first_version and not has_blocks:
+        differs = any(map(is_recalled, window.messages))
+        differs |= any(map(is_compressed, window.explanation))
+        if window.body["rewritten_version"] < self._first_version and not differs:
             return request_context
         stored = await _stored_in(self._chat, window)
         if any(map(_is_foreign, stored)):

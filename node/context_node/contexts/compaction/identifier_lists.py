@@ -44,6 +44,8 @@ CANDIDATES_MAX = 600
 SEARCHED_BYTES_MAX = 2 * JSON_CHARS_MAX
 """Size of the messages that one compaction searches: users' texts and calls first, then results,
 each from the newest on."""
+LARGE_PARTS_MAX = 4
+"""Number of parts that are searched in a message that is larger than that."""
 COMPARED_BYTES_MAX = 65_536
 """Size of the newest items whose values need not be shown."""
 
@@ -113,7 +115,10 @@ def _ranked(old: Sequence[Identifier], lost: Sequence[Item]) -> list[Identifier]
     fresh: Counter[str] = Counter()
     mentioned: set[str] = set()
     for item in _searched(lost):
-        for part, mark in zip(msgspec.json.decode(item.original)["parts"], item.marks, strict=True):
+        parts = msgspec.json.decode(item.original)["parts"]
+        if len(item.original) > SEARCHED_BYTES_MAX:
+            parts = parts[:LARGE_PARTS_MAX]
+        for part, mark in zip(parts, item.marks, strict=False):
             # After a recount, the costs are those of another tokenizer.
             counted = mark.identifier_tokens if item.counts is None else b""
             if part["type"] == "text" and item.role == "assistant":

@@ -7,11 +7,12 @@ An identifier is a value that a model must repeat exactly and cannot derive: an 
 a URL, an e-mail address, a date. Short values in JSON, such as a name or a status, rank below them.
 
 Invariants: all patterns are ASCII, so the result does not depend on the version of Unicode; a value
-has no line break and no markup, and at most three words; the time is linear in the size of a part.
+has no line break and no markup, and at most three words; the time for a part is bounded.
 """
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any, NamedTuple
 
 import msgspec
@@ -214,7 +215,7 @@ def _members(key: str, value: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
     if value.get("type") == "text" and "text" in value:
         yield key, value["text"]  # a block of content
     elif _MEDIA_KEYS.isdisjoint(value) or not ("data" in value or "blob" in value):
-        for name, each in value.items():
+        for name, each in islice(value.items(), VALUES_MAX):
             if not _KEY.fullmatch(name) or _DIGITS.search(name) or "/" in name or "@" in name:
                 yield key, name  # a map by id
                 yield key, each
