@@ -70,6 +70,7 @@ nav:
       - Promises: promises.md
       - Figures: figures.md
       - Compared with what teams build: figures/report.md
+      - Recall, compared with memory libraries: figures/recall.md
       - Changelog: changelog.md
   - Internals:
       - Architecture: internals/architecture.md

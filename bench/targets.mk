@@ -54,6 +54,9 @@ bench-agents: setup ## Replay 100 coding runs under the policy agent (DATA=swebe
 bench-identifiers: setup ## Count the steps whose arguments are in the window with and without the list of identifiers, and what compression saves (DATA=FILE for your conversations; 1 min)
 	$(BIN)/python bench/windows/identifiers.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 
+bench-recall: setup ## Compare recall with mem0, LangGraph and LlamaIndex, and write docs/figures/recall.md (DATA=locomo10.json of snap-research/locomo; a sample, or all with ARGS=--full)
+	$(BIN)/python bench/recall/recall.py $(if $(DATA),--data "$(DATA)") $(ARGS)
+
 bench-acceptance: setup ## Give the windows of many conversations to the SDKs of all providers (2 min; all with ARGS="--full": 30 min)
 	PYTHONPATH=tests $(BIN)/python -m formats.replays $(if $(DATA),--data "$(DATA)") $(ARGS)
 

@@ -1,0 +1,86 @@
+"""Reads conversations with questions in the shape of LoCoMo (github.com/snap-research/locomo).
+
+    [{"conversation": {"session_1": [{"speaker": "Ann", "dia_id": "D1:1", "text": "Hi"}, …], …},
+      "qa": [{"question": "Who spoke first?", "evidence": ["D1:1"], "category": 4}, …]}, …]
+
+`speaker` and `category` may be missing. The file is JSON, or JSON Lines.
+"""
+
+import json
+import re
+from collections import Counter
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+ADVERSARIAL = 5
+"""The category of questions that the conversation does not answer."""
+NO_ANSWER = "are adversarial: the conversation does not answer them"
+NO_EVIDENCE = "name no evidence, or a message that does not exist"
+
+
+@dataclass(frozen=True, slots=True)
+class Question:
+    conversation: int
+    """The position of its conversation."""
+    text: str
+    evidence: tuple[str, ...]
+    """The texts of the messages that answer it."""
+
+    def is_answered_by(self, window: str) -> bool:
+        """Whether each message of the evidence is in this text, whole. White space may differ."""
+        words = " ".join(window.split())
+        return all(" ".join(each.split()) in words for each in self.evidence)
+
+
+@dataclass(frozen=True, slots=True)
+class DataSet:
+    conversations: list[list[str]]
+    """The texts of each. They count as the user's and the assistant's by turns."""
+    questions: list[Question]
+    left_out: Counter[str]
+    """The number of other questions, by the reason."""
+
+
+def read(path: Path, conversations_max: int | None = None) -> DataSet:
+    """Raises SystemExit if the file is missing, has another shape, or has no usable question."""
+    data = DataSet([], [], Counter())
+    try:
+        text = path.read_text("utf-8")
+        is_array = text.lstrip().startswith("[")
+        lines = [line for line in text.split("\n") if line.strip()]
+        records = json.loads(text) if is_array else [json.loads(line) for line in lines]
+        for record in records[:conversations_max]:
+            _add(data, record)
+    except (OSError, ValueError, LookupError, TypeError) as error:
+        raise SystemExit(f"{path} cannot be read: {error!r}\n\n{__doc__}") from error
+    if not data.questions:
+        raise SystemExit(f"{path} has no question with evidence.\n\n{__doc__}")
+    return data
+
+
+def _add(data: DataSet, record: dict[str, Any]) -> None:
+    sessions = {
+        int(match[1]): record["conversation"][name]
+        for name in record["conversation"]
+        if (match := re.fullmatch(r"session_(\d+)", name))
+    }
+    messages = [message for number in sorted(sessions) for message in sessions[number]]
+    texts = {str(message["dia_id"]): _text(message) for message in messages}
+    for each in record["qa"]:
+        # Some entries have several ids: "D8:6; D9:17".
+        ids = re.findall(r"[^\s;,]+", " ".join(map(str, each.get("evidence", ()))))
+        if each.get("category") == ADVERSARIAL:
+            data.left_out[NO_ANSWER] += 1
+        elif not ids or not texts.keys() >= set(ids):
+            data.left_out[NO_EVIDENCE] += 1
+        else:
+            evidence = tuple(texts[name] for name in ids)
+            data.questions.append(Question(len(data.conversations), each["question"], evidence))
+    data.conversations.append([_text(message) for message in messages])
+
+
+def _text(message: dict[str, Any]) -> str:
+    speaker = f"{message['speaker']}: " if message.get("speaker") else ""
+    image = f" [image: {message['blip_caption']}]" if message.get("blip_caption") else ""
+    return f"{speaker}{message['text']}{image}".strip()

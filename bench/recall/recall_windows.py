@@ -1,0 +1,155 @@
+"""Gets windows from a node over HTTP, and builds those of the peers from their rankings."""
+
+import http.client
+import itertools
+import json
+import time
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Any
+from urllib.parse import urlencode
+
+from context_node.tokens import DEFAULT_TOKENIZER
+from context_node.tokens.encodings import short_counter
+from locomo import Question
+
+CACHED_PRICE, OTHER_PRICE = 0.1, 1.25
+"""Of a token that a prompt cache has, and of one that is written to it."""
+BATCH = 20
+"""Messages in one append, while a conversation is loaded."""
+EMBEDDING_S = 300.0
+"""The longest wait for the vectors of a context."""
+WINDOW = {"format": "openai"}
+
+Policy = Mapping[str, Any]
+
+
+class Api:
+    """One connection to a server."""
+
+    def __init__(self, url: str) -> None:
+        self.url = url
+        self._connection = http.client.HTTPConnection(url.removeprefix("http://"), timeout=3600)
+        self._used_at = time.monotonic()
+
+    def call(self, method: str, path: str, body: Any = None) -> Any:
+        """The JSON of the response. Raises RuntimeError for an error."""
+        if time.monotonic() - self._used_at > 5:  # The server may have closed it.
+            self._connection.close()
+        data = None if body is None else json.dumps(body)
+        self._connection.request(method, path, data, {"Content-Type": "application/json"})
+        response = self._connection.getresponse()
+        content = response.read()
+        self._used_at = time.monotonic()
+        if response.status >= 300:
+            raise RuntimeError(f"{method} {path}: {response.status} {content!r}")
+        return json.loads(content)
+
+
+class Windows:
+    """Conversations on one node. Each measurement has contexts of its own."""
+
+    def __init__(
+        self, api: Api, conversations: Sequence[Sequence[str]], *, has_embeddings: bool = False
+    ) -> None:
+        self.recalled_tokens: dict[int, int] = defaultdict(int)
+        """By budget, the largest block so far."""
+        self._api = api
+        self._conversations = conversations
+        self._has_embeddings = has_embeddings
+        self._numbers = itertools.count()
+
+    def score(self, policy: Policy, budget: int, asked: Sequence[Question]) -> float:
+        """The share of the questions with all evidence in the window. Each is asked at the end of
+        its conversation, on a branch of its own, so that none sees another."""
+        answered = 0
+        for number, questions in itertools.groupby(asked, lambda each: each.conversation):
+            path, last = self.load(policy, budget, number), len(self._conversations[number])
+            for question in questions:
+                message = {"role": "user", "content": question.text}
+                texts = self._step(path, budget, {"message": message, "parent": last})
+                answered += question.is_answered_by("\n".join(texts[:-1]))
+        return answered / len(asked)
+
+    def cost(self, policy: Policy, budget: int, conversations: Sequence[Sequence[str]]) -> float:
+        """The price of all input if a model answers each message of the user. Its cache has the
+        messages with which the former window began too."""
+        count, total = short_counter(DEFAULT_TOKENIZER), 0.0
+        for texts in conversations:
+            path, messages = self._create(policy, budget), _messages(texts)
+            former: list[str] = []
+            for at in range(0, len(messages), 2):
+                window = self._step(path, budget, {"messages": messages[max(0, at - 1) : at + 1]})
+                total += price(former, window, [count(text) for text in window])
+                former = window
+        return total
+
+    def load(self, policy: Policy, budget: int, number: int) -> str:
+        """Append a conversation to a new context, without recall. Returns its path."""
+        path, messages = self._create(policy, budget), _messages(self._conversations[number])
+        for at in range(0, len(messages), BATCH):
+            body = {"messages": messages[at : at + BATCH]}
+            self._api.call("POST", f"{path}/messages?recall=false", body)
+            # Between the turns of a real chat the model has time, and each eviction has vectors.
+            if policy.get("strategy") == "semantic" or at + BATCH >= len(messages):
+                self._wait_for_vectors(path)
+        return path
+
+    def search(self, path: str, text: str, limit: int = 10) -> Any:
+        return self._api.call("GET", f"{path}/search?{urlencode({'q': text, 'limit': limit})}")
+
+    def _create(self, policy: Policy, budget: int) -> str:
+        path = f"/v1/contexts/chat-{next(self._numbers)}"
+        self._api.call("PUT", path, {"token_budget": budget, "policy": policy})
+        return path
+
+    def _step(self, path: str, budget: int, body: Mapping[str, Any]) -> list[str]:
+        """Append, and return the texts of the window. Raises RuntimeError if it is too large."""
+        response = self._api.call("POST", f"{path}/messages", {**body, "window": WINDOW})
+        recall, window = response.get("recall", {}), response["window"]
+        if window["used_tokens"] > budget:
+            raise RuntimeError(f"{path}: {window['used_tokens']} tokens exceed the budget.")
+        if recall.get("skipped") in ("timeout", "search_failed"):
+            print(f"{path}: no recall ({recall['skipped']}); the score counts that", flush=True)
+        self.recalled_tokens[budget] = max(self.recalled_tokens[budget], recall.get("tokens", 0))
+        return [text for message in window["messages"] for text in _texts(message["content"])]
+
+    def _wait_for_vectors(self, path: str) -> None:
+        deadline = time.monotonic() + EMBEDDING_S
+        while self._has_embeddings and self.search(path, "x", 1)["embeddings"] != "complete":
+            if time.monotonic() > deadline:
+                raise RuntimeError(f"{path} has no embeddings after {EMBEDDING_S:g} s.")
+            time.sleep(0.02)
+
+
+def price(former: Sequence[str], window: Sequence[str], sizes: Sequence[int]) -> float:
+    """The price of a window with texts of these sizes, after the former one."""
+    pairs = zip(former, window, strict=False)
+    cached = sum(1 for _ in itertools.takewhile(lambda pair: pair[0] == pair[1], pairs))
+    return CACHED_PRICE * sum(sizes[:cached]) + OTHER_PRICE * sum(sizes[cached:])
+
+
+def peer_window(sizes: Sequence[int], ranking: Sequence[int], room: int, recalled: int) -> set[int]:
+    """The positions of the messages in a window of `room` tokens: the newest ones, and for
+    `recalled` tokens the best others. What one part leaves free goes to the other."""
+    kept: set[int] = set()
+    left = room
+    for at in reversed(range(len(sizes))):
+        if left - sizes[at] < recalled:
+            break
+        kept.add(at)
+        left -= sizes[at]
+    for at in [*ranking, *reversed(range(len(sizes)))]:
+        if at not in kept and sizes[at] <= left:
+            kept.add(at)
+            left -= sizes[at]
+    return kept
+
+
+def _messages(texts: Sequence[str]) -> list[dict[str, str]]:
+    roles = itertools.cycle(("user", "assistant"))
+    return [{"role": role, "content": text} for role, text in zip(roles, texts, strict=False)]
+
+
+def _texts(content: str | list[dict[str, Any]]) -> list[str]:
+    return [content] if isinstance(content, str) else [part["text"] for part in content]
