@@ -1,4 +1,4 @@
-/** What an address shows: `/#/chat-1?version=5`, or `/#/chat-1?branch=3`. */
+/** What an address shows: `/#/chat-1`, with `?version=5`, `?branch=3` or `?message=7`. */
 
 export interface Place {
   /** The conversation; empty for none. */
@@ -7,11 +7,13 @@ export interface Place {
   version: number | null;
   /** A message of the branch to look at, null for the branch of the window. */
   branch: number | null;
+  /** A message of the active branch to go to. */
+  message: number | null;
 }
 
 export function placeOf(hash: string): Place {
   const [path = "", query] = hash.replace(/^#[^/]*\/?/, "").split("?");
-  const [version, branch] = ["version", "branch"].map((name) => {
+  const [version, branch, message] = ["version", "branch", "message"].map((name) => {
     const value = Number(new URLSearchParams(query).get(name));
     return value > 0 ? value : null;
   });
@@ -21,10 +23,16 @@ export function placeOf(hash: string): Place {
   } catch {
     // Someone has typed it. The node says what is wrong with it.
   }
-  return { id, version: version!, branch: version ? null : branch! };
+  return { id, version: version!, branch: version ? null : branch!, message: message! };
 }
 
-export function addressOf({ id = "", version, branch }: Partial<Place>): string {
-  const query = version ? `?version=${version}` : branch ? `?branch=${branch}` : "";
+export function addressOf({ id = "", version, branch, message }: Partial<Place>): string {
+  const query = version
+    ? `?version=${version}`
+    : branch
+      ? `?branch=${branch}`
+      : message
+        ? `?message=${message}`
+        : "";
   return `#/${encodeURIComponent(id)}${query}`;
 }

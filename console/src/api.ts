@@ -8,10 +8,13 @@ import type {
   Message,
   MessagesResponse,
   PolicyPreviewResponse,
+  SearchResponse,
+  SearchResult,
   WindowResponse,
 } from "../../clients/typescript/src/api.js";
 
 export type { ContextResponse, DryRunResponse, Message, PolicyPreviewResponse, WindowResponse };
+export type { SearchResponse, SearchResult };
 export type Explained = components["schemas"]["Explained"];
 export type Item = components["schemas"]["WindowItem"];
 export type Part = components["schemas"]["Part"];
@@ -98,19 +101,34 @@ export const getRequest = (id: string, format: string, version: number | null) =
     query: { at_version: version, nearest: version === null ? null : "earlier", format },
   });
 
-/**
- * Contexts by their last message. Words like `user=42` select by metadata, any other word
- * by the beginning of the id.
- */
-export function listContexts(search: string, cursor?: string) {
-  const query: Query = { order: "-last_message_at", limit: 50, cursor };
-  for (const word of search.split(/\s+/)) {
+/** The words of the list's search field. Those like `user=42` select by metadata. */
+export function parseSearch(search: string) {
+  const words: string[] = [];
+  const metadata: Query = {};
+  for (const word of search.split(/\s+/).filter(Boolean)) {
     const [name, ...value] = word.split("=");
-    if (value.length) query[`metadata.${name}`] = value.join("=");
-    else query.prefix = word;
+    if (name && value.length) metadata[`metadata.${name}`] = value.join("=");
+    else words.push(word);
   }
-  return call<ContextsResponse>("GET", "/contexts", { query });
+  return { words: words.join(" "), metadata };
 }
+
+/** Contexts by their last message. A word of `search` is the beginning of their ids. */
+export async function listContexts(search: string, cursor?: string): Promise<ContextsResponse> {
+  const { words, metadata } = parseSearch(search);
+  if (!/^[\w.:~@-]{0,256}$/.test(words)) return { contexts: [], next_cursor: null };
+  const query = { order: "-last_message_at", limit: 50, cursor, prefix: words, ...metadata };
+  return call("GET", "/contexts", { query });
+}
+
+/** The messages with the words of `search`, in all contexts that it selects. */
+export function searchContexts(search: string) {
+  const { words, metadata } = parseSearch(search);
+  return call<SearchResponse>("GET", "/search", { query: { q: words, ...metadata } });
+}
+
+export const searchContext = (id: string, q: string) =>
+  call<SearchResponse>("GET", `${pathOf(id)}/search`, { query: { q, limit: 50 } });
 
 export const listForks = (id: string) =>
   call<ContextsResponse>("GET", "/contexts", {

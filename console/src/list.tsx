@@ -3,8 +3,9 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 
-import { type ContextResponse, listContexts } from "./api.ts";
+import { type ContextResponse, listContexts, parseSearch } from "./api.ts";
 import { addressOf } from "./address.ts";
+import { MatchesEverywhere } from "./search.tsx";
 import { count, day, nameOf } from "./words.ts";
 
 const REFRESH_MS = 3_000;
@@ -23,6 +24,7 @@ export function List({ chosen, onEmpty, children }: Props) {
   const [error, setError] = useState("");
   const field = useRef<HTMLInputElement>(null);
   const hasMore = useRef(false);
+  const { words } = parseSearch(search);
 
   useEffect(() => {
     let isOver = false;
@@ -90,9 +92,9 @@ export function List({ chosen, onEmpty, children }: Props) {
         <input
           ref={field}
           type="search"
-          aria-label="Search by id or metadata"
-          placeholder="Search: chat- or user=42"
-          title="The beginning of an id, or a metadata field like user=42. Shortcut: /"
+          aria-label="Search by words, id or metadata"
+          placeholder="Search: words, id or user=42"
+          title="Words of a message, the beginning of an id, or a metadata field like user=42. Shortcut: /"
           value={search}
           onInput={(event) => setSearch(event.currentTarget.value)}
         />
@@ -105,11 +107,9 @@ export function List({ chosen, onEmpty, children }: Props) {
           </li>
         ))}
       </ul>
-      {contexts?.length === 0 && (
+      {contexts?.length === 0 && !words && (
         <p class="quiet">
-          {search
-            ? "No conversation matches. Search by the beginning of an id, or by metadata like user=42."
-            : "No conversations yet."}
+          {search ? "No conversation has this metadata." : "No conversations yet."}
         </p>
       )}
       {cursor && (
@@ -117,6 +117,7 @@ export function List({ chosen, onEmpty, children }: Props) {
           Show more
         </button>
       )}
+      {words && <MatchesEverywhere search={search} />}
       <footer>
         {children}
         <a href="/docs">API</a>

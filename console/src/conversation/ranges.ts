@@ -14,6 +14,8 @@ export interface Range {
   summaries: Item[];
   /** The version of the change. */
   version?: number;
+  /** The question that they were recalled for. */
+  question?: number;
 }
 
 const TITLES: Record<Range["state"], string> = {
@@ -22,6 +24,7 @@ const TITLES: Record<Range["state"], string> = {
   cleared: "The model gets these without old tool output",
   partial: "The model gets parts of these",
   summarized: "The model gets a summary instead",
+  recalled: "The model gets these again, recalled",
   skipped: "The model does not get these",
   evicted: "The model does not get these",
   replaced: "The model does not get these",
@@ -32,11 +35,11 @@ const TITLES: Record<Range["state"], string> = {
 };
 
 const REASONS: Record<string, string> = {
-  trigger: "The window had become full. The oldest messages left to make room for new ones.",
+  trigger: "The window had become full. Earlier messages left to make room for new ones.",
   limit: "The policy keeps a limited number of messages.",
-  budget: "The window was over its budget. The oldest messages left.",
-  items: "The window had too many messages. The oldest left.",
-  bytes: "The window had too many bytes. The oldest messages left.",
+  budget: "The window was over its budget. Earlier messages left.",
+  items: "The window had too many messages. Earlier ones left.",
+  bytes: "The window had too many bytes. Earlier messages left.",
   compact: "The policy or your app replaced them.",
   rebuild: "The window was built again.",
   erasure: "A message was erased.",
@@ -80,8 +83,18 @@ export function rangesOf(messages: Message[], window: WindowResponse, isNow: boo
           covers[1]! >= from,
       );
       const why = found ? whyOf(found) : "";
-      const { version } = found ?? {};
-      ranges.push({ from, to, state, version, why, summaries, tokens: 0, messages: [message] });
+      const { version, question_seq: question } = found ?? {};
+      ranges.push({
+        from,
+        to,
+        state,
+        version,
+        question,
+        why,
+        summaries,
+        tokens: 0,
+        messages: [message],
+      });
     }
   }
   for (const range of ranges.filter(({ state }) => state === "other_branch")) {

@@ -1,18 +1,20 @@
 /** A conversation, and in the margin what the model gets of it. */
 
 import type { RefObject, VNode } from "preact";
-import { useCallback, useEffect, useLayoutEffect, useMemo, useRef } from "preact/hooks";
+import { useCallback, useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 
 import type { Message, Side } from "../api.ts";
-import type { Place } from "../address.ts";
+import { addressOf, type Place } from "../address.ts";
+import { SearchButton } from "../search.tsx";
 import { count, day, nameOf, number } from "../words.ts";
+import { blocksOf, RecalledBlock } from "./additions.tsx";
 import { Branches, Forks, Switcher } from "./branches.tsx";
 import { DetailsButton, Facts } from "./details.tsx";
 import { Parts, Waiting, waitingIn } from "./parts.tsx";
 import { isSeen, type Range, rangesOf, titleOf } from "./ranges.ts";
 import { RetentionButton } from "./retention.tsx";
 import type { Span } from "./span.ts";
-import { type Conversation, isMissing, isPassing, useConversation } from "./state.ts";
+import { type Conversation, isMissing, isPassing, type Jump, useConversation } from "./state.ts";
 import { TrialButton } from "./trial.tsx";
 import { UsageButton } from "./usage.tsx";
 import { Copy, WindowBar } from "./window_bar.tsx";
@@ -32,7 +34,15 @@ export function Reader({ place, onPlace }: Props) {
     },
     [onPlace],
   );
-  const conversation = useConversation(place, side.current);
+  const [clicks, setClicks] = useState(0);
+  const onJump = (message: number) => (setClicks(clicks + 1), onPlace({ message }));
+  // The last jump stays, so that the page does not move when the address loses its message.
+  const jump = useRef<Jump | undefined>(undefined);
+  jump.current = useMemo(
+    () => (place.message ? { seq: place.message } : jump.current),
+    [place.message, clicks],
+  );
+  const conversation = useConversation(place, side.current, jump.current);
   const { context, error, isElsewhere, isLost, span, window } = conversation;
   const { messages, siblings } = span;
   const name = context ? nameOf(context) : id;
@@ -58,6 +68,7 @@ export function Reader({ place, onPlace }: Props) {
         </a>
         {context && (
           <div class="tools">
+            <SearchButton id={id} onJump={onJump} />
             <TrialButton context={context} onUsed={conversation.reload} />
             <Copy id={id} version={version} />
           </div>
@@ -123,12 +134,14 @@ interface HistoryProps {
 }
 
 function History({ conversation, ranges, onVersion }: HistoryProps) {
-  const { goTo, loadNewer, loadOlder, span } = conversation;
+  const { arrived, context, goTo, loadNewer, loadOlder, span, window } = conversation;
   const { messages, next, previous } = span;
   const scroll = useRef<HTMLDivElement>(null);
   const top = useRef<HTMLDivElement>(null);
   const bottom = useRef<HTMLDivElement>(null);
   useSteadyScroll(scroll, span);
+  useArrival(scroll, arrived);
+  const blocks = useMemo(() => blocksOf(window!), [window]);
   // As text, so that nothing is rendered again while it stays the same.
   const calls = next === null ? waitingIn(messages).join("\n") : "";
   const waiting = useMemo(() => new Set(calls.split("\n")), [calls]);
@@ -138,17 +151,14 @@ function History({ conversation, ranges, onVersion }: HistoryProps) {
   }, []);
   // Elements are kept, so that a new page does not render the others again.
   const elements = useMemo(() => new WeakMap<Message, VNode>(), [onVersion]);
-  const elementOf = (message: Message) => {
+  const elementsOf = (message: Message) => {
+    const { id } = context!;
     const element = elements.get(message) ?? (
-      <OneMessage
-        key={message.seq}
-        id={conversation.context!.id}
-        message={message}
-        onVersion={onVersion}
-      />
+      <OneMessage key={message.seq} id={id} message={message} onVersion={onVersion} />
     );
     elements.set(message, element);
-    return element;
+    const block = blocks.get(message.seq);
+    return block ? [<RecalledBlock key={-message.seq} {...{ id, block }} />, element] : [element];
   };
   useEffect(() => {
     const load = (entries: IntersectionObserverEntry[]) => {
@@ -201,8 +211,8 @@ function History({ conversation, ranges, onVersion }: HistoryProps) {
               key={range.from}
               class={`range ${isSeen(range) ? "seen" : "unseen"} ${range.state}`}
             >
-              <Note range={range} onVersion={onVersion} />
-              <div class="messages">{range.messages.map(elementOf)}</div>
+              <Note id={context!.id} range={range} onVersion={onVersion} />
+              <div class="messages">{range.messages.flatMap(elementsOf)}</div>
             </section>
           ))}
         </Waiting.Provider>
@@ -231,8 +241,25 @@ function useSteadyScroll(scroll: RefObject<HTMLDivElement | null>, span: Span) {
   }, [span]);
 }
 
-function Note({ range, onVersion }: { range: Range; onVersion: (version: number) => void }) {
-  const { from, state, summaries, to, tokens, version, why } = range;
+/** Shows and marks the message of a jump. */
+function useArrival(scroll: RefObject<HTMLDivElement | null>, arrived?: Jump) {
+  useLayoutEffect(() => {
+    const found = arrived && scroll.current!.querySelector(`[data-seq="${arrived.seq}"]`);
+    if (!found) return;
+    found.setAttribute("data-found", "");
+    found.scrollIntoView();
+    return () => found.removeAttribute("data-found");
+  }, [arrived]);
+}
+
+interface NoteProps {
+  id: string;
+  range: Range;
+  onVersion: (version: number) => void;
+}
+
+function Note({ id, range, onVersion }: NoteProps) {
+  const { from, question, state, summaries, to, tokens, version, why } = range;
   return (
     <aside>
       <div>
@@ -247,7 +274,12 @@ function Note({ range, onVersion }: { range: Range; onVersion: (version: number)
             <Parts parts={summary.parts} />
           </blockquote>
         ))}
-        {state !== "here" && version && !range.messages.every((each) => each.erased) ? (
+        {question ? (
+          <p>
+            Quoted for{" "}
+            <a href={addressOf({ id, message: question })}>question #{number(question)}</a>
+          </p>
+        ) : state !== "here" && version && !range.messages.every((each) => each.erased) ? (
           <button class="link" onClick={() => onVersion(version - 1)}>
             See the last window with {from === to ? "it" : "them"}
           </button>
@@ -267,7 +299,7 @@ function OneMessage({ id, message, onVersion }: MessageProps) {
   const { inserted_at, parts, pinned, role, seq, window_version } = message;
   const time = new Date(inserted_at);
   return (
-    <article class={role}>
+    <article class={role} data-seq={seq}>
       <header>
         <b>{role}</b>
         <time dateTime={inserted_at} title={time.toLocaleString("en-GB")}>

@@ -26,6 +26,11 @@ export const isPassing = (error: ApiError) =>
 export const isMissing = (error?: ApiError) => error?.code === "context_not_found";
 const NOTHING: Span = { messages: [], previous: null, next: null, head_seq: 0, siblings: {} };
 
+/** A wish to see a message of the active branch. Each new object is followed once. */
+export interface Jump {
+  seq: number;
+}
+
 export interface Conversation {
   context?: ContextResponse;
   span: Span;
@@ -34,6 +39,8 @@ export interface Conversation {
   isLost: boolean;
   /** Whether the span is of another branch than the active one. */
   isElsewhere: boolean;
+  /** The jump that the span was loaded for. */
+  arrived?: Jump;
   loadOlder: () => void;
   loadNewer: () => void;
   /** Show the beginning or the end. */
@@ -43,13 +50,18 @@ export interface Conversation {
 }
 
 /** If the version of the place is gone, the window is the nearest one on this `side` of it. */
-export function useConversation({ id, version, branch }: Place, side: Side): Conversation {
+export function useConversation(
+  { id, version, branch }: Place,
+  side: Side,
+  jump?: Jump,
+): Conversation {
   const [context, setContext] = useState<ContextResponse>();
   const [span, setSpan] = useState(NOTHING);
   const [window, setWindow] = useState<WindowResponse>();
   const [error, setError] = useState<ApiError>();
   const [isLost, setLost] = useState(false);
   const [attempt, setAttempt] = useState(0);
+  const [arrived, setArrived] = useState<Jump>();
   const isLoading = useRef(false);
   const latest = useRef(span);
   latest.current = span;
@@ -109,8 +121,10 @@ export function useConversation({ id, version, branch }: Place, side: Side): Con
       const present = chosen === null ? undefined : await getContext(id);
       const other = present ? await otherHead(id, chosen!, present) : null;
       const page = await getPage(id, { limit: PAGE, through: other });
+      const around = jump && jump !== arrived && !other && (await spanAround(id, jump.seq));
       if (isOver) return;
-      setSpan(page);
+      setSpan(around || page);
+      setArrived(jump);
       setThrough(other);
       await showWindow();
       if (isOver) return;
@@ -147,7 +161,7 @@ export function useConversation({ id, version, branch }: Place, side: Side): Con
       clearTimeout(timer);
       end();
     };
-  }, [id, chosen, attempt]);
+  }, [id, chosen, attempt, jump]);
 
   useEffect(() => {
     if (!isNew) return;
@@ -175,16 +189,31 @@ export function useConversation({ id, version, branch }: Place, side: Side): Con
     window,
     error,
     isLost,
+    arrived,
     isElsewhere: through !== null,
     loadOlder: () =>
       previous !== null &&
-      load({ before_seq: previous }, (page) => setSpan((shown) => withOlder(shown, page))),
+      load({ before_seq: previous }, (page) =>
+        // A jump may have replaced the span in the meantime.
+        setSpan((shown) => (shown.previous === previous ? withOlder(shown, page) : shown)),
+      ),
     loadNewer: () =>
       next !== null &&
-      load({ after_seq: next }, (page) => setSpan((shown) => withNewer(shown, page))),
+      load({ after_seq: next }, (page) =>
+        setSpan((shown) => (shown.next === next ? withNewer(shown, page) : shown)),
+      ),
     goTo: (position) => load(position === "end" ? {} : { after_seq: 0 }, setSpan),
     reload,
   };
+}
+
+/** A page before this message and one from it on; nothing if the branch ends before it. */
+async function spanAround(id: string, seq: number): Promise<Span | undefined> {
+  const [older, newer] = await Promise.all([
+    getPage(id, { before_seq: seq, limit: PAGE }),
+    getPage(id, { after_seq: seq - 1, limit: PAGE }),
+  ]);
+  return newer.messages.length ? withOlder(newer, older) : undefined;
 }
 
 /** The end of the newest branch that has this message; null if that is the active branch. */

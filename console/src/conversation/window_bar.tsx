@@ -5,6 +5,7 @@ import { useState } from "preact/hooks";
 import { type Format, parseWindow } from "../../../clients/typescript/src/window.js";
 import { type ContextResponse, getRequest, type Side, type WindowResponse } from "../api.ts";
 import { count, number } from "../words.ts";
+import { Identifiers, recalledCount } from "./additions.tsx";
 import { Chart, useSizes } from "./chart.tsx";
 import { branchLength } from "./ranges.ts";
 
@@ -35,12 +36,14 @@ export function WindowBar({ context, window, version, onVersion }: Props) {
   // One summary may consist of several messages.
   const covered = window.messages.flatMap(({ covers }) => (covers ? [`${covers}`] : []));
   const summaries = new Set(covered).size;
+  const recalled = recalledCount(window);
   const { compaction } = context;
   return (
     <div class="window-bar">
       <p>
         {version === null ? "The model gets " : "The model got "}
         <b>{share}</b>
+        {recalled > 0 && ` and ${number(recalled)} recalled`}
         {summaries > 0 && ` and ${summaries === 1 ? "a summary" : `${summaries} summaries`}`}:{" "}
         {number(used_tokens)} of {count(token_budget, "token")}
         {window.over_budget && (
@@ -66,6 +69,7 @@ export function WindowBar({ context, window, version, onVersion }: Props) {
             </details>
           ),
       )}
+      <Identifiers window={window} />
       <Versions {...{ context, window, version, onVersion }} />
     </div>
   );

@@ -24,6 +24,7 @@ STATES = {
     "cleared": "in the window without old tool output or media",
     "partial": "in the window without some parts",
     "summarized": "replaced by a summary",
+    "recalled": "quoted for a question",
     "skipped": "left out by the policy",
     "evicted": "left out",
     "replaced": "replaced",
@@ -96,6 +97,10 @@ def message_text(message: dict[str, Any], is_unfolded: bool, siblings: Sequence[
             details += f"  {local_time(message['inserted_at'])}"
     elif covers := message.get("covers"):
         details = f"summary of #{covers[0]} to #{covers[1]}"
+    elif recalled := message.get("metadata", {}).get("recalled"):
+        details = f"recalled for #{recalled['question_seq']}"
+    elif message.get("metadata", {}).get("identifiers"):
+        details = "identifiers from messages that have left"
     else:
         details = "added by the store"
     if siblings:

@@ -1,0 +1,72 @@
+// Search, recalled messages and the list of identifiers in the console, in a real browser.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+
+import { barriers, picture } from "./page.mjs";
+import { open, startBrowser, startNode } from "./servers.mjs";
+
+let browser;
+let node;
+
+before(async () => ([browser, node] = await Promise.all([startBrowser(), startNode()])));
+after(() => Promise.all([browser?.close(), node?.stop()]));
+
+const append = (id, ...texts) =>
+  node.call("POST", `/contexts/${id}/messages?create=true`, {
+    messages: texts.map((content, at) => ({ role: at % 2 ? "assistant" : "user", content })),
+  });
+
+/** Wait for the marked message, which has to be on the screen. */
+async function shows(page, text) {
+  const found = page.locator("article[data-found]", { hasText: text });
+  await page.locator(".scroll").evaluate(() => new Promise(requestAnimationFrame));
+  const { y } = await found.boundingBox();
+  assert(y > 100 && y < 750, `"${text}" is at ${y}`);
+}
+
+test("a search leads to an old message, and the window shows what the store has added", async () => {
+  const policy = { strategy: "last_n", config: { identifiers: true }, recall: { when: "always" } };
+  const metadata = { user: "42", title: "A trip to Portugal" };
+  await node.call("PUT", "/contexts/trip", { token_budget: 1000, policy, metadata });
+  const texts = Array.from({ length: 400 }, (_, at) => `Some small talk on day ${at + 1}.`);
+  texts[100] = "🧳 My <b>suitcase</b> is green, and its tag says TP-88213.";
+  texts[250] = "The ferry leaves from Cais do Sodré.";
+  await append("trip", ...texts);
+  await append("trip", "What colour has my suitcase?");
+  await append("other", "Whose suitcase is this?");
+  const page = await open(browser, node.url);
+
+  const everywhere = page.getByRole("region", { name: "Messages" });
+  await page.getByRole("searchbox").fill("green suitcases");
+  await everywhere.getByRole("link", { name: "Whose suitcase" }).waitFor();
+  await page.getByRole("searchbox").fill("green suitcases user=42");
+  await everywhere.getByRole("link", { name: "Whose suitcase" }).waitFor({ state: "detached" });
+  const best = everywhere.getByRole("link").first();
+  assert.match(await best.innerText(), /A trip to Portugal\n🧳 My <b>suitcase/);
+  assert.deepEqual(await best.locator("mark").allInnerTexts(), ["suitcase", "green"]);
+  await best.click();
+  await shows(page, "is green");
+  await page.getByRole("heading", { name: "recalled" }).first().waitFor();
+  await picture(page, "found");
+  assert.deepEqual(await barriers(page), []);
+
+  await page.getByRole("button", { name: "Search" }).click();
+  await page.keyboard.type("sodre");
+  await page.getByRole("dialog").locator("mark", { hasText: "Sodré" }).waitFor();
+  await picture(page, "search");
+  await page.keyboard.press("Enter");
+  await shows(page, "The ferry");
+  await page.waitForURL(/message=251/);
+
+  await page.getByRole("button", { name: "End" }).click();
+  await page.getByText("Recalled for the next question").click();
+  await page.locator(".recalled-block:has(+ [data-seq='401']) pre", { hasText: "green" }).waitFor();
+  await page.getByText("With identifiers").click();
+  await page.locator(".window-bar pre", { hasText: "TP-88213" }).waitFor();
+  await picture(page, "recalled");
+  assert.deepEqual(await barriers(page), []);
+  await page.locator(".recalled-block").getByRole("link", { name: "#101" }).click();
+  await shows(page, "is green");
+  assert.deepEqual(page.problems, []);
+});
