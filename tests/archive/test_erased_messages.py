@@ -114,6 +114,7 @@ def urls(versions: dict[str, int]) -> Iterator[str]:
                 "branch": ("active", "all"),
                 "prefix": (name,),
                 "status": ("any",),
+                "q": (MARKER,),
             }
             given = [[f"{key}={one}" for one in choices[key]] for key in choices if key in fields]
             queries = ["&".join(each) for each in itertools.product(*given)]
@@ -192,7 +193,7 @@ def test_h8_the_marker_of_an_erased_message_is_nowhere(
 
         await until(is_everywhere)
         routes = {"contexts", "messages", "secret", "tail", "export", "file", "context", "stream"}
-        assert await routes_with_marker(api, names) >= routes
+        assert await routes_with_marker(api, names) >= {*routes, "search"}
         destination = folder(tmp_path / "backups")
         assert marker in await backup_texts(destination, await back_up(served.service, destination))
 

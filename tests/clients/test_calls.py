@@ -34,6 +34,20 @@ def test_a_context_begins_with_its_first_message(chat: Context) -> None:
     assert chat.info().last_seq == 3
 
 
+def test_a_search_takes_any_text_and_names_contexts_without_the_prefix(node: RunningNode) -> None:
+    with Store(node.url, prefix="searcher:") as store:
+        chat = store.context("chat", metadata={"user": 7})
+        assert chat.search("order") == []
+        chat.append(QUESTION, ANSWER)
+
+        (result,) = chat.search("\ud83d" + "語 " * 50_000 + '"orders"')
+        results = store.search("order", metadata={"user": 7})
+
+        assert (result.context_id, result.seq, result.highlights) == ("chat", 1, [(12, 17)])
+        assert [each.context_id for each in results] == ["chat"] and results.complete
+        assert store.search("order", metadata={"user": 8}) == []
+
+
 def test_a_window_is_the_arguments_of_the_sdks_call(chat: Context) -> None:
     chat.append({"role": "system", "content": "Be brief."}, QUESTION)
     windows = {

@@ -19,6 +19,10 @@ test("a turn is regenerated once for each id, and edited", async () => {
 
   assert.deepEqual((await chat.page()).siblings, { 4: [1, 4] });
   assert.deepEqual((await chat.page({ branch: "all" })).seqs, [1, 2, 3, 4]);
+  assert.deepEqual(await chat.search("oslo"), []);
+  const results = await chat.search("oslo", { branch: "all" });
+  assert.deepEqual([results.complete, results[0].highlights], [true, [[14, 18]]]);
+  assert.deepEqual(await newChat().search("oslo"), []);
 });
 
 test("after a switch a stream brings older messages again", async () => {

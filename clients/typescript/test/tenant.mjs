@@ -19,6 +19,8 @@ const ids = async (/** @type {Store} */ of, prefix = "") =>
 assert.deepEqual(await ids(store), [(await chat.info()).id, (await fork.update()).id]);
 assert.deepEqual(await ids(store, "ch"), ["chat"]);
 assert.deepEqual(await ids(whole), ["ts:app:chat", `ts:app:${fork.id}`]);
+const [found] = await store.search(QUESTION.content, { prefix: "ch", perContext: 1 });
+assert.deepEqual([found.context_id, found.seq, found.snippet], ["chat", 1, QUESTION.content]);
 
 const text = "word ".repeat(20_000);
 await assert.rejects(chat.append({ role: "user", content: text }), StorageLimitExceeded);

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from functools import cache
 from typing import Final, NamedTuple
 
-from context_node.search.words import UNSPACED, stems, stems_with_offsets
+from context_node.search.words import SINGLE, UNSPACED, stems, stems_with_offsets
 
 SNIPPET_CHARS: Final = 200
 """Maximum length, without the `…` at each end that is cut."""
@@ -17,8 +17,8 @@ SNIPPET_CHARS: Final = 200
 CHUNK_CHARS: Final = 8_000
 """A long text is read in chunks of this size, so that a thread lets others run."""
 
-_LEAD_CHARS: Final = 40
-"""Shown before the first match."""
+_LEAD_SHARE: Final = 5
+"""A fifth of a snippet is before the first match."""
 _MATCHES_PER_WORD_MAX: Final = 50
 """In one chunk."""
 
@@ -33,19 +33,20 @@ class Snippet(NamedTuple):
     highlights: list[tuple[int, int]]
 
 
-def snippet(text: str, weights: Mapping[str, float]) -> Snippet:
-    """The first passage with the highest sum of `weights`, which are by stem. Without a match it is
-    the beginning."""
+def snippet(text: str, weights: Mapping[str, float], chars: int = SNIPPET_CHARS) -> Snippet:
+    """The first passage of `chars` characters with the highest sum of `weights`, which are by
+    stem. Without a match it is the beginning."""
     text = " ".join(text.split())
-    start = 0
-    if len(text) > SNIPPET_CHARS:
-        passages = (_best_passage(chunk, at, weights) for at, chunk in _chunks(text))
+    start, lead = 0, chars // _LEAD_SHARE
+    if len(text) > chars:
+        reach = chars - lead - lead // 2
+        passages = (_best_passage(chunk, at, weights, reach) for at, chunk in _chunks(text, chars))
         _, first = max(passages, key=lambda passage: passage[0])
-        start = max(0, min(first - _LEAD_CHARS, len(text) - SNIPPET_CHARS))
+        start = max(0, min(first - lead, len(text) - chars))
         if start:
-            start = text.find(" ", start - 1, min(first, start + _LEAD_CHARS)) + 1 or start
-    end = start + SNIPPET_CHARS
-    if end < len(text) and (blank := text.rfind(" ", end - _LEAD_CHARS // 2, end + 1)) > 0:
+            start = text.find(" ", start - 1, min(first, start + lead)) + 1 or start
+    end = start + chars
+    if end < len(text) and (blank := text.rfind(" ", end - lead // 2, end + 1)) > 0:
         end = blank
     shown = f"{'…' if start else ''}{text[start:end]}{'…' if end < len(text) else ''}"
     highlights: list[tuple[int, int]] = []
@@ -56,14 +57,16 @@ def snippet(text: str, weights: Mapping[str, float]) -> Snippet:
     return Snippet(shown, highlights)
 
 
-def _chunks(text: str) -> Iterator[tuple[int, str]]:
+def _chunks(text: str, overlap: int) -> Iterator[tuple[int, str]]:
     """(offset, chunk). They overlap, so that each passage is whole in one of them."""
     for start in range(0, len(text), CHUNK_CHARS):
-        yield start, text[start : start + CHUNK_CHARS + SNIPPET_CHARS]
+        yield start, text[start : start + CHUNK_CHARS + overlap]
 
 
-def _best_passage(chunk: str, offset: int, weights: Mapping[str, float]) -> tuple[float, int]:
-    """Its weight, and the offset of its first match."""
+def _best_passage(
+    chunk: str, offset: int, weights: Mapping[str, float], reach: int
+) -> tuple[float, int]:
+    """The weight of the best matches within `reach` characters, and the offset of the first."""
     counts = dict.fromkeys(weights, 0)
     matches = []
     for match in _matches(chunk, weights):
@@ -73,7 +76,7 @@ def _best_passage(chunk: str, offset: int, weights: Mapping[str, float]) -> tupl
     found, end = (0.0, 0), 0
     for position, (start, _, _) in enumerate(matches):
         end = max(end, position + 1)
-        while end < len(matches) and matches[end][1] - start <= SNIPPET_CHARS - 1.5 * _LEAD_CHARS:
+        while end < len(matches) and matches[end][1] - start <= reach:
             end += 1
         weight = sum(map(weights.__getitem__, sorted({each[2] for each in matches[position:end]})))
         if weight > found[0]:
@@ -86,25 +89,32 @@ def _matches(text: str, weights: Mapping[str, float]) -> list[_Match]:
     if plain.isascii():
         return [each for each in stems_with_offsets(plain.encode()) if each[2] in weights]
     # Folding changes offsets, so each word is folded alone.
-    known: dict[str, list[str]] = {}
+    known: dict[str, str] = {}
     found = []
-    for piece in _pieces().finditer(text):
-        for word in filter(None, (piece[0], piece[1] and piece[0] + piece[1])):
-            if word not in known:
-                own = stems(word)
-                known[word] = [
-                    one for one in (own if word == piece[0] else own[:1]) if one in weights
-                ]
-            found += [(piece.start(), piece.start() + len(word), one) for one in known[word]]
+    for start, word in _words(text):
+        if word not in known:
+            known[word] = next(iter(stems(word)), "")
+        if known[word] in weights:
+            found.append((start, start + len(word), known[word]))
     return found
+
+
+def _words(text: str) -> Iterator[tuple[int, str]]:
+    """(offset, word) as the text has them."""
+    for piece in _pieces().finditer(text):
+        start, (unspaced, following) = piece.start(), piece.groups()
+        if not unspaced or SINGLE.match(text, start):
+            yield start, piece[0]
+        if following:
+            yield start, unspaced + following
 
 
 @cache
 def _pieces() -> re.Pattern[str]:
-    """A word; or a character of a script without spaces, with the next one as group 1."""
+    """A word; or a character of a script without spaces and the next one, as groups."""
     characters = map(chr, range(0x300, 0x2000))
     marks = "".join([each for each in characters if unicodedata.category(each)[0] == "M"])
     return re.compile(
-        rf"(?=[\w{marks}])[{UNSPACED}](?=((?=[\w{marks}])[{UNSPACED}])?)"
+        rf"(?=[\w{marks}])([{UNSPACED}])(?=((?=[\w{marks}])[{UNSPACED}])?)"
         rf"|(?:(?![{UNSPACED}])(?:[^\W_]|[{marks}\xad\u200d]))+"
     )

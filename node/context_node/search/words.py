@@ -22,14 +22,21 @@ QUERY_WORDS_MAX: Final = 64
 QUERY_CHARS_MAX: Final = 4_000
 """Of a longer query, or one with more words, the beginning and the end count."""
 
-_SYLLABLES: Final = "\u3005-\u3007\u3400-\u9fff\uac00-\ud7af\uf900-\ufaff\U00020000-\U000323af"
-"""Han and Hangul, where one character can be a word."""
-UNSPACED: Final = _SYLLABLES + "\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff\u3040-\u30ff\uff66-\uff9f"
+_HAN: Final = "\u3005-\u3007\u3400-\u9fff\uf900-\ufaff\U00020000-\U000323af"
+_HANGUL: Final = "\uac00-\ud7af"
+UNSPACED: Final = (
+    f"{_HAN}{_HANGUL}\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff\u3040-\u30ff\uff66-\uff9f"
+)
 """Also Thai, Lao, Myanmar, Khmer and kana; as the content of a character class."""
+
+SINGLE: Final = re.compile(
+    f"[{_HAN}]|(?<![{UNSPACED}])(?:[{_HANGUL}]|[{UNSPACED}](?![{UNSPACED}]))"
+)
+"""A character of these that is a word itself: Han, the first syllable of a Korean word, or one
+that stands alone."""
 
 _OTHER_THAN_ASCII: Final = re.compile(r"[^\x00-\x7f]+(?: [^\x00-\x7f]+)*")
 _UNSPACED_RUN: Final = re.compile(f"[{UNSPACED}]+")
-_SYLLABLE: Final = re.compile(f"[{_SYLLABLES}]")
 _ACCENT: Final = re.compile(
     "[\xad\u0300-\u036f\u0591-\u05bd\u05bf-\u05c7\u0610-\u061a\u0640\u064b-\u065f\u0670\u200d"
     "\ufe00-\ufe0f]"
@@ -82,7 +89,7 @@ def _fold_run(run: re.Match[str]) -> str:
 
 def _pairs(found: re.Match[str]) -> str:
     run = found[0]
-    words = [*map(add, run, run[1:]), *_SYLLABLE.findall(run)] if len(run) > 1 else [run]
+    words = [*map(add, run, run[1:]), *SINGLE.findall(run)]
     return f" {' '.join(words)} "
 
 

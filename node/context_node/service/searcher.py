@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from context_node.embeddings.embeddings import Embeddings
 
 RECALL_CANDIDATES: Final = 1_000
-RESULT_CANDIDATES: Final = 300
+RESULT_CANDIDATES: Final = 100
 """Only the messages with the highest sums of weights get a score of their own."""
 
 _SUMS_PER_SLICE: Final = 4_000
@@ -61,6 +61,7 @@ class Searcher:
         own, weights, coverage = await self._own_scores(
             replica, context, searched, text, RECALL_CANDIDATES, wait_s=wait_s
         )
+        await next_slice()
         near = ranking.neighbour_scores(own, searched.branch)
         sizes = await searched.sizes(replica, own.keys() | near.keys())
         scores = _without_erased(replica, context, ranking.for_window(own, near, sizes))

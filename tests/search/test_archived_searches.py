@@ -1,0 +1,57 @@
+"""Searches in messages that only the archive has."""
+
+import asyncio
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from context_node.contexts.api.requests import PutContext
+from context_node.contexts.api.searches import Hit
+from support.archive.postgres import PostgresServer, postgres_server
+from support.disks.stored_text import files_with
+from support.nodes.archived_nodes import archived_node
+from support.nodes.contextstore_process import run_command
+from support.nodes.http_api import http_api
+from support.nodes.running_nodes import append, life
+
+pytestmark = pytest.mark.slow
+
+TEXTS = ["My locker is ZEBRAQUOKKA", "A locker?", *[f"message {number}" for number in range(60)]]
+SMALL = PutContext(token_budget=200)
+
+
+@pytest.fixture
+def own() -> Iterator[PostgresServer]:
+    with postgres_server() as running:
+        yield running
+
+
+async def test_trimmed_messages_are_found_without_the_archive_and_after_a_restore(
+    own: PostgresServer, tmp_path: Path
+) -> None:
+    async with archived_node(tmp_path / "old", own.dsn, tail_keep=0, cache_bytes=0) as old:
+        service = old.service
+        await service.put_context("chat", SMALL)
+        await append(service, "chat", *TEXTS)
+        before = await service.search("chat", "zebraquokka locker", 10)
+        await old.archived()
+        await old.life.flush_all()
+        assert old.life.node.shards.replica_for("chat").store.messages(1, [(1, 2)]) == []
+        assert await service.search("chat", "zebraquokka locker", 10) == before
+
+        new = await life(tmp_path / "new").start()
+        async with http_api(new.service) as api:
+            words = "restore", "--from-postgres", "--url", api.server.url
+            await asyncio.to_thread(run_command, *words, CONTEXTSTORE_ARCHIVE_POSTGRES=own.dsn)
+        await new.flush_all()
+        assert await new.service.search("chat", "zebraquokka locker", 10) == before
+        await new.stop()
+
+        own.stop()
+        bare = [Hit("chat", hit.seq, hit.score) for hit in before.results]
+        assert (await service.search("chat", "zebraquokka locker", 10)).results == bare
+        assert len(bare) == 2 and files_with(tmp_path / "old", b"zebraquokka")
+        await service.erase_message("chat", 1)
+        await old.life.maintenance.vacuum.run()
+        assert files_with(tmp_path / "old", b"zebraquokka") == []
