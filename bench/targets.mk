@@ -36,7 +36,7 @@ bench-growth: setup ## Measure whether requests cost more with more messages, co
 bench-sidebar: setup ## Compare a user's list of chats among 1,000,000 with that among 1,000 (2 min; 1.5 GB of disk; ARGS="--contexts 50000")
 	$(BIN)/python bench/node/sidebar.py $(ARGS)
 
-bench-search: setup ## Compare appends with and without the search index, and time other requests during searches in 100,000 messages (2 min; needs wrk)
+bench-search: setup ## Compare appends with and without the search index, and time other requests during searches in 100,000 messages (2 min)
 	$(BIN)/python bench/node/search.py $(ARGS)
 
 bench-streaming: setup ## Measure an answer that is saved 400 times, by deltas and whole (2 min; 30 s with ARGS=--quick; DATA=TEXT FILE)

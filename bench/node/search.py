@@ -2,51 +2,46 @@
 
     bench/node/search.py [--messages 100000] [--seconds 7] [--rounds 3]
 
-Two nodes, one without the index, take turns under wrk; the other is stopped in that time, so its
+Two nodes, one without the index, take turns under load; the other is stopped in that time, so its
 flushes count for itself. Then one context gets all `--messages`, and a client reads another
 context's window, with and without a second client that searches without a pause.
 
-Messages have 40 words on average, from 30,000 made-up ones with Zipf's distribution. Queries have 8,
-so nearly each has a word that most messages have.
+Messages have 40 words on average, from 30,000 made-up ones with Zipf's distribution. Queries have
+8, so nearly each has a word that most messages have.
 """
 
 import argparse
+import asyncio
 import contextlib
 import itertools
 import json
 import random
+import re
 import statistics
 import sys
 import tempfile
 import threading
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import quote
 
+import uvloop
+
 from context_node.storage.state.state_store import StateStore
-from loads import CONTEXTS, Load
 from processes import Server, node_server, stopped
 from sidebar import Api
 
 APPENDS_MIN = 0.85
 OPTIONS = "--log-level", "warning"
 BODIES, CONNECTIONS, BATCH = 5_000, 64, 500
+CONTEXTS = 512
 
-SCRIPT = """
-local texts, requests, at = {{{texts}}}, {{}}, 0
-function init(args)
-  for i, text in ipairs(texts) do
-    requests[i] = wrk.format(
-      "POST", "/v1/contexts/bench-" .. (i * 7) % {contexts} .. "/messages?create=true",
-      {{["Content-Type"] = "application/json"}},
-      '{{"message":{{"role":"user","content":"' .. text .. '"}}}}')
-  end
-end
-function request()
-  at = at % #requests + 1
-  return requests[at]
-end
-"""
+REQUEST = (
+    b"POST /v1/contexts/bench-%d/messages?create=true HTTP/1.1\r\nHost: localhost\r\n"
+    b"Content-Type: application/json\r\nContent-Length: %d\r\n\r\n%b"
+)
+LENGTH = re.compile(rb"(?i)content-length: (\d+)")
 
 
 class Texts:
@@ -69,10 +64,34 @@ class Texts:
         return self.words(self._rng.randint(5, 75))
 
 
+async def appends_per_s(url: str, requests: Iterator[bytes], seconds: int) -> float:
+    """Send requests that are ready as bytes, so that the client takes little of the machine."""
+
+    async def send() -> int:
+        reader, writer = await asyncio.open_connection(*url.removeprefix("http://").split(":"))
+        count = 0
+        with contextlib.closing(writer):
+            while time.monotonic() < started + seconds:
+                writer.write(next(requests))
+                head = await reader.readuntil(b"\r\n\r\n")
+                if not head.startswith(b"HTTP/1.1 201") or not (length := LENGTH.search(head)):
+                    raise RuntimeError(f"an append failed: {head!r}")
+                await reader.readexactly(int(length[1]))
+                count += 1
+        return count
+
+    started = time.monotonic()
+    counts = await asyncio.gather(*[send() for _ in range(CONNECTIONS)])
+    return sum(counts) / (time.monotonic() - started)
+
+
 def compare_appends(folder: Path, texts: Texts, seconds: int, rounds: int) -> float:
     """Returns the median ratio of the appends a second with the index to those without."""
-    quoted = ",".join(json.dumps(texts.message()) for _ in range(BODIES))
-    script = SCRIPT.format(texts=quoted, contexts=CONTEXTS)
+    messages = ({"role": "user", "content": texts.message()} for _ in range(BODIES))
+    bodies = [json.dumps({"message": message}).encode() for message in messages]
+    requests = itertools.cycle(
+        [REQUEST % (number % CONTEXTS, len(body), body) for number, body in enumerate(bodies)]
+    )
     with (
         node_server(folder / "on", *OPTIONS) as on,
         node_server(folder / "off", *OPTIONS, "--no-search-index") as off,
@@ -80,7 +99,7 @@ def compare_appends(folder: Path, texts: Texts, seconds: int, rounds: int) -> fl
 
         def rate(server: Server, other: Server, seconds: int) -> float:
             with stopped(other.process.pid):
-                return Load(server.url, script, CONNECTIONS).run(seconds)
+                return uvloop.run(appends_per_s(server.url, requests, seconds))
 
         ratios = []
         for number in range(rounds + 1):  # The first one warms the nodes up.

@@ -197,10 +197,14 @@ async def test_after_random_writes_a_search_finds_what_a_scan_finds_also_after_a
 
     words, rng = ("more", "find", "word", "number"), Random(1)
     async with running(tmp_path / "old", 2) as old, running(tmp_path / "new", 3) as new:
-        for seed in range(150):
+        for seed in range(100):
             await random_step(old.service, seed, (2,))
-            if seed % 10 == 9 and (ids := await list_ids(old.service)):
-                await outcome(old.service.erase_message(rng.choice(ids), rng.randint(1, 4)))
+            if seed % 3 == 0 and (ids := await list_ids(old.service)):
+                texts = [" ".join(rng.choices(words, k=3)) for _ in range(2)]
+                parent = rng.choice((None, None, 1))
+                await outcome(append(old.service, rng.choice(ids), *texts, parent=parent))
+                if rng.random() < 0.3:
+                    await outcome(old.service.erase_message(rng.choice(ids), rng.randint(1, 4)))
             if rng.random() < 0.1:
                 await old.flush_all()
         before = await results(old.service)

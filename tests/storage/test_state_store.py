@@ -14,6 +14,7 @@ from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageCorrupt, StorageFailed
 from context_node.storage.state.packing import name_hash, unpack
 from context_node.storage.state.rows import NOTHING_APPLIED, Applied, IdempotencyRow, StateChanges
+from context_node.storage.state.search_index import SWEEP_COST
 from context_node.storage.state.state_store import SWEEP_ROWS_PER_FLUSH, StateOptions, StateStore
 from support.disks.state_changes import (
     SHARD,
@@ -216,8 +217,9 @@ def test_a_deleted_context_disappears_at_once_and_its_rows_in_steps(store: State
     assert again is not None and again.ordinal == 3
     left = store._database.execute("SELECT count(*) FROM messages WHERE row_id>>32=1").get
     assert left == count - SWEEP_ROWS_PER_FLUSH
-    for index in range(3, 6):
+    for index in range(3, 6 + 2 * SWEEP_COST):
         store.flush(changes(index))
+    assert store._database.execute("SELECT count(*) FROM search_docsize").get == count
     for table in ("message_ids", "rewrites", "graves"):
         assert store._database.execute(f"SELECT count(*) FROM {table}").get == 0
     assert len(store.messages(1, [(0, 1 << 31)])) == 0

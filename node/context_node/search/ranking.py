@@ -9,10 +9,8 @@ A size is a number of words. A word counts once in a message, however often it i
 
 from bisect import bisect_right
 from collections.abc import Mapping
-from heapq import nlargest
 from itertools import accumulate
 from math import log, sqrt
-from operator import itemgetter
 from typing import Final, TypeVar
 
 from context_node.contexts.shard.branches import Branch
@@ -52,9 +50,9 @@ def word_weight(messages: int, matching: float) -> float:
 
 def best(scores: Mapping[int, float], count: int) -> list[tuple[int, float]]:
     """(seq, score) of the best messages, the best first. Of equal ones the newer is better."""
-    if len(scores) <= 8 * count:
-        return sorted(scores.items(), key=itemgetter(1, 0), reverse=True)[:count]
-    return nlargest(count, scores.items(), key=itemgetter(1, 0))
+    ordered = sorted(scores, reverse=True)
+    ordered.sort(key=scores.__getitem__, reverse=True)  # Two sorts are faster than one of pairs.
+    return [(seq, scores[seq]) for seq in ordered[:count]]
 
 
 def bm25(weights: Mapping[Key, float], sizes: Mapping[Key, int]) -> dict[Key, float]:

@@ -7,6 +7,7 @@ It sees every applied message, needs neither a flush nor the archive, and may be
 """
 
 from collections.abc import Mapping
+from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -27,7 +28,7 @@ RECALL_CANDIDATES: Final = 1_000
 RESULT_CANDIDATES: Final = 100
 """Only the messages with the highest sums of weights get a score of their own."""
 
-_SUMS_PER_SLICE: Final = 4_000
+_SUMS_PER_SLICE: Final = 2_000
 
 
 class Matches(NamedTuple):
@@ -124,11 +125,12 @@ async def best_sums(
     sums = await searched.summed(weights)
     if len(sums) <= count:
         return sums
-    seqs = list(sums)
+    unread, floor = iter(sums.items()), 0.0
     found: dict[int, float] = {}
-    for start in range(0, len(seqs), _SUMS_PER_SLICE):
-        found.update([(seq, sums[seq]) for seq in seqs[start : start + _SUMS_PER_SLICE]])
+    while some := list(islice(unread, _SUMS_PER_SLICE)):
+        found.update([each for each in some if each[1] >= floor])
         found = dict(ranking.best(found, count))
+        floor = min(found.values())
         await next_slice()
     return found
 

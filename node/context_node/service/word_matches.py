@@ -66,8 +66,9 @@ class Searched:
         """By seq, the sum of the weights of a message's words."""
         sums: dict[int, float] = {}
         for stem, weight in weights.items():
-            if seqs := self.seqs.get(stem):
-                for seq in seqs:
+            seqs = self.seqs.get(stem, [])
+            for start in range(0, len(seqs), ROWS_PER_READ):
+                for seq in seqs[start : start + ROWS_PER_READ]:
                     sums[seq] = sums.get(seq, 0.0) + weight
                 await next_slice()
         return sums
