@@ -80,7 +80,7 @@ def test_a_block_leaves_room_for_a_long_answer_before_its_question() -> None:
     shard = chat(10)
     shard.append(user(), assistant(40))
 
-    assert ask(shard, dict.fromkeys(range(1, 21), 1.0), 1_000).tokens == 80
+    assert ask(shard, dict.fromkeys(range(1, 21), 1.0), 1_000).tokens == 100
 
     assert shard.seqs()[-4:] == [21, 22, None, 23]
 
