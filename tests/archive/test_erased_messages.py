@@ -295,21 +295,21 @@ def test_messages_that_are_trimmed_during_an_erasure_return_too(
     async def check() -> None:
         async with archived_node(tmp_path, dsn, tail_keep=0) as node, http_api(node.service) as api:
             await ask(api, "PUT", "chat", {})
-            await say(api, "chat", MARKER)
+            await say(api, "chat", "one", MARKER)
             read = node.service._archived_copies
 
             async def overtaken(*arguments: Any) -> Any:
                 monkeypatch.setattr(node.service, "_archived_copies", read)
                 found = await read(*arguments)
-                await say(api, "chat", "two", "three", "four")
-                await summarize(api, "chat", 3)
+                await say(api, "chat", "three", "four", "five")
+                await summarize(api, "chat", 4)
                 await node.archived()
                 return found
 
             monkeypatch.setattr(node.service, "_archived_copies", overtaken)
-            await ask(api, "DELETE", "chat/messages/1")
+            await ask(api, "DELETE", "chat/messages/2")
 
             window = await ask(api, "GET", "chat/context")
-            assert [each["seq"] for each in window["messages"]] == [2, 3, 4]
+            assert [each["seq"] for each in window["messages"]] == [1, 3, 4, 5]
 
     run(check())
