@@ -28,9 +28,9 @@ class Question:
     """The texts of the messages that answer it."""
 
     def is_answered_by(self, window: str) -> bool:
-        """Whether each message of the evidence is in this text, whole. White space may differ."""
-        words = " ".join(window.split())
-        return all(" ".join(each.split()) in words for each in self.evidence)
+        """Whether each message of the evidence is in this text, whole."""
+        words = _plain(window)
+        return all(_plain(each) in words for each in self.evidence)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +57,11 @@ def read(path: Path, conversations_max: int | None = None) -> DataSet:
     if not data.questions:
         raise SystemExit(f"{path} has no question with evidence.\n\n{__doc__}")
     return data
+
+
+def _plain(text: str) -> str:
+    """A recalled block indents its quotes, and escapes tags."""
+    return " ".join(text.replace("&lt;", "<").split())
 
 
 def _add(data: DataSet, record: dict[str, Any]) -> None:

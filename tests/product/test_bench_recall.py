@@ -30,6 +30,7 @@ def test_a_question_needs_all_of_its_evidence_or_is_left_out(tmp_path: Path) -> 
     assert data.left_out == {locomo.NO_ANSWER: 1, locomo.NO_EVIDENCE: 2}
     (question,) = data.questions
     assert question.is_answered_by("#1 Ann: At first.\n#2 Ann: Later.")
+    assert locomo.Question(0, "?", ("<b>",)).is_answered_by("&lt;b>")
     assert not question.is_answered_by("Ann: At … Ann: Later.")
 
 
