@@ -123,4 +123,4 @@ export function branchLength({ explanation = [], last_seq }: WindowResponse): nu
 
 /** Whether the model gets at least a part of these messages. */
 export const isSeen = ({ state }: Range) =>
-  ["here", "shortened", "cleared", "partial"].includes(state);
+  ["here", "shortened", "cleared", "partial", "recalled"].includes(state);
