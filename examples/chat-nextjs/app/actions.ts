@@ -3,17 +3,35 @@
 // What a page may do. Anyone can call these with any arguments: `openChat` and `myChats` keep each
 // of them to the current user's chats.
 
+import { type ContextResponse, NotFound } from "contextstore-client";
 import { stop } from "contextstore-client/ai-sdk";
 import { myChats, openChat } from "@/lib/store";
 
 /** A page of the sidebar. */
 export async function listChats(cursor?: string) {
   const { contexts, next_cursor } = await (await myChats()).page(cursor);
-  const chats = contexts.map(({ id, metadata, preview }) => ({
-    id: id.slice(id.indexOf(":") + 1),
-    title: `${metadata.title || preview || "Untitled chat"}`,
-  }));
-  return { chats, cursor: next_cursor };
+  return { chats: contexts.map(listed), cursor: next_cursor };
+}
+
+/** The chats that have some of these words, the best first, each with its best passage. */
+export async function searchChats(text: string) {
+  const results = await (await myChats()).search(`${text}`);
+  const found = results.map(async ({ context_id, snippet, highlights }) => {
+    try {
+      const context = await (await openChat(chatId(context_id))).info();
+      return [{ ...listed(context), snippet: snippet ?? "", highlights }];
+    } catch (error) {
+      if (error instanceof NotFound) return []; // It was deleted since.
+      throw error;
+    }
+  });
+  return { chats: (await Promise.all(found)).flat(), isComplete: results.complete };
+}
+
+const chatId = (contextId: string) => contextId.slice(contextId.indexOf(":") + 1);
+
+function listed({ id, metadata, preview }: ContextResponse) {
+  return { id: chatId(id), title: `${metadata.title || preview || "Untitled chat"}` };
 }
 
 /** Without a title, a chat is named by its first question. */

@@ -6,6 +6,7 @@ import { useParams, useRouter } from "next/navigation";
 import { useState } from "react";
 import { deleteChat, eraseMyData, renameChat } from "@/app/actions";
 import { ConfirmButton, IconButton } from "./buttons";
+import { Search } from "./search";
 import { type ListedChat, useShell } from "./shell";
 
 /** On a narrow screen the sidebar is a popover. */
@@ -24,7 +25,7 @@ export function Sidebar({ name }: { name: string }) {
       <Link className="row new" href="/" prefetch={false} onClick={close}>
         <SquarePen /> New chat
       </Link>
-      <div className="chats">
+      <Search onOpen={close}>
         {chats.length === 0 && <p>Your chats will be here.</p>}
         <ul>
           {chats.map((chat) => (
@@ -36,7 +37,7 @@ export function Sidebar({ name }: { name: string }) {
             Older chats
           </button>
         )}
-      </div>
+      </Search>
       <footer>
         <b>{name}</b>
         <a className="row" href="/api/export" download>

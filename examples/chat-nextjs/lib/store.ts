@@ -27,6 +27,7 @@ export async function myChats() {
   const metadata = { user: (await currentUser()).id };
   return {
     page: (cursor?: string) => store.listPage({ metadata, newestFirst: true, limit: 30, cursor }),
+    search: (text: string) => store.search(text, { metadata, perContext: 1, limit: 20 }),
     export: () => store.export({ metadata }),
     erase: () => store.erase({ metadata }),
   };

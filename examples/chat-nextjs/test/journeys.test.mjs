@@ -286,6 +286,27 @@ test("the sidebar has the chats by last message, to rename and delete", async ()
   await eventually(() => titles(page), [...more.reverse(), "Second"]);
 });
 
+test("the search finds the words of this user's chats only", async () => {
+  const [page, stranger] = [await open(), await open()];
+  await ask(stranger, "My kayak is red.");
+  await ask(page, "Plan a weekend by the lake.");
+  await ask(page, "🛶 Can we rent two kayaks there?");
+  await newChat(page);
+  await ask(page, "Where is my order?");
+  const search = page.getByRole("searchbox", { name: "Search chats" });
+
+  await search.fill("red kayak");
+  await eventually(() => page.locator("nav mark").allInnerTexts(), ["kayaks"]);
+  await page.getByRole("link", { name: "Plan a weekend by the lake." }).click();
+  await answered(page, "Plan a weekend by the lake.");
+  await picture(page, "search");
+  assert.deepEqual(await barriers(page), []);
+  await search.fill("zeppelin");
+  await page.getByText("No chat has these words.").waitFor();
+  await search.clear();
+  await eventually(() => titles(page), ["Where is my order?", "Plan a weekend by the lake."]);
+});
+
 test("a user reaches, exports and erases only their own chats", async () => {
   const [ada, bob] = [await open(), await open()];
   await attach(ada, {
