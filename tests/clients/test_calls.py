@@ -7,6 +7,7 @@ import subprocess
 import sys
 import tomllib
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -147,6 +148,18 @@ def test_settings_are_sent_when_they_differ(store: Store, node: RunningNode) -> 
     first.delete(purge=True)
     first.append(QUESTION)
     assert (first.info().token_budget, first.info().last_seq) == (3_000, 1)
+
+
+@pytest.mark.parametrize("settings", [{}, {"metadata": {"user": "42"}}])
+def test_an_answer_does_not_bring_back_a_purged_context(store: Store, settings: Any) -> None:
+    chat = store.context(f"purged-{len(settings)}", **settings)
+    window = chat.step("openai", QUESTION)
+    chat.delete(purge=True)
+
+    with pytest.raises(contextstore.NotFound):
+        chat.append(ANSWER, window=window)
+    with pytest.raises(contextstore.NotFound):
+        chat.info()
 
 
 def test_the_trigger_decides_when_a_window_is_compacted(store: Store) -> None:

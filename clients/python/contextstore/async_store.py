@@ -456,6 +456,7 @@ class AsyncContext:
                 policy decides.
 
         Raises:
+            NotFound: The context was purged since `window` was read. It stays purged.
             NotFound: There is no message `parent` or `replaces`.
             Conflict: A condition fails, or an id or the key was used for other content.
             TooLarge: A message or the batch exceeds a limit of the server.

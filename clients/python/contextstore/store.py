@@ -452,6 +452,7 @@ class Context:
                 policy decides.
 
         Raises:
+            NotFound: The context was purged since `window` was read. It stays purged.
             NotFound: There is no message `parent` or `replaces`.
             Conflict: A condition fails, or an id or the key was used for other content.
             TooLarge: A message or the batch exceeds a limit of the server.

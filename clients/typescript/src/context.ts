@@ -152,6 +152,7 @@ export class Context {
    *   text, only that text is sent.
    * @returns The `seq` of the last message, and the new `version`.
    * @throws `Conflict` if a condition fails, or an id or the key was used for other content.
+   * @throws `NotFound` with a `window`, if the context was purged since. It stays purged.
    * @throws `TooLarge` if a message or the batch exceeds a limit of the server.
    * @throws `TypeError` for something that is no message, and for an unknown option.
    */
@@ -202,10 +203,12 @@ export class Context {
     const [first] = tokenCount === undefined ? found : [{ ...found[0], token_count: tokenCount }];
     const saved = this.shared.saved.take(this.id);
     const next = found.length === 1 && (saved || first?.open) ? snapshot(first) : undefined;
-    await this.configure(true);
+    // An answer must not bring back a context that was purged while the model wrote it.
+    const mayCreate = !window;
+    await this.configure(mayCreate);
     const request = this.request("POST", "/messages", {
       // With settings, only `configure` may create it.
-      query: { create: hasAny(this.settings) ? undefined : "true", format, recall },
+      query: { create: mayCreate && !hasAny(this.settings) ? "true" : undefined, format, recall },
       body: {
         ...(found.length > 1 ? { messages: found } : { message: next?.form ?? first }),
         window_version: window?.version,
@@ -220,7 +223,7 @@ export class Context {
     const isPlain =
       (options.key ?? ifVersion ?? ifSeq ?? asked) === undefined && saved?.format === format;
     const grown = isPlain && saved && next && (await this.sendDelta(saved, next.form, window));
-    const result = grown || (await this.sendWhole(request));
+    const result = grown || (await this.sendWhole(request, mayCreate));
     if (next?.form.open)
       this.shared.saved.put(this.id, { ...next, format, version: result.version });
     return result;
@@ -251,12 +254,12 @@ export class Context {
     }
   }
 
-  private async sendWhole(request: Request): Promise<AppendResponse> {
+  private async sendWhole(request: Request, mayCreate: boolean): Promise<AppendResponse> {
     const { exchange, applied } = this.shared;
     try {
       return read(await exchange.send(request));
     } catch (error) {
-      if (!(error instanceof NotFound && hasAny(this.settings))) throw error;
+      if (!(error instanceof NotFound && mayCreate && hasAny(this.settings))) throw error;
       // The context was purged since its settings were sent.
       applied.delete(this.id);
       await this.configure(true);

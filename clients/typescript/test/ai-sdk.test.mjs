@@ -155,6 +155,26 @@ test("a button stops the answer and its model, for all pages", async () => {
   for (const page of pages) page.close();
 });
 
+test("a chat that is purged during an answer stays purged, and its model stops", async () => {
+  for (const settings of [{}, { metadata: { user: "ada" } }]) {
+    const chat = newChat(settings);
+    let goOn = () => {};
+    const model = mockModel(["It is on its way to you."], new Promise((done) => (goOn = done)));
+    const parts = [{ type: /** @type {const} */ ("text"), text: "Where is it?" }];
+    const response = await respond(chat, { message: { id: "q1", role: "user", parts } }, (window) =>
+      streamText({ model, ...window }),
+    );
+    await until(async () => /^It/.test(joinText((await stored(chat))[1] ?? { parts: [] })));
+
+    await chat.delete({ purge: true });
+    goOn();
+    await response.text();
+
+    await assert.rejects(chat.info(), { name: "NotFound" });
+    assert(model.doStreamCalls[0].abortSignal?.aborted);
+  }
+});
+
 test("a page may send its last message alone, and get metadata", async () => {
   const chat = newChat();
   const parts = [{ type: /** @type {const} */ ("text"), text: "Where is it?" }];

@@ -184,9 +184,11 @@ class ContextCalls:
             "if_seq": if_seq,
             "window": read,
         }
-        yield from self._configure(may_create=True)
+        # An answer must not bring back a context that was purged while the model wrote it.
+        may_create = window is None
+        yield from self._configure(may_create)
         # With settings, only `_configure` may create it.
-        create = None if self._settings else "true"
+        create = "true" if may_create and not self._settings else None
         asked = None if recall is None else str(recall).lower()
         request = self._request(
             "POST",
@@ -203,7 +205,7 @@ class ContextCalls:
         is_plain = key is None and _given(options).keys() <= {"window_version"}
         if size and saved and saved.format == format and is_plain:
             response = yield from self._send_delta(saved, found[0], _given(options))
-        result = (response or (yield from self._send_whole(request))).json()
+        result = (response or (yield from self._send_whole(request, may_create))).json()
         if size and found[0].get("open") is True:
             self._saved.put(self._id, Saved(found[0], format, result["version"]), size)
         return result
@@ -222,11 +224,11 @@ class ContextCalls:
         except ContextStoreError:
             return None  # The whole message needs no base, or gets the right error.
 
-    def _send_whole(self, request: Request) -> Steps[Response]:
+    def _send_whole(self, request: Request, may_create: bool) -> Steps[Response]:
         try:
             return (yield from self.exchange.send(request))
         except NotFound:
-            if not self._settings:
+            if not (may_create and self._settings):
                 raise
             # The context was purged since its settings were sent.
             self._applied.pop(self._id, None)

@@ -5,7 +5,7 @@
 import { generateId, isToolUIPart, type UIMessage } from "ai";
 import type { Context } from "../context.js";
 import { findChanges, snapshot } from "../deltas.js";
-import { Conflict } from "../errors.js";
+import { Conflict, NotFound } from "../errors.js";
 
 /** The field in the metadata of a message that is still being written. */
 export const MARK = "unfinished";
@@ -48,9 +48,10 @@ export function storable(answer: UIMessage): UIMessage {
   return answer.parts.length ? answer : { ...answer, parts: [{ type: "step-start" }] };
 }
 
-/** The next question ends an answer that is still being written. */
+/** The next question ends an answer that is still being written. So does a purge of its chat. */
 export function unlessEnded(error: unknown): void {
-  if (!(error instanceof Conflict)) throw error;
+  const isPurged = error instanceof NotFound && error.code === "context_not_found";
+  if (!(error instanceof Conflict || isPurged)) throw error;
 }
 
 /** End the newest message, if it is an answer. With `ifSeq`, a later answer is not ended. */
