@@ -32,7 +32,10 @@ export function Composer({ chatId, edited, onSend, onCancel, children }: Props) 
   /** A question that has failed may be stored. With the same id, it is not stored twice. */
   const failed = useRef<UIMessage>(undefined);
 
-  useEffect(() => setBusy(0), []);
+  useEffect(() => {
+    setBusy(0);
+    if (edited) field.current!.selectionStart = field.current!.value.length;
+  }, []);
 
   async function whileBusy<T>(work: Promise<T>): Promise<T> {
     setBusy((count) => count + 1);
@@ -104,6 +107,7 @@ export function Composer({ chatId, edited, onSend, onCancel, children }: Props) 
       )}
       <textarea
         ref={field}
+        id={edited ? undefined : "question"}
         aria-label={edited ? "Edited message" : "Message"}
         placeholder="Ask something"
         defaultValue={edited?.parts

@@ -43,13 +43,20 @@ export function MessageView(props: Props) {
   const [isEditing, setEditing] = useState(false);
   const shown = toUIMessage(message);
   const isWritten = isLast && Boolean(metadata?.unfinished);
+  // An answer takes no decision before its last form is stored.
+  const mayDecide = isLast && !isWritten && !isSending;
   const isEmpty = message.parts.every(({ type }) => type === "step-start");
   const question = role === "user" ? isLast && message : before?.role === "user" && before;
 
   async function edit(edited: UIMessage) {
     const isSent = await send({ message: edited, messageId: edited.id });
-    setEditing(!isSent);
+    if (isSent) endEdit();
     return isSent;
+  }
+
+  function endEdit() {
+    setEditing(false);
+    document.getElementById("question")?.focus();
   }
 
   function decide(id: string, approved: boolean) {
@@ -74,9 +81,7 @@ export function MessageView(props: Props) {
     });
 
   if (isEditing && !erased) {
-    return (
-      <Composer chatId={chatId} edited={shown} onSend={edit} onCancel={() => setEditing(false)} />
-    );
+    return <Composer chatId={chatId} edited={shown} onSend={edit} onCancel={endEdit} />;
   }
   return (
     <article
@@ -84,7 +89,7 @@ export function MessageView(props: Props) {
       aria-label={role === "user" ? "You" : "Assistant"}
       aria-busy={isWritten}
     >
-      <Parts chatId={chatId} message={shown} onDecide={isLast && !isSending ? decide : undefined} />
+      <Parts chatId={chatId} message={shown} onDecide={mayDecide ? decide : undefined} />
       {erased && <p className="note">This message was erased.</p>}
       {metadata?.failed ? (
         <p className="note failed">The model has failed. Regenerate to try again.</p>

@@ -39,6 +39,8 @@ export function Window({ id, messages, consoleUrl, onClose }: Props) {
           <progress aria-label="Tokens" max={seen.token_budget} value={seen.used_tokens} />
           <p>
             {format(seen.used_tokens)} of {format(seen.token_budget)} tokens
+            {seen.used_tokens > seen.token_budget &&
+              ". The last question stays, whatever its size."}
           </p>
           <ol tabIndex={0} aria-label="Messages in the window">
             {seen.isCut && <li className="gap">Older messages are left out</li>}

@@ -1,3 +1,4 @@
+import type { UIMessage } from "ai";
 import { type ChatRequest, respond } from "contextstore-client/ai-sdk";
 import { after } from "next/server";
 import { ask, tools } from "@/lib/model";
@@ -15,6 +16,9 @@ export async function POST(request: Request, { params }: RouteContext<"/api/chat
   const chat = await openChat((await params).id);
   const body: ChatRequest | null = await request.json().catch(() => null);
   if (!body?.message) return new Response("Send a message.", { status: 400 });
+  if ([body.message.parts].flat().some(isRemoteFile)) {
+    return new Response("Send the file, not its URL.", { status: 400 });
+  }
   const response = await respond(chat, body, ask, {
     tools,
     messageMetadata: ({ part }) => (part.type === "error" ? { failed: true } : undefined),
@@ -22,4 +26,9 @@ export async function POST(request: Request, { params }: RouteContext<"/api/chat
   if (!response.ok) return response;
   after(() => response.text()); // Keeps a serverless function alive until the answer is stored.
   return new Response(null, { status: 204 });
+}
+
+/** The AI SDK would download it, so anyone could make this server call any address. */
+function isRemoteFile(part: UIMessage["parts"][number] | undefined): boolean {
+  return part?.type === "file" && !/^(data:|\/v1\/contexts\/)/.test(part.url);
 }
