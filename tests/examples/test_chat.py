@@ -15,8 +15,8 @@ CHAT = Path(__file__).resolve().parents[2] / "examples/chat-nextjs"
 @pytest.mark.crash
 @pytest.mark.timeout(900)
 def test_people_can_chat() -> None:
-    """Its journeys: each feature with a reload in the middle, a second user, failed sends, a node
-    that dies, and a stream that outlives its ticket."""
+    """Its journeys: each feature with a reload in the middle, a second user, failed sends, and a
+    node that dies."""
     browser = shutil.which("chromium") or shutil.which("google-chrome")
     missing = "Chromium is not installed" if browser is None else build_client() or install(CHAT)
     if missing:

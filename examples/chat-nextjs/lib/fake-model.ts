@@ -8,6 +8,9 @@ type Prompt = Parameters<Model["doStream"]>[0]["prompt"];
 /** One after the other, so that a regenerated answer differs. */
 const OPENINGS = ["Gladly.", "Good question.", "Let me see.", "Of course.", "Here you are."];
 let calls = 0;
+const WORD_MS = Number(process.env.FAKE_WORD_MS ?? 30);
+/** The answer to "Count", which takes minutes. */
+const NUMBERS = Array.from({ length: 1_000 }, (_, index) => index + 1).join(" ");
 
 export const fakeModel: Model = {
   specificationVersion: "v4",
@@ -24,10 +27,11 @@ export const fakeModel: Model = {
       const call = { type: "tool-call", toolCallId, toolName: "refund", input };
       return toStream(prompt, [call], "tool-calls");
     }
-    const words = compose(prompt).split(/(?= )/);
+    const isCounting = question === "Count";
+    const words = (isCounting ? NUMBERS : compose(prompt)).split(/(?= )/);
     const deltas = words.map((delta) => ({ type: "text-delta", id: "1", delta }));
     const parts = [{ type: "text-start", id: "1" }, ...deltas, { type: "text-end", id: "1" }];
-    return toStream(prompt, parts, "stop");
+    return toStream(prompt, parts, "stop", isCounting ? 250 : WORD_MS);
   },
 };
 
@@ -59,12 +63,11 @@ function sizeOf(file: { type: string; data?: string | Uint8Array }): number {
   return Buffer.byteLength(file.data ?? "", "base64");
 }
 
-function toStream(prompt: Prompt, parts: object[], unified: string) {
+function toStream(prompt: Prompt, parts: object[], unified: string, chunkDelayInMs = WORD_MS) {
   // A guess: four characters are a token, and a file has 1,000.
   const text = JSON.stringify(prompt, (name, value) => (name === "data" ? "x".repeat(4e3) : value));
   const input = Math.ceil(text.length / 4);
   const usage = { inputTokens: { total: input }, outputTokens: { total: parts.length } };
   const chunks: any[] = [...parts, { type: "finish", finishReason: { unified }, usage }];
-  const chunkDelayInMs = Number(process.env.FAKE_WORD_MS ?? 30);
   return { stream: simulateReadableStream({ chunks, chunkDelayInMs }) };
 }

@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, afterEach, before, test } from "node:test";
-import { setTimeout } from "node:timers/promises";
 
 import {
   answered,
@@ -14,7 +13,6 @@ import {
   DEADLINE_MS,
   eventually,
   field,
-  LAST_WORDS,
   photo,
   picture,
   questions,
@@ -23,20 +21,15 @@ import {
   send,
   titles,
 } from "./page.mjs";
-import { start } from "./servers.mjs";
+import { PREFIX, start } from "./servers.mjs";
 
-/** The model repeats a question, so this one has an answer of several seconds. */
-const LONG = `Where is my order?${" please".repeat(900)}`;
 let servers;
-/** A page with an EventSource, whose ticket expires while the other journeys run. */
-let events;
 /** The browser profiles of a journey, and the errors that their scripts have thrown. */
 const profiles = [];
 const errors = [];
 
 before(async () => {
   servers = await start();
-  events = await followEvents();
 });
 afterEach(async () => {
   for (const profile of profiles.splice(0)) await profile.close();
@@ -75,10 +68,27 @@ async function edit(page, index, text) {
   await button(page.locator("article.user").nth(index), "Edit").click();
   await page.getByRole("textbox", { name: "Edited message" }).fill(text);
   await page.keyboard.press("Enter");
+  await field(page).and(page.locator(":focus")).waitFor();
   return answered(page, text);
 }
 
 const versions = (page) => page.getByRole("group", { name: "Versions" }).allInnerTexts();
+
+/** The numbers in the first answer. The model needs minutes for all of them. */
+async function counted(page) {
+  const [text = ""] = await page.locator(".markdown").allInnerTexts();
+  return text.match(/\d+/g) ?? [];
+}
+
+async function countsOn(page) {
+  const { length } = await counted(page);
+  await eventually(async () => (await counted(page)).length > length, true);
+}
+
+async function stop(page) {
+  await button(page, "Stop").click();
+  await button(page, "Stop").waitFor({ state: "hidden" });
+}
 
 async function attach(page, file) {
   const chooser = page.waitForEvent("filechooser");
@@ -130,10 +140,13 @@ test("an edit and a regenerated answer are versions, in all tabs", async () => {
 
 test("a photo of several MB reaches the model, and comes back by reference", async () => {
   const page = await open();
-  await ask(page, "Can I pay later?");
-  await newChat(page);
-  await ask(page, "Do you ship to Norway?");
-  await newChat(page);
+  // They fill the sidebar of the README's picture.
+  for (const text of process.env.SCREENSHOTS
+    ? ["Can I pay later?", "Do you ship to Norway?"]
+    : []) {
+    await ask(page, text);
+    await newChat(page);
+  }
   const file = await photo(page);
   assert(file.buffer.length > 3e6);
   await attach(page, file);
@@ -242,7 +255,7 @@ test("thumbs and the used tokens stay, and the console shows the chat", async ()
   await button(page, "What the model sees").click();
   await page.getByText(`fake: ${sum(0)} in · ${sum(1)} out`).waitFor();
   const link = await page.getByRole("link", { name: "Open in the console" }).getAttribute("href");
-  assert.equal(link, `${servers.storeUrl}/#/${chat.id}`);
+  assert.equal(link, `${servers.storeUrl}/#/${PREFIX}${chat.id}`);
 });
 
 test("the sidebar has the chats by last message, to rename and delete", async () => {
@@ -323,6 +336,13 @@ test("a user reaches, exports and erases only their own chats", async () => {
   assert.doesNotMatch(await bob.content(), /Ada/);
   assert.match(await (await ask(bob, "I am Bob.")).innerText(), /Questions that I see: 1/);
   assert.equal((await bob.request.get(url)).status(), 404);
+  const path = `/v1/contexts/${PREFIX}${chat.id}/files/${url.split("/").at(-1)}`;
+  for (const url of [path, servers.storeUrl + path]) {
+    const parts = [{ type: "file", mediaType: "application/pdf", url }];
+    const data = { message: { id: "stolen", role: "user", parts } };
+    const response = await bob.request.post(bob.url().replace("/chat/", "/api/chats/"), { data });
+    assert.equal(response.status(), 400);
+  }
   assert.equal((await fetch(url, { redirect: "manual" })).status, 307);
 
   const download = ada.waitForEvent("download");
@@ -343,8 +363,13 @@ test("a user reaches, exports and erases only their own chats", async () => {
 test("text that is typed during a send stays, and a failed send loses nothing", async () => {
   const page = await open();
   /** The next request waits, until the test decides what becomes of it. */
-  const hold = () => new Promise((done) => page.route("**/api/chats/*", done, { times: 1 }));
-  let held = hold();
+  let held;
+  async function hold() {
+    let onRequest;
+    held = new Promise((done) => (onRequest = done));
+    await page.route("**/api/chats/*", onRequest, { times: 1 });
+  }
+  await hold();
   await send(page, "One");
   await page.keyboard.type("Two");
   await (await held).continue();
@@ -352,7 +377,7 @@ test("text that is typed during a send stays, and a failed send loses nothing", 
   assert.equal(await field(page).inputValue(), "Two");
 
   await attach(page, { name: "note.txt", mimeType: "text/plain", buffer: Buffer.from("Hello") });
-  held = hold();
+  await hold();
   await button(page, "Send").click();
   await page.keyboard.type("Three");
   await (await held).abort();
@@ -361,7 +386,7 @@ test("text that is typed during a send stays, and a failed send loses nothing", 
   await picture(page, "error");
 
   // This time the question is stored, and only the response is lost.
-  held = hold();
+  await hold();
   await send(page, "Two");
   await (await held).fetch();
   await (await held).abort();
@@ -409,18 +434,27 @@ test("a tool waits for an approval", async () => {
   await page.locator("article").getByText("Then I leave it as it is.").waitFor();
 });
 
-test("an answer goes on after a reload, until a button stops it", async () => {
+test("an answer goes on after a reload, until a button stops it or its chat is deleted", async () => {
   const page = await open();
-  await send(page, LONG);
-  const answer = page.locator("article.assistant").first();
-  await answer.getByText("You asked").waitFor();
+  await send(page, "Count");
+  await countsOn(page);
   await reload(page);
-  const { length } = await answer.innerText();
-  await eventually(async () => (await answer.innerText()).length > length, true);
-  await button(page, "Stop").click();
-  await button(page, "Stop").waitFor({ state: "hidden" });
+  await countsOn(page);
+  await stop(page);
+  const stopped = await counted(page);
   await ask(page, "Never mind.");
-  assert(!(await answer.innerText()).includes(LAST_WORDS));
+  assert.deepEqual(await counted(page), stopped);
+
+  await newChat(page);
+  await send(page, "Count");
+  await countsOn(page);
+  const [chat, deleted] = [await stored(page), page.url()];
+  await eventually(() => titles(page), ["Count", "Count"]);
+  await confirm(page, page.locator("nav li").first(), "Delete chat");
+  await page.waitForURL(({ href }) => href.includes("/chat/") && href !== deleted);
+  await ask(page, "Is it gone?");
+  await eventually(() => titles(page), ["Is it gone?", "Count"]);
+  await assert.rejects(chat.info(), { name: "NotFound" });
 });
 
 test("a long chat scrolls back while new messages come, and the model sees its end", async () => {
@@ -442,50 +476,42 @@ test("a long chat scrolls back while new messages come, and the model sees its e
   await page.getByText("Older messages are left out").waitFor();
 });
 
-test("an answer goes on when the node dies and comes back", async () => {
+test("an answer and an EventSource go on when the node dies and comes back", async () => {
+  const events = await followEvents();
   const page = await open();
-  const question = LONG.slice(0, 1_418);
-  await send(page, question);
-  await page.locator("article").getByText("You asked").waitFor();
+  await send(page, "Count");
+  await countsOn(page);
+
   await servers.killStore();
   await page.getByText("No connection").waitFor();
   await servers.startStore();
-  await answered(page, question);
+
   await page.getByText("No connection").waitFor({ state: "hidden" });
+  await countsOn(page);
+  await stop(page);
+  const numbers = await counted(page);
+  const gapless = numbers.map((_, index) => `${index + 1}`);
+  assert.deepEqual(numbers, gapless);
   assert.equal(await page.locator("article").count(), 2);
+  await events.chat.append({ role: "user", content: "After." });
+  await eventually(() => events.page.evaluate(() => window.texts), ["Before.", "After."]);
 });
 
-test("an EventSource goes on after its ticket's minute, when the node comes back", async () => {
-  const { chat, page, url } = events;
-  // A new stream with the ticket is rejected from then on.
-  const isExpired = async () => {
-    const response = await fetch(url, { headers: { Accept: "text/event-stream" } });
-    await response.body.cancel();
-    return response.status === 401;
-  };
-  while (!(await isExpired())) await setTimeout(1_000);
-
-  await servers.killStore();
-  await servers.startStore();
-  await chat.append({ role: "user", content: "After." });
-  await page.waitForFunction(() => window.texts.length === 2);
-  assert.deepEqual(await page.evaluate(() => window.texts), ["Before.", "After."]);
-});
-
+/** A page with an EventSource. The ticket in its URL opens only the first connection. */
 async function followEvents() {
   const chat = servers.store.context("events");
   await chat.append({ role: "user", content: "Before." });
-  const ticket = await chat.ticket();
-  const url = `${servers.storeUrl}/v1/contexts/events/stream?ticket=${ticket}`;
-  const page = await servers.browser.newPage();
-  await page.goto(servers.chatUrl);
-  await page.evaluate((url) => {
-    const events = new EventSource(url);
+  const page = await open();
+  const url = `${servers.storeUrl}/v1/contexts/${PREFIX}events/stream?ticket=`;
+  const follow = (url) => {
     window.texts = [];
-    events.addEventListener("message", ({ data }) => {
+    new EventSource(url).addEventListener("message", ({ data }) => {
       window.texts.push(JSON.parse(data).parts[0].text);
     });
-  }, url);
+  };
+  await page.evaluate(follow, url + (await chat.ticket()));
   await page.waitForFunction(() => window.texts.length === 1);
-  return { chat, page, url };
+  // A real ticket expires after a minute.
+  await page.route("**/*events/stream?*", (route) => route.continue({ url: `${url}expired` }));
+  return { chat, page };
 }

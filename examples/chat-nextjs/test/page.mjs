@@ -6,7 +6,7 @@ import { createRequire } from "node:module";
 import { setTimeout } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
 
-export const LAST_WORDS = "to see a tool with an approval.";
+const LAST_WORDS = "to see a tool with an approval.";
 export const DEADLINE_MS = 60_000;
 const AXE = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
 

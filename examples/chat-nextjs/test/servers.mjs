@@ -6,6 +6,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
+import { setTimeout } from "node:timers/promises";
 
 import { Store } from "contextstore-client";
 import { chromium } from "playwright-core";
@@ -13,21 +14,23 @@ import { chromium } from "playwright-core";
 const STORE = resolve("../../.venv/bin/contextstore");
 const DEADLINE_MS = 60_000;
 const KEY = `cs_chat_${"x".repeat(43)}`;
+export const PREFIX = "shop:";
 const processes = [];
 // Also after a failed start.
 process.on("exit", () => processes.forEach((each) => each.kill("SIGKILL")));
 process.on("SIGTERM", () => process.exit(1));
 
-async function freePort() {
-  const server = createServer().listen(0, "127.0.0.1");
-  await once(server, "listening");
-  const { port } = server.address();
-  server.close();
-  return port;
+/** Both are open at once, so they differ. */
+async function twoFreePorts() {
+  const servers = [0, 1].map(() => createServer().listen(0, "127.0.0.1"));
+  await Promise.all(servers.map((server) => once(server, "listening")));
+  const ports = servers.map((server) => server.address().port);
+  await Promise.all(servers.map((server) => once(server.close(), "close")));
+  return ports;
 }
 
 async function answers(url) {
-  for (const end = Date.now() + DEADLINE_MS; Date.now() < end;) {
+  for (const end = Date.now() + DEADLINE_MS; Date.now() < end; await setTimeout(50)) {
     const response = await fetch(url).catch(() => undefined);
     if (response?.ok) return;
   }
@@ -38,7 +41,7 @@ export async function start() {
   const executablePath = process.env.CHROMIUM ?? "/usr/bin/chromium";
   const browser = await chromium.launch({ executablePath });
   const data = mkdtempSync(join(tmpdir(), "chat-"));
-  const [storePort, chatPort] = [await freePort(), await freePort()];
+  const [storePort, chatPort] = await twoFreePorts();
   const [storeUrl, chatUrl] = [`http://127.0.0.1:${storePort}`, `http://localhost:${chatPort}`];
   const env = {
     ...process.env,
@@ -46,6 +49,7 @@ export async function start() {
     CONTEXTSTORE_PUBLIC_URL: storeUrl,
     CONTEXTSTORE_API_KEY: KEY, // for the chat
     CONTEXTSTORE_API_KEYS: KEY, // for the node
+    CONTEXTSTORE_PREFIX: PREFIX,
     FAKE_WORD_MS: "5",
   };
   delete env.AI_GATEWAY_API_KEY;
@@ -69,7 +73,7 @@ export async function start() {
   processes.push(chat);
   await answers(`${chatUrl}/icon.svg`);
   return {
-    store: new Store({ baseUrl: storeUrl, apiKey: KEY }),
+    store: new Store({ baseUrl: storeUrl, apiKey: KEY, prefix: PREFIX }),
     storeUrl,
     chatUrl,
     browser,
