@@ -130,7 +130,7 @@ export function MessageView(props: Props) {
           <ConfirmButton
             label="Erase message"
             icon={Eraser}
-            warning="Its text and files are erased, also for the model. This cannot be undone."
+            warning="It is erased with its files, also for the model. Answers and other versions stay. This cannot be undone."
             onConfirm={erase}
           />
         )}
