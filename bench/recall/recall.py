@@ -27,7 +27,7 @@ from context_node.tokens.encodings import token_counter
 from locomo import DataSet, Question
 from processes import node_server, server
 from recall_page import BUDGETS, Figures, write_page
-from recall_windows import Api, Windows, peer_window
+from recall_windows import Api, Policy, Windows, peer_window
 
 ROOT = Path(__file__).resolve().parents[2]
 QUESTIONS, REPLAYS, TIMINGS = 230, 3, 50
@@ -42,7 +42,7 @@ NO_TELEMETRY = {
 }
 
 NO_RECALL, ALWAYS, EMBEDDED = "`last_n`", "`always`", "`always` with embeddings"
-KEYWORD_ROWS = {
+KEYWORD_ROWS: dict[str, Policy] = {
     NO_RECALL: {"strategy": "last_n"},
     "`auto`": {"recall": {"when": "auto"}},
     "`auto` with `ratio: 1.5`": {"recall": {"when": "auto", "ratio": 1.5}},
