@@ -1,0 +1,83 @@
+"""A list of identifiers and compressed results outlive trimming and both restores, and an erasure
+reaches them in the archive."""
+
+import asyncio
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from context_node.service import backups
+from support.archive.archive_calls import rows_with
+from support.nodes.archived_nodes import archived_node
+from support.nodes.clusters import until
+from support.nodes.contextstore_process import run_command
+from support.nodes.http_api import Api, http_api
+from support.nodes.restored_nodes import back_up, folder, restore
+from support.nodes.running_nodes import life, run
+
+pytestmark = pytest.mark.slow
+
+PATH = "/v1/contexts/run"
+POLICY = {"strategy": "agent", "config": {"compress": "toon"}, "recall": {"when": "always"}}
+
+
+async def take_steps(api: Api, numbers: range) -> Any:
+    """Returns the window after them."""
+    for number in numbers:
+        call = {"id": "c", "type": "function", "function": {"name": "next", "arguments": "{}"}}
+        order = json.dumps({"order_id": f"ORD-{number}", "late": True}, indent=2)
+        messages = [
+            {"role": "assistant", "tool_calls": [call]},
+            {"role": "tool", "tool_call_id": "c", "content": order},
+            {"role": "user", "content": "Go on with the next order."},
+        ]
+        assert (await api.call("POST", f"{PATH}/messages", {"messages": messages})).status < 300
+    return (await api.get(f"{PATH}/context")).json
+
+
+def test_b3_h8_lists_and_compressed_results_are_restored_and_erased(
+    dsn: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backups, "PAUSE_FACTOR", 0.0)
+
+    async def check() -> None:
+        async with (
+            archived_node(tmp_path / "old", dsn, tail_keep=0) as old,
+            http_api(old.service) as old_api,
+        ):
+            await old_api.call("PUT", PATH, {"token_budget": 600, "policy": POLICY})
+            task = {"message": {"role": "user", "content": "Refund."}}
+            assert (await old_api.call("POST", f"{PATH}/messages", task)).status < 300
+            window = await take_steps(old_api, range(100, 115))
+            assert "order_id: ORD-100, ORD-101" in window["messages"][1]["parts"][0]["text"]
+            ranges = (await old_api.get(f"{PATH}/context?explain=true")).json["explanation"]
+            assert ranges[1]["identifiers"][0] == "ORD-100" and ranges[-1]["saved_tokens"]
+            await old.archived()
+            destination = folder(tmp_path / "backups")
+            manifest = await back_up(old.service, destination)
+            for source in ("archive", "backup"):
+                new = await life(tmp_path / source).start()
+                async with http_api(new.service) as api:
+                    if source == "backup":
+                        await restore(new.service, destination, manifest)
+                    else:
+                        words = "restore", "--from-postgres", "--url", api.server.url
+                        done = await asyncio.to_thread(
+                            run_command, *words, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn
+                        )
+                        assert done.returncode == 0, done.stdout + done.stderr
+                    assert await take_steps(api, range(0)) == window
+                await new.stop()
+
+            assert {"contexts", "messages"} <= set(await rows_with(dsn, "ORD-100"))
+            assert (await old_api.call("DELETE", f"{PATH}/messages/3")).status < 300
+
+            async def is_gone() -> bool:
+                return not await rows_with(dsn, "ORD-100")
+
+            await until(is_gone)
+            assert "order_id: ORD-101" in str(await take_steps(old_api, range(0)))
+
+    run(check())
