@@ -15,7 +15,7 @@ BUDGETS = (2_000, 4_000, 8_000)
 TITLE = "Questions with all their evidence in the window"
 PLOTTED = ("`always` with embeddings", "`always`", "`last_n`")
 """Our rows in the plot. The table has all."""
-WIDTH, LEFT, COLUMN, BAR_MAX, TOP, ROW = 830, 250, 190, 140, 104, 26
+WIDTH, LEFT, COLUMN, BAR_MAX, TOP, ROW = 830, 266, 182, 135, 104, 26
 
 
 @dataclass(slots=True)

@@ -22,7 +22,7 @@ from collections.abc import Sequence
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib.metadata import version
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import llama_index.core  # type: ignore[import-not-found]
 import mem0
@@ -49,7 +49,7 @@ class Model:
     """all-MiniLM-L6-v2 as sentence-transformers runs it: the mean of the tokens, with length 1."""
 
     def __init__(self) -> None:
-        self._tokenizer: Any = Tokenizer.from_file(hf_hub_download(MODEL, "tokenizer.json"))
+        self._tokenizer = cast(Any, Tokenizer).from_file(hf_hub_download(MODEL, "tokenizer.json"))
         self._tokenizer.no_padding()
         self._tokenizer.enable_truncation(TOKENS_MAX)
         options = onnxruntime.SessionOptions()
