@@ -1,6 +1,7 @@
 """Texts, words, scores and snippets, without storage."""
 
 import json
+import unicodedata
 from typing import Any
 
 import pytest
@@ -125,6 +126,7 @@ def test_broken_or_deep_json_in_a_result_is_text(output: str) -> None:
         ("แมว", "ฉันรัก[แมว]มาก"),
         ("किताब", "मेरी [किताब] कहाँ है"),
         ("كتاب", "هذا [كِتَاب]"),
+        ("acme 5", "[Acme]™ №[5]"),
         ("mia_li_3668", '{"user":"[mia]_[li]_[3668]"}'),
     ],
 )
@@ -168,3 +170,21 @@ def test_a_long_message_is_worth_less_in_a_window() -> None:
     sizes = {1: 10, 2: ranking.SHORT_WORDS, 3: 4 * ranking.SHORT_WORDS, 4: 0}
 
     assert ranking.for_window(dict.fromkeys(sizes, 1.0), {}, sizes) == {1: 1, 2: 1, 3: 0.5}
+
+
+def test_a_long_run_of_combining_marks_is_normalised_in_pieces(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """To sort the marks of one message at once would hold the interpreter for minutes."""
+    normalize, lengths = unicodedata.normalize, []
+
+    def measured(form: Any, text: str) -> str:
+        lengths.append(len(text))
+        return normalize(form, text)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(unicodedata, "normalize", measured)
+        assert stems("x" + "\u0301" * 2_000 + "\u0316" * 2_000 + " мир") == ["x", "мир"]
+        assert stems("мои\u0306 дом " * 200) == ["мои", "дом"] * 200
+        assert stems("コーヒー" * 200) == (["コー", "ーヒ", "ヒー", "ーコ"] * 200)[:-1]
+    assert max(lengths) < 300

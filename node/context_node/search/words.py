@@ -36,6 +36,12 @@ SINGLE: Final = re.compile(
 that stands alone."""
 
 _OTHER_THAN_ASCII: Final = re.compile(r"[^\x00-\x7f]+(?: [^\x00-\x7f]+)*")
+_PIECE_CHARS: Final = 256
+_PIECE: Final = re.compile(rf".{{1,{_PIECE_CHARS}}}(?: |$)|.{{1,{_PIECE_CHARS}}}")
+"""The unit of normalisation, whose time is quadratic in a run of combining marks. It ends between
+two words if there are any."""
+_SIGN: Final = re.compile("[™℠№]")
+"""Normalisation would make them letters of the word that they touch."""
 _UNSPACED_RUN: Final = re.compile(f"[{UNSPACED}]+")
 _ACCENT: Final = re.compile(
     "[\xad\u0300-\u036f\u0591-\u05bd\u05bf-\u05c7\u0610-\u061a\u0640\u064b-\u065f\u0670\u200d"
@@ -84,7 +90,10 @@ def query_words(text: str) -> dict[str, str]:
 
 
 def _fold_run(run: re.Match[str]) -> str:
-    return _UNSPACED_RUN.sub(_pairs, unicodedata.normalize("NFKC", run[0]).translate(_letters))
+    text = _SIGN.sub(" ", run[0])
+    pieces = _PIECE.findall(text) if len(text) > _PIECE_CHARS else [text]
+    plain = "".join([unicodedata.normalize("NFKC", each).translate(_letters) for each in pieces])
+    return _UNSPACED_RUN.sub(_pairs, plain)
 
 
 def _pairs(found: re.Match[str]) -> str:
