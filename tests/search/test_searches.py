@@ -1,5 +1,6 @@
 """Searches on a node: pending and stored messages, branches, forks, erasure and restores."""
 
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -64,6 +65,23 @@ async def test_pending_and_stored_messages_get_the_same_results(tmp_path: Path) 
         assert [len(each.results) for each in pending] == [3, 1, 3, 0, 0, 3]
         best = pending[0].results[0]
         assert (best.seq, best.role, best.snippet) == (2, "user", "The agreed fee")
+
+
+async def test_a_large_pending_message_is_not_split_into_words_on_the_event_loop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    on_loop, loop_thread = [], threading.current_thread()
+
+    def watched(text: str) -> list[str]:
+        on_loop.append(threading.current_thread() is loop_thread)
+        return stems(text)
+
+    monkeypatch.setattr(word_matches, "stems", watched)
+    async with running(tmp_path) as node:
+        await append(node.service, "chat", "a fox", "a red fox " * 4_000)
+
+        assert sorted(await seqs(node.service, "chat", "fox")) == [1, 2]
+        assert on_loop == [True, False]
 
 
 async def test_recall_scores_the_neighbours_on_the_branch_and_search_does_not(

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from context_node.admission.scheduler import next_slice
+from context_node.admission.scheduler import in_thread, next_slice
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.shard.branches import Branch, count_in
 from context_node.contexts.shard.changes import SEQ_BITS, SEQ_MASK, rowid
@@ -24,6 +24,9 @@ ROWS_PER_WORD_MAX: Final = 10_000
 """Of the stored messages with one word in one shard, only this many of the newest are read."""
 
 ROWS_PER_READ: Final = 1_000
+
+INLINE_BYTES_MAX: Final = 32 << 10
+"""A larger pending message is split into words in a thread."""
 
 
 class Searched:
@@ -50,9 +53,12 @@ class Searched:
 
     async def match_pending(self, words: Mapping[str, str]) -> None:
         for seq, body in self._pending:
-            found = stems(message_text(body))
-            self._pending_sizes[seq] = len(found)
-            for stem in words.keys() & found:
+            self._pending_sizes[seq], found = (
+                await in_thread(_words_in, body, words)
+                if len(body) > INLINE_BYTES_MAX
+                else _words_in(body, words)
+            )
+            for stem in found:
                 self.seqs.setdefault(stem, []).append(seq)
             await next_slice()
 
@@ -130,6 +136,12 @@ async def pause(replica: Replica) -> None:
     await next_slice()
     if replica.failure is not None:
         raise Unavailable(replica.failure, retry_after_s=1)
+
+
+def _words_in(body: bytes, words: Mapping[str, str]) -> tuple[int, set[str]]:
+    """The number of words of a message, and which of these stems it has."""
+    found = stems(message_text(body))
+    return len(found), words.keys() & found
 
 
 def _spans(ranges: Iterable[Range]) -> list[Range]:
