@@ -78,6 +78,12 @@ def test_what_is_no_json_stays(text: str) -> None:
     assert output(text) == text
 
 
+def test_toon_is_not_taken_if_its_indentation_multiplies_the_size() -> None:
+    rows = json.dumps([{"a": 1, "b": 2}] * 300, separators=(",", ":"))
+    part = {"type": "tool_result", "tool_call_id": "a", "output": '{"a":' * 40 + rows + "}" * 40}
+    assert compressed(part, "toon", lambda text: tokens.count_text("o200k_base", text)) is part
+
+
 def test_errors_and_results_with_files_stay() -> None:
     assert output(TEXT, is_error=True) == TEXT
     with_image = json.dumps({**ROWS, "image": "data:image/png;base64," + "iVBORw0KGgoA" * 9})

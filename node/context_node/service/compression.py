@@ -31,6 +31,10 @@ TEXT_CHARS_MAX = 1 << 20
 TOON_CHARS_MAX = 1 << 16
 """Longer results are only minified: TOON's encoder and decoder take about 1 ms for each kB."""
 
+TOON_GROWTH_MAX = 2
+"""TOON may be this many times as long as minified JSON. Deep indentation costs few tokens, but with
+it a batch could outgrow a frame of the transport."""
+
 _STRING_OR_BLANKS = re.compile(r'("(?:[^"\\]++|\\.)*+")|[ \t\r\n]+')
 _ESCAPE = re.compile(r"\\\\|\\u[dD][89abAB]..\\u[dD][c-fC-F]..|\\u....")
 _INVALID = (ValueError, RecursionError, ArithmeticError, TypeError)
@@ -111,16 +115,18 @@ def _text(text: str, method: Compression, count: Count) -> str:
     if any(SIGN in form or split_media(form).media for form in forms):
         return text
     if method == "toon" and len(forms[1]) <= TOON_CHARS_MAX:
-        forms += _as_toon(text, exact)
+        forms += _as_toon(text, exact, TOON_GROWTH_MAX * len(forms[1]))
     return min(dict.fromkeys(forms), key=count)
 
 
-def _as_toon(text: str, exact: Any) -> list[str]:
+def _as_toon(text: str, exact: Any, chars_max: int) -> list[str]:
     """The text as TOON if decoding gives it back. It does not for `1.0`, or for duplicate keys."""
     import toon_format  # Most nodes never need it.
 
     try:
         toon = toon_format.encode(json.loads(text))
+        if len(toon) > chars_max:
+            return []
         toon.encode()  # a lone surrogate cannot be stored
         is_same = toon.strip() and _exact(json.dumps(toon_format.decode(toon))) == exact
     except _INVALID:
