@@ -119,6 +119,11 @@ def test_s1_deep_json_in_a_string_is_searched_as_text() -> None:
     assert found(result("[" * 40 + '{"order":"A-1042"}' + "]" * 40)) == [("id", "A-1042")]
 
 
+def test_the_search_of_a_part_ends_after_a_bounded_amount_of_text() -> None:
+    pages = [f"A-{number} " + "." * 16_384 for number in range(1000, 1009)]
+    assert [value for _, value in found(result(pages))] == ["A-1000", "A-1001", "A-1002"]
+
+
 def test_the_list_stands_behind_the_task_and_has_only_what_has_left() -> None:
     window = run().window()
     _, task, own, *steps = window["messages"]

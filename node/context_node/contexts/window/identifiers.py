@@ -36,6 +36,8 @@ TEXT_CHARS_MAX = 16_384
 """Of a longer text only the beginning and the end are searched."""
 JSON_CHARS_MAX = 131_072
 """A longer string is searched as text, also if it is JSON."""
+STRING_CHARS_MAX = 49_152
+"""The search of one part's JSON ends after so many characters of its strings."""
 VALUES_MAX = 2_000
 """Maximum number of JSON values that are read in one part."""
 NESTING_MAX = 32
@@ -176,15 +178,16 @@ def _id_strength(word: str) -> int:
 
 def _in_json(root: Any) -> Iterator[Found]:
     pending: list[tuple[str, Any, int]] = [("", root, 0)]
-    chars = 2 * JSON_CHARS_MAX
+    chars, string_chars = 2 * JSON_CHARS_MAX, STRING_CHARS_MAX
     for _ in range(VALUES_MAX):
-        if not pending or chars < 0:
+        if not pending or chars < 0 or string_chars <= 0:
             return
         key, value, nesting = pending.pop()
         if type(value) is str:
             chars -= min(len(value), JSON_CHARS_MAX)
             value = _decoded(value)
         if type(value) is str:
+            string_chars -= min(len(value), TEXT_CHARS_MAX)
             yield from _in_string(key, value)
         elif type(value) is int and _ID_KEY.search(key) and abs(value) < 10**40:
             yield Found(key, str(value), EXACT, True)
