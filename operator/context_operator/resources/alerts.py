@@ -16,7 +16,7 @@ from context_node.health.conditions import ABSENT, MISSING, RUNBOOK, NodeConditi
 Rule = dict[str, object]
 
 CLUSTER = "namespace, job"
-API = 'route=~"/v1/(contexts|policies|compactions|key).*"'
+API = 'route=~"/v1/(contexts|policies|compactions|key|search).*"'
 """Selects the requests of apps. Probes, scrapes and administration would dilute their errors."""
 
 WINDOW = "[5m]"
