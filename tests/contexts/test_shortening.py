@@ -297,7 +297,7 @@ def test_w5_a_shortened_window_is_the_same_in_every_way_to_get_it() -> None:
 
     past = chat.past_window(window["version"])
     assert past["messages"] == window["messages"]
-    assert (3, 3, ("shortened", 3, "trigger")) in past["explanation"]
+    assert (3, 3, ("shortened", 3, "trigger", None)) in past["explanation"]
     assert parts(checked(chat_of(50_000, *messages), budget=8_000)) == parts(window)
     chat.rebuild()
     assert parts(chat.window()) == parts(window)

@@ -35,7 +35,7 @@ class EntryTape:
         tape = self
 
         def recorded(self: Replica, committed: Sequence[Entry], now: float) -> None:
-            tape.note(self.shard, self.applied_index, committed)
+            tape.note(self.shard, self.applied_index + len(self.deferred), committed)
             apply(self, committed, now)
 
         setattr(Replica, "apply", recorded)  # noqa: B010 - mypy refuses to assign to a method
@@ -45,7 +45,7 @@ class EntryTape:
             setattr(Replica, "apply", apply)  # noqa: B010
 
     def note(self, shard: int, applied_index: int, committed: Sequence[Entry]) -> None:
-        """Record the entries that a replica applies next. `applied_index` is its current index."""
+        """Record the entries that a replica applies next. `applied_index` is that before them."""
         known = self.entries.setdefault(shard, {})
         for expected, entry in enumerate(committed, applied_index + 1):
             assert entry[0] == expected, (
