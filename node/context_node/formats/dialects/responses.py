@@ -5,7 +5,7 @@ message of its own in the store. Items that call a tool, and their outputs, beco
 whatever the tool is; the others are kept as they are.
 """
 
-from itertools import groupby
+from itertools import groupby, pairwise
 from typing import Any, NamedTuple
 
 from context_node.formats.acceptance import ModelRules
@@ -187,7 +187,9 @@ class _Before(NamedTuple):
     """What stands before a seam. `Seam.names` has the ids of its reasoning."""
 
     newest_seq: int = 0
-    """Of the messages of which something is sent."""
+    """Of the results and others' messages of which something is sent."""
+    last_answer_seq: int = 0
+    """Of the model's message that stands last."""
     has_reasoning: bool = False
     lost_reasoning: bool = False
 
@@ -253,17 +255,28 @@ class _Answers:
 
     def __init__(self, arranged: Arrangement, omitted: Omissions) -> None:
         before: _Before = arranged.seam.of_dialect or _Before()
-        newest, self._has_reasoning, self._lost_reasoning = before
+        newest, last, self._has_reasoning, self._lost_reasoning = before
         self._omitted = omitted
-        pieces = (piece for turn in arranged.turns for piece in (*turn.pieces, *turn.results))
-        self._seqs: set[int] = {0, newest, *(piece.message["seq"] or 0 for piece in pieces)}
-        """Of the messages that are in the window."""
+        answers: list[int] = [last]
+        others: set[int] = {0, newest}
+        for turn in arranged.turns:
+            seqs = (piece.message["seq"] or 0 for piece in turn.pieces)
+            (answers.extend if turn.speaker == ASSISTANT else others.update)(seqs)
+            others.update(piece.message["seq"] or 0 for piece in turn.results)
+        self._ends = max(others), answers[-1]
+        self._cut_off = {
+            seq
+            for previous, seq in pairwise(answers)
+            if seq and previous not in (seq - 1, seq) and seq - 1 not in others
+        }
+        """Seqs of the model's messages whose predecessor is missing, or stands elsewhere: a late
+        result takes its call and that call's reasoning away from the other calls."""
         self._earlier_ids = arranged.seam.names
         self._reasoning_ids: set[str] = set()
 
     def move(self, seam: Seam) -> None:
         seam.names = self._earlier_ids.plus(self._reasoning_ids)
-        seam.of_dialect = _Before(max(self._seqs), self._has_reasoning, self._lost_reasoning)
+        seam.of_dialect = _Before(*self._ends, self._has_reasoning, self._lost_reasoning)
 
     def end_response(self) -> None:
         """What follows has no reasoning so far. A response may be several turns: a text and calls
@@ -281,7 +294,7 @@ class _Answers:
         outputs: dict[int, dict[str, Any]] = {}
         for _, run in groupby(turn.pieces, lambda piece: id(piece.message)):
             pieces = list(run)
-            if (pieces[0].message["seq"] or 1) - 1 not in self._seqs:
+            if pieces[0].message["seq"] in self._cut_off:
                 # The message that is missing here may have been the reasoning.
                 self._has_reasoning, self._lost_reasoning = False, True
             if "content" in (pieces[0].original or ()) and pieces[0].kind != REASONING:
