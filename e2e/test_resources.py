@@ -22,6 +22,7 @@ BAD: list[tuple[dict[str, Any], str]] = [
     ({"image": "a", "version": "b"}, "not both"),
     ({"limits": {"messageBytesMax": 16777216}}, "batchBytesMax"),
     ({"podTemplate": {"terminationGracePeriodSeconds": 5}}, "terminationGracePeriodSeconds"),
+    ({"podTemplate": {"volumes": [{"name": "trust"}]}}, "a name that the operator uses"),
     ({"replicas": 0}, "spec.replicas"),
     ({"replicas": 100}, "spec.replicas"),
     ({"replicas": "three"}, "spec.replicas"),

@@ -645,7 +645,7 @@ spec:
                   x-kubernetes-validations:
                     - rule: "!has(self.env) || self.env.all(one, !one.name.startsWith('CONTEXTSTORE_'))"
                       message: podTemplate.env must not contain settings of the nodes (CONTEXTSTORE_…); use config, limits or defaults
-                    - rule: "!has(self.volumes) || self.volumes.all(one, !(one.name in ['data', 'keys', 'cluster', 'compactor-keys', 'embeddings', 'tmp', 'tls', 'peer-tls', 'archive']))"
+                    - rule: "!has(self.volumes) || self.volumes.all(one, !(one.name in ['data', 'keys', 'cluster', 'compactor-keys', 'embeddings', 'tmp', 'tls', 'peer-tls', 'archive', 'trust']))"
                       message: podTemplate.volumes must not have a name that the operator uses, such as data, keys, tls or tmp
                     - rule: "(!has(self.containers) || self.containers.all(one, one.name != 'node')) && (!has(self.initContainers) || self.initContainers.all(one, one.name != 'node'))"
                       message: podTemplate cannot have a container with the name node, which the operator uses
