@@ -6,6 +6,7 @@ the bytes of the state files for each byte of JSON that was sent: at their peak 
 and after it has stopped. The Raft log is not counted: its size has a limit.
 
 Each shard gets the same load as in a node with 200 contexts and 32 shards (`--contexts 200`).
+`CONTEXTSTORE_SEARCH_INDEX=false` measures a node without the search index.
 """
 
 import argparse
@@ -109,13 +110,15 @@ async def fill(url: str, contexts: list[list[bytes]], batch: int, has_keys: bool
             headers = {"Content-Type": "application/json"}
             if has_keys:
                 headers["Idempotency-Key"] = uuid.uuid4().hex
-            async with session.post(
-                f"{url}/v1/contexts/chat-{number}/messages?create=true",
-                data=b'{"messages":[%b]}' % b",".join(messages[first : first + batch]),
-                headers=headers,
-            ) as response:
-                if not response.ok:
-                    raise RuntimeError(await response.text())
+            target = f"{url}/v1/contexts/chat-{number}/messages?create=true"
+            body = b'{"messages":[%b]}' % b",".join(messages[first : first + batch])
+            while True:
+                async with session.post(target, data=body, headers=headers) as response:
+                    if response.ok:
+                        break
+                    if (await response.json())["error"] != "overloaded":
+                        raise RuntimeError(await response.text())
+                await asyncio.sleep(int(response.headers["Retry-After"]))
 
     async with aiohttp.ClientSession() as session, asyncio.TaskGroup() as group:
         for number in range(len(contexts)):
