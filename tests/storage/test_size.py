@@ -1,4 +1,4 @@
-"""The state files are hardly larger than the messages that clients have sent."""
+"""The size of the state files, relative to the messages that clients have sent."""
 
 import asyncio
 import hashlib
@@ -6,20 +6,23 @@ import json
 import random
 import string
 import uuid
+from collections.abc import Iterator
+from itertools import accumulate, islice, repeat
 from pathlib import Path
 
 from context_node.contexts.api.requests import Append
 from context_node.replication.maintenance.loop import MaintenanceLimits
 from context_node.storage.state.dictionary import DICTIONARY
+from context_node.storage.state.state_store import StateOptions
 from support.nodes.running_nodes import life, message, run
 
 ONLY_WHEN_ASKED = MaintenanceLimits(flush_age_s=0.0, interval_s=3_600)
 
 
-def made_up_text(rng: random.Random) -> str:
+def made_up_words(rng: random.Random, count: int) -> list[str]:
     """Words of random letters, which compress less than any language."""
-    words = (rng.choices(string.ascii_lowercase, k=rng.randint(2, 8)) for _ in range(200))
-    return " ".join(map("".join, words))[: rng.randint(100, 1_100)]
+    letters = iter(rng.choices(string.ascii_lowercase, k=8 * count))
+    return ["".join(islice(letters, size)) for size in rng.choices(range(2, 9), k=count)]
 
 
 def shard_bytes(folder: Path) -> int:
@@ -27,29 +30,54 @@ def shard_bytes(folder: Path) -> int:
     return sum(path.stat().st_size for path in folder.glob("state/00000-*"))
 
 
-def test_single_appends_with_keys_take_at_most_1_2_times_their_size(tmp_path: Path) -> None:
-    """The contexts take turns, so all rows go into the middle of their tables."""
+def stored_per_byte(folder: Path, texts: Iterator[str], rounds: int, *, has_index: bool) -> float:
+    """The size of a shard's database and WAL for each byte sent in single appends with keys. The
+    contexts take turns, so all rows go into the middle of their tables."""
+    rng = random.Random(1)
+    sent = stored = 0
 
-    async def check() -> None:
-        rng = random.Random(1)
-        node = await life(tmp_path, shards=1, maintenance=ONLY_WHEN_ASKED).start()
-        sent = 0
+    def request() -> Append:
+        nonlocal sent
+        text, key = next(texts), rng.randbytes(16).hex()
+        named = {"id": str(uuid.UUID(bytes=rng.randbytes(16)))} if rng.random() < 0.5 else {}
+        sent += len(json.dumps({"role": "user", "content": text, **named}))
+        return Append([message(text, **named)], key=key, create=True)
 
-        def request() -> Append:
-            nonlocal sent
-            text, key = made_up_text(rng), rng.randbytes(16).hex()
-            named = {"id": str(uuid.UUID(bytes=rng.randbytes(16)))} if rng.random() < 0.5 else {}
-            sent += len(json.dumps({"role": "user", "content": text, **named}))
-            return Append([message(text, **named)], key=key, create=True)
-
-        for _ in range(100):
+    async def fill() -> None:
+        nonlocal stored
+        state = StateOptions(has_index=has_index)
+        node = await life(folder, shards=1, maintenance=ONLY_WHEN_ASKED, state=state).start()
+        for _ in range(rounds):
             await asyncio.gather(*(node.service.append(f"c{n}", request()) for n in range(30)))
             await node.maintenance.round()
         assert not any(replica.has_changes for replica in node.replicas)
-        assert shard_bytes(tmp_path) <= 1.2 * sent
+        stored = shard_bytes(folder)
         await node.stop()
 
-    run(check())
+    run(fill())
+    return stored / sent
+
+
+def test_without_the_search_index_messages_take_at_most_1_2_times_their_size(
+    tmp_path: Path,
+) -> None:
+    rng = random.Random(1)
+    words = made_up_words(rng, 20_000)
+    texts = (" ".join(rng.choices(words, k=rng.randint(17, 183))) for _ in repeat(None))
+    assert stored_per_byte(tmp_path, texts, 100, has_index=False) <= 1.2
+
+
+def test_with_the_search_index_messages_take_at_most_2_4_times_their_size(tmp_path: Path) -> None:
+    """Words are as frequent as in a language (Zipf's law). Real conversations take less: they
+    compress better, and have fewer different words."""
+    rng = random.Random(1)
+    words = made_up_words(rng, 10_000)
+    weights = list(accumulate(1 / rank for rank in range(1, len(words) + 1)))
+    texts = (
+        " ".join(rng.choices(words, cum_weights=weights, k=rng.randint(17, 183)))
+        for _ in repeat(None)
+    )
+    assert stored_per_byte(tmp_path, texts, 40, has_index=True) <= 2.4
 
 
 def test_the_dictionary_has_not_changed() -> None:
