@@ -28,7 +28,9 @@ CONNECTIONS = 8
 
 
 SIZES = "SELECT name, sum(pgsize) FROM dbstat GROUP BY name"
-KINDS = {"messages": "messages", "keys": "keys"}
+KINDS = {"messages": "messages", "keys": "keys"} | dict.fromkeys(
+    ("search_data", "search_docsize", "search_idx"), "index"
+)
 """What the tables of a shard hold. All others belong to contexts."""
 
 
@@ -74,8 +76,8 @@ class Nodes:
         return sum(map(_size, self.folder.rglob("*"))) / len(self.servers)
 
     def stored_bytes(self) -> Counter[str]:
-        """Size of the tables of all shards, once all changes are stored: `messages`, `keys` and
-        `contexts`."""
+        """Size of the tables of all shards, once all changes are stored: `messages`, `keys`,
+        `index` and `contexts`."""
         until_ready(
             lambda: all(node.metrics()["contextstore_dirty_bytes"] == 0 for node in self.servers),
             "the state of the shards",

@@ -1,7 +1,8 @@
 // The calculator of sizing.md. `make bench NAME=sizing` compares it with real nodes.
 "use strict";
 
-/** Value, unit and meaning. `make bench NAME=sizing ARGS=--write` measures them. */
+/** Value, unit and meaning. `make bench NAME=sizing ARGS=--write` measures all but
+ * those of the search index, which are from `make bench NAME=disk`. */
 const COSTS = {
   append: [601, "µs", "CPU time of a message on the node that leads its shard"],
   appendToken: [0.166, "µs", "for each of its tokens"],
@@ -14,6 +15,8 @@ const COSTS = {
   awake: [44.3, "ms", "CPU time a second of a node that gets few requests"],
   message: [76.5, "bytes", "of disk for a message without its text"],
   token: [3.12, "bytes", "of disk for each of its tokens, compressed"],
+  indexed: [18, "bytes", "of disk for a message in the search index, also after it is trimmed"],
+  indexedToken: [1.4, "bytes", "for each of its tokens"],
   key: [49.2, "bytes", "of disk for the idempotency key that our clients send with it"],
   context: [217, "bytes", "of disk for a context without its messages"],
   logged: [1.64, "bytes", "of disk for the log for each byte that was stored, until it is full"],
@@ -54,7 +57,7 @@ const shardsFor = (nodes) =>
 
 /**
  * What each of `nodes` nodes uses: cores, and bytes of memory and disk. `history` is the part of the
- * disk for messages, keys and contexts. `shard` is the size of one shard.
+ * disk for messages, search index, keys and contexts. `shard` is the size of one shard.
  */
 function use(load, nodes) {
   const { peak, tokens, windows, windowTokens, contexts, keep, replicas } = load;
@@ -69,7 +72,8 @@ function use(load, nodes) {
   const kept = keep > 0 ? Math.min(messages, keep * contexts) : messages;
   const text = cost.message + cost.token * tokens;
   const rest = messages * cost.key + contexts * cost.context;
-  const data = share * (kept * text + rest);
+  const index = messages * (cost.indexed + cost.indexedToken * tokens);
+  const data = share * (kept * text + index + rest);
   const written = share * (messages * text + rest);
   const log = Math.min(written * cost.logged, cost.log * MIB);
   const [low, high] = WAL_MIB.map((each) => each * MIB * shardsFor(nodes) * share);
