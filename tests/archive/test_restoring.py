@@ -214,7 +214,16 @@ def test_a_context_that_is_being_restored_refuses_writes(
 
 def copy_of_archive(source: str, target: str) -> None:
     """Copy all tables of an archive to another database."""
-    tables = ("meta", "messages", "contexts", "policies")
+    tables = [
+        "meta",
+        "messages",
+        "contexts",
+        "patched_metadata",
+        "files",
+        "file_chunks",
+        "policies",
+        "erasures",
+    ]
     query(target, "CREATE SCHEMA contextstore")
     for statement in (schema.MAKE_META, *schema.MIGRATIONS):
         for each in statement.format(schema="contextstore").split(";\n"):
