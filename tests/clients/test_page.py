@@ -51,7 +51,7 @@ def test_the_examples_of_the_client_run(
     first, turn, reading, growing = examples("docs/clients/python.md")
     first = first.replace('"http://127.0.0.1:4000"', "")
     # This example follows the conversation until someone stops it.
-    reading = reading.replace("page.last_seq", "5") + "    break\n"
+    reading = reading.replace("page.head_seq", "5") + "    break\n"
     said = run(first + turn + TURNS + reading + growing)
 
     assert said.startswith(f"{[ANSWER] * 2}\nuser Where is my order?\nassistant {ANSWER}\n")

@@ -70,7 +70,7 @@ test("the examples with OpenAI's client", async () => {
     "reading",
     `const chat = (await import("./support.mjs")).store.context("${id}");
      const lines = [], console = { log: (...values) => lines.push(values) };
-     ${reading.replace("page.last_seq", "3").replace("// live", "if (message.seq === 4) break; // live")}
+     ${reading.replace("page.head_seq", "3").replace("// live", "if (message.seq === 4) break; // live")}
      export { lines };`,
   );
   assert.deepEqual(lines.lines.slice(0, 2), [
