@@ -284,7 +284,7 @@ def parse_query(text: str, query_type: type[Q]) -> Q:
 
 @lru_cache(maxsize=1024)
 def _remembered(text: str, query_type: Any) -> object:
-    return typed(parse_fields(text), query_type) if text else query_type()
+    return typed(parse_fields(text), query_type)
 
 
 def parse_with_metadata(text: str, query_type: type[Q]) -> tuple[Q, dict[str, str]]:
