@@ -382,7 +382,8 @@ async def test_clear_media_leaves_the_text_and_a_note_in_every_format(tmp_path: 
             assert states - {"skipped"} == {"here", "cleared"}, name
             inline = [NewMessage(one["role"], one["parts"]) for one in window["messages"]]
             exact = sum(one.tokens for one in prepare_all(inline, "o200k_base", False))
-            assert window["used_tokens"] == exact, name
+            # A note may name its seq, which the leader counts as the longest one.
+            assert 0 <= window["used_tokens"] - exact <= 8, name
             for target in formats.FORMATS:
                 body = (await api.get(f"{chat}/context?format={target}")).body
                 assert len(body) < 4000 and b"rs_1" not in body, (name, target)
