@@ -28,7 +28,7 @@ export function Composer({ chatId, edited, onSend, onCancel, children }: Props) 
   const picker = useRef<HTMLInputElement>(null);
   const [files, setFiles] = useState(edited?.parts.filter((part) => part.type === "file") ?? []);
   /** The number of sends and file reads in progress. Before its scripts run, the page is busy. */
-  const [busy, setBusy] = useState(1);
+  const [busy, setBusy] = useState(edited ? 0 : 1);
   /** A question that has failed may be stored. With the same id, it is not stored twice. */
   const failed = useRef<UIMessage>(undefined);
 
