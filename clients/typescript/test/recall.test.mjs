@@ -13,5 +13,5 @@ test("a question that asks for recall gets an evicted message", async () => {
   const question = { role: "user", content: "Which code has my locker?" };
 
   assert.equal((await chat.append(question)).recall, undefined);
-  assert.ok((await chat.append(question, { recall: true })).recall.seqs.includes(1));
+  assert.ok((await chat.append(question, { recall: true })).recall?.seqs.includes(1));
 });
