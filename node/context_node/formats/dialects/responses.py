@@ -188,7 +188,7 @@ class _Before(NamedTuple):
 
     newest_seq: int = 0
     """Of the results and others' messages of which something is sent."""
-    last_answer_seq: int = 0
+    last_response_seq: int = 0
     """Of the model's message that stands last."""
     has_reasoning: bool = False
     lost_reasoning: bool = False
