@@ -22,7 +22,7 @@ export interface HistoryToolOptions {
   charsMax?: number;
 }
 
-/** A call that cannot be answered. The text tells the model what to do. */
+/** A failed call. Its message gives the model the next step. */
 class Mistake extends Error {}
 
 /**
@@ -67,7 +67,7 @@ export function historyToolSet(chat: Context, options?: HistoryToolOptions): Rec
 
 /**
  * Run a call of one of `historyTools`, on the active branch. Returns the text for the model. A
- * wrong call, an unknown name and `Unavailable` give a text that tells the model what to do.
+ * wrong call, an unknown name and `Unavailable` give an error message for the model.
  *
  *     const content = await runHistoryTool(chat, call.name, call.input);
  *

@@ -9,7 +9,7 @@ export interface Source {
   contextId: string;
 }
 
-/** What is left of an erased message. */
+/** The tombstone of an erased message. */
 export const ERASED: Partial<Message> = { parts: [], metadata: {}, erased: true };
 
 /** Time without a stream after which the page says so, and the pause after a failure. */

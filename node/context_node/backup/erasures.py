@@ -56,7 +56,7 @@ class KnownErasures:
     ) -> list[int]:
         """The seqs to erase in a copy of a context, ascending; [0] if it is to be purged.
 
-        Within the cluster of the copy, the incarnation tells a context from others with its id.
+        Within the cluster of the copy, the incarnation distinguishes contexts with one id.
         Across a restore, the time of creation does. An erasure from before the copy does not count
         then: the restore in between has repeated it, or was told not to.
         """

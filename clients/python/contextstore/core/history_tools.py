@@ -57,7 +57,7 @@ Search = Callable[[str, Mapping[str, Any]], Steps[SearchResults]]
 
 
 class _Mistake(Exception):
-    """A call that cannot be answered. The text tells the model what to do."""
+    """A failed call. Its message gives the model the next step."""
 
 
 def history_tools(format: str = "openai") -> list[dict[str, Any]]:

@@ -1,4 +1,4 @@
-"""What is left of an erased message, and what a context remembers of its erasures.
+"""Tombstones of erased messages, and the record of a context's erasures.
 
     left(StoredMessage(3, body, info), meta.erasures)    # {"seq": 3, "parts": [], "erased": true}
 
