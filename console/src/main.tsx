@@ -1,7 +1,7 @@
 /** The console: a list of conversations, and beside it the chosen one. */
 
 import { render } from "preact";
-import { useCallback, useEffect, useState } from "preact/hooks";
+import { useCallback, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 
 import { key } from "./api.ts";
 import { ClusterLink, ClusterPage, useCluster } from "./cluster.tsx";
@@ -20,6 +20,8 @@ const PAUSE_MS = 300;
 
 function Console() {
   const [hash, setHash] = useState(location.hash);
+  /** The address as the console has last read or written it. */
+  const address = useRef(hash);
   const [isEmpty, setEmpty] = useState(false);
   const [isRefused, setRefused] = useState(false);
   const [session, setSession] = useState(0);
@@ -29,8 +31,9 @@ function Console() {
   const isCluster = hash === CLUSTER;
   const isPrivacy = hash === PRIVACY;
 
-  useEffect(() => {
-    const choose = () => setHash(location.hash);
+  // Not after the first paint: the address may change before that.
+  useLayoutEffect(() => {
+    const choose = () => setHash((address.current = location.hash));
     const refuse = () => setRefused(true);
     addEventListener("hashchange", choose);
     addEventListener("keyrefused", refuse);
@@ -44,11 +47,13 @@ function Console() {
     document.title = name ? `${name} · Context Store` : "Context Store";
   }, [id, isCluster, isPrivacy]);
   // The back button leaves an earlier window, and a reload or a link shows it again.
-  useEffect(() => {
+  useLayoutEffect(() => {
     const timer = setTimeout(() => {
-      if (hash === location.hash) return;
+      // If the user has gone elsewhere, that wins, also before its event has arrived.
+      if (hash === location.hash || address.current !== location.hash) return;
       const isFirst = !location.hash.includes("?");
       history[isFirst ? "pushState" : "replaceState"](null, "", hash);
+      address.current = location.hash;
     }, PAUSE_MS);
     return () => clearTimeout(timer);
   }, [hash]);

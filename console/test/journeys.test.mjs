@@ -413,6 +413,21 @@ test("a dead node is named at once, and pages go on when it is back", async () =
   await page.getByRole("heading", { name: "All nodes are ready" }).waitFor();
 });
 
+test("an address that changes before the first paint is followed", async () => {
+  const page = await open(browser, `${node.url}/#/sample-agent`);
+  await page.addInitScript(() => {
+    const watch = new MutationObserver(() => {
+      if (!document.querySelector(".reader")) return;
+      watch.disconnect();
+      location.hash = "#/sample-trip";
+    });
+    watch.observe(document, { childList: true, subtree: true });
+  });
+  await page.reload();
+  await page.getByText("The model gets 7 of 13 messages").waitFor();
+  assert.equal(new URL(page.url()).hash, "#/sample-trip");
+});
+
 test("nothing in a conversation runs or is fetched", async () => {
   const elsewhere = "http://example.invalid";
   const hostile = [
