@@ -7,16 +7,18 @@ import pytest
 
 from context_node.backup.creation import Creation
 from context_node.backup.errors import BackupRefused
-from context_node.backup.offline.repair import LOST_TEXT
+from context_node.backup.offline.repair import LOST_TEXT, Repair
 from context_node.backup.offline.survivors import open_survivors
+from context_node.backup.parts import COPIED_COLUMNS
 from context_node.backup.sources import Origin
 from context_node.cli.backup.offline import FileSource
-from context_node.contexts.api.requests import Fork
+from context_node.contexts.api.requests import Append, Fork, PatchMetadata, PutContext, PutPolicy
 from context_node.contexts.shard.commands import PatchMetadataCommand, Rules
 from context_node.raft import ConfState
 from context_node.replication.replica import Replica
 from context_node.replication.shards import shard_for
-from context_node.storage.sqlite import PAGE_BYTES
+from context_node.storage.disk import REAL_DISK
+from context_node.storage.sqlite import PAGE_BYTES, connect
 from context_node.storage.state.state_store import StateStore
 from support.disks.damage import change_text
 from support.disks.stored_text import packed_rows
@@ -32,9 +34,11 @@ from support.nodes.running_nodes import (
     history,
     life,
     list_ids,
+    message,
     message_texts,
     run,
 )
+from support.nodes.stored_files import attach, content
 
 
 async def rescued(path: Path, *directories: Path) -> tuple[NodeLife, list[str]]:
@@ -137,6 +141,29 @@ def test_a_shard_without_a_replica_is_named_and_the_others_are_restored(tmp_path
     run(check())
 
 
+async def test_the_repair_of_an_intact_state_keeps_all_that_a_backup_has(tmp_path: Path) -> None:
+    """A new table fails here until the test fills it and the repair copies it."""
+    node = await life(tmp_path / "old", shards=1).start()
+    await node.service.put_policy("short", PutPolicy("last_n"))
+    await node.service.put_context("chat", PutContext(instructions=b'"Be brief."'))
+    await node.service.append("chat", Append([message(id="m")], key="k"))
+    await attach(node, "chat", content(0.5))
+    await node.service.patch_message_metadata("chat", 1, PatchMetadata({"rating": "up"}))
+    await node.service.fork_context("chat", Fork(), "fork")
+    path = node.engine.replicas[0].store.path
+    await node.stop()
+
+    def rows(store: StateStore) -> dict[str, list[object]]:
+        with closing(connect(store.path, REAL_DISK)) as database:
+            return {name: [*database.execute(f"SELECT * FROM {name}")] for name in COPIED_COLUMNS}
+
+    with closing(StateStore(path, 0)) as old:
+        repair = Repair(old, None)
+        with closing(await repair.write(str(tmp_path / "new.db"))) as new:
+            assert [name for name, found in rows(old).items() if not found] == []
+            assert (rows(new), repair.losses) == (rows(old), [])
+
+
 def test_h7_a_damaged_message_gets_a_placeholder_and_earlier_forks_are_whole(
     tmp_path: Path,
 ) -> None:
@@ -144,6 +171,7 @@ def test_h7_a_damaged_message_gets_a_placeholder_and_earlier_forks_are_whole(
         data, long = tmp_path / "old", " ".join(str(number**3) for number in range(5_000))
         old = await life(data, shards=1, maintenance=BY_HAND).start()
         await append(old.service, "chat", "before", long, "after")
+        await old.service.patch_message_metadata("chat", 3, PatchMetadata({"rating": "up"}))
         await old.service.fork_context("chat", Fork(seq=1), "early")
         await old.service.fork_context("chat", Fork(), "late")
         await old.restart()
@@ -162,6 +190,7 @@ def test_h7_a_damaged_message_gets_a_placeholder_and_earlier_forks_are_whole(
         assert texts["early"] == ["before"]
         assert texts["late"] == ["before", LOST_TEXT, "after"]
         assert texts["chat"] == [*texts["late"], "only in the log"]
+        assert (await history(new.service, "chat"))[2]["metadata"] == {"rating": "up"}
         assert [warning.split()[0] for warning in warnings] == ["chat", "late"]
         await new.stop()
 
@@ -183,12 +212,12 @@ def test_h7_damage_to_any_page_is_harmless_or_reported(tmp_path: Path) -> None:
         files = [*data.glob("state/00000-*.db*"), *data.glob("log.db*")]
         places = [(file, at) for file in files for at in range(0, file.stat().st_size, PAGE_BYTES)]
         for number, (file, at) in enumerate(places[:: max(1, round(3 / EFFORT) - 2)]):
-            content = file.read_bytes()
-            at = min(at + 200, len(content) - 1)
-            file.write_bytes(content[:at] + bytes([content[at] ^ 1]) + content[at + 1 :])
+            whole = file.read_bytes()
+            at = min(at + 200, len(whole) - 1)
+            file.write_bytes(whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :])
             new, warnings = await rescued(tmp_path / str(number), data)
             assert await visible(new.service) == expected or warnings, (file.name, at)
             await new.stop()
-            file.write_bytes(content)
+            file.write_bytes(whole)
 
     run(check(), 1_000)

@@ -121,7 +121,7 @@ class Repair:
                 )
         is_whole = all(self._owners[owner] for owner in owners) and all(
             _copy_rows(source, target, table, f"ordinal={row.ordinal}")
-            for table in ("preambles", "keys")
+            for table in ("preambles", "keys", "patched_metadata")
         )
         for owner, first, last in message_ranges(row.ordinal, meta.sources, 1, meta.last_seq):
             first = max(first, self._copied.get(owner, 0) + 1)
@@ -192,6 +192,11 @@ class Repair:
         with suppress(StorageCorrupt):
             preamble = self._old.preamble(row.ordinal)
         end = RestoreEnd(b"", meta.last_seq, preamble=encode_preamble(preamble))
+        try:
+            patched = self._old.patched_rows(row.ordinal, 1, meta.last_seq)
+            end = replace(end, patched=tuple(patched.values()))
+        except StorageCorrupt:
+            self.losses.append(f"{row.id} has lost the patched metadata of its messages.")
         if lost & held:
             # A restore rebuilds the window of a record that is ahead of its messages.
             end, meta.last_seq = replace(end, rebuild_from=newest), meta.last_seq + 1
