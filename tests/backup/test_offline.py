@@ -1,5 +1,6 @@
 """A backup from the data directories that have survived."""
 
+import json
 from contextlib import closing
 from pathlib import Path
 
@@ -13,7 +14,7 @@ from context_node.backup.parts import COPIED_COLUMNS
 from context_node.backup.sources import Origin
 from context_node.cli.backup.offline import FileSource
 from context_node.contexts.api.requests import Append, Fork, PatchMetadata, PutContext, PutPolicy
-from context_node.contexts.shard.commands import PatchMetadataCommand, Rules
+from context_node.contexts.shard.commands import PatchMetadataCommand, Rules, StoredMessage
 from context_node.raft import ConfState
 from context_node.replication.replica import Replica
 from context_node.replication.shards import shard_for
@@ -162,6 +163,32 @@ async def test_the_repair_of_an_intact_state_keeps_all_that_a_backup_has(tmp_pat
         with closing(await repair.write(str(tmp_path / "new.db"))) as new:
             assert [name for name, found in rows(old).items() if not found] == []
             assert (rows(new), repair.losses) == (rows(old), [])
+
+
+async def test_h8_an_archive_that_is_behind_brings_back_no_erased_message(tmp_path: Path) -> None:
+    node = await life(tmp_path / "old", shards=1).start()
+    await append(node.service, "chat", "a secret", "another one", "kept")
+    await node.flush_all()
+    old = node.engine.replicas[0].store
+    archived = [StoredMessage(*row) for row in old.messages(1, [(1, 1), (3, 3)])]
+    for seq in (1, 2):
+        await node.service.erase_message("chat", seq)
+    await node.stop()
+    with closing(connect(old.path, REAL_DISK)) as database:
+        database.execute("DELETE FROM messages")
+
+    async def archive(*_: object) -> list[StoredMessage]:
+        return archived
+
+    with (
+        closing(StateStore(old.path, 0)) as old,
+        closing(await Repair(old, archive).write(str(tmp_path / "new.db"))) as new,
+    ):
+        row = new.context_by_id("chat")
+        assert row is not None
+        bodies = [json.loads(body) for _, body, _ in new.messages(row.ordinal, [(1, 3)])]
+    assert [body.get("erased", False) for body in bodies] == [True, True, False]
+    assert [len(body["parts"]) for body in bodies] == [0, 0, 1]
 
 
 def test_h7_a_damaged_message_gets_a_placeholder_and_earlier_forks_are_whole(

@@ -25,6 +25,7 @@ from context_node.contexts.shard.context import (
     read_meta,
     read_record,
 )
+from context_node.contexts.shard.erasures import all_left, left
 from context_node.contexts.shard.file_state import Upload, chunk_count
 from context_node.contexts.shard.sources import message_ranges
 from context_node.contexts.window.extents import Extent, Unchanged, held_ranges
@@ -154,7 +155,8 @@ class Repair:
                         found[seq] = StoredMessage(*one)
             if len(found) < len(seqs) and self._archive is not None:
                 archived = await self._archive(row.id, meta.incarnation, low, seqs[-1])
-                found = {one.seq: one for one in archived} | found
+                # The archive may not have all erasures yet (H8).
+                found = {one.seq: one for one in all_left(archived, meta.erasures)} | found
             for seq in seqs:
                 yield seq, found.get(seq)
 
@@ -179,7 +181,7 @@ class Repair:
         async for seq, message in self._messages(row, meta, 1, meta.last_seq):
             if message is None:
                 lost.add(seq)
-            found = message or _placeholder(seq, meta)
+            found = message or left(_placeholder(seq, meta), meta.erasures)
             name = self._id_row(row, meta, found)
             if seq == meta.open_seq and name is None:
                 meta.open_revision = None
