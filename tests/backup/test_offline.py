@@ -1,6 +1,7 @@
 """A backup from the data directories that have survived."""
 
 import json
+from base64 import b64decode
 from contextlib import closing
 from pathlib import Path
 
@@ -8,7 +9,7 @@ import pytest
 
 from context_node.backup.creation import Creation
 from context_node.backup.errors import BackupRefused
-from context_node.backup.offline.repair import LOST_TEXT, Repair
+from context_node.backup.offline.repair import LOST_FILE_TEXT, LOST_TEXT, Repair
 from context_node.backup.offline.survivors import open_survivors
 from context_node.backup.parts import COPIED_COLUMNS
 from context_node.backup.sources import Origin
@@ -25,7 +26,9 @@ from support.disks.damage import change_text
 from support.disks.stored_text import packed_rows
 from support.machine.effort import EFFORT
 from support.machine.waiting import until
+from support.media import png
 from support.nodes.clusters import TestCluster
+from support.nodes.http_api import http_api
 from support.nodes.restored_nodes import folder, random_step, restore, visible
 from support.nodes.running_nodes import (
     BY_HAND,
@@ -39,7 +42,8 @@ from support.nodes.running_nodes import (
     message_texts,
     run,
 )
-from support.nodes.stored_files import attach, content
+from support.nodes.served_nodes import served
+from support.nodes.stored_files import attach, content, digest
 
 
 async def rescued(path: Path, *directories: Path) -> tuple[NodeLife, list[str]]:
@@ -222,6 +226,35 @@ def test_h7_a_damaged_message_gets_a_placeholder_and_earlier_forks_are_whole(
         await new.stop()
 
     run(check())
+
+
+async def test_a_lost_file_becomes_a_note_and_its_contexts_stay_readable(tmp_path: Path) -> None:
+    lost, kept = (png(8, 8, padding=100_000 + number) for number in range(2))
+    lost_part, kept_part = (
+        {"type": "image_url", "image_url": {"url": f"data:image/png;base64,{one}"}}
+        for one in (lost, kept)
+    )
+    text = {"type": "text", "text": "Compare them."}
+    async with served(tmp_path / "old", shards=1) as old:
+        await old.chat("chat", "before")
+        asked = {"role": "user", "content": [text, lost_part, kept_part]}
+        await old.ask("POST", "/contexts/chat/messages", {"message": asked})
+        await old.node.service.fork_context("chat", Fork(), "fork")
+        path = old.node.engine.replicas[0].store.path
+    gone = digest(b64decode(lost))
+    with closing(connect(path, REAL_DISK)) as database:
+        database.execute("DELETE FROM file_chunks WHERE digest=?", (gone,))
+
+    new, warnings = await rescued(tmp_path / "new", tmp_path / "old")
+
+    left = [text, {"type": "text", "text": LOST_FILE_TEXT}, kept_part]
+    async with http_api(new.service) as api:
+        for path in ("chat/context", "chat/messages", "fork/context"):
+            response = await api.call("GET", f"/v1/contexts/{path}?format=openai")
+            assert response.status == 200, response.body
+            assert [one["content"] for one in response.json["messages"]] == ["before", left]
+    assert {f"{name} has lost the file {gone.hex()}." for name in ("chat", "fork")} < {*warnings}
+    await new.stop()
 
 
 @pytest.mark.slow

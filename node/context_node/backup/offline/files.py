@@ -29,21 +29,17 @@ async def read_file_page(
     return encode_response(read_applied(connection).index, data)
 
 
-async def drop_incomplete(connection: apsw.Connection, bucket: Destination | None) -> list[str]:
-    """Let contexts go of files whose content is damaged or missing. Returns a sentence for each.
-    Raises `BackupError`."""
-    losses = []
+async def find_lost(connection: apsw.Connection, bucket: Destination | None) -> set[bytes]:
+    """The digests of the files whose content is damaged or missing. Raises `BackupError`."""
+    lost = set()
     held: list[Any] = connection.execute(
         "SELECT digest, record FROM file_holders GROUP BY digest"
     ).fetchall()
     for digest, record in held:
         content = await _read(connection, bucket, digest, 0, decode_held(record).size_bytes)
         if content is None or sha256(content).digest() != digest:
-            holders = "SELECT id FROM file_holders JOIN contexts USING(ordinal) WHERE digest=?"
-            for (name,) in connection.execute(holders, (digest,)).fetchall():
-                losses.append(f"{name!s} has lost the file {digest.hex()}.")
-            connection.execute("DELETE FROM file_holders WHERE digest=?", (digest,))
-    return losses
+            lost.add(digest)
+    return lost
 
 
 async def _read(

@@ -2,14 +2,16 @@
 
 Lost messages come from the archive if it has them. A context that still lacks a row is created
 again as by a restore from an archive: with a placeholder for each lost message, so that all seqs
-stay, and without its past windows and idempotency keys.
+stay, and without its past windows and idempotency keys. So is a context with a lost file, which
+would fail every read: a note takes the place of the part that had it.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
 from contextlib import closing, suppress
 from typing import Any
 
 import apsw
+import msgspec
 from msgspec.structs import replace
 
 from context_node.backup.offline.replay import Replay
@@ -32,6 +34,7 @@ from context_node.contexts.window.extents import Extent, Unchanged, held_ranges
 from context_node.contexts.window.items import Info, info_decoder, info_encoder, timestamp
 from context_node.contexts.window.parts import TEXT, Mark, encode_json
 from context_node.contexts.window.preambles import NO_PREAMBLE, encode_preamble
+from context_node.file_stubs import find_stubs
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageCorrupt
 from context_node.storage.sqlite import connect
@@ -45,6 +48,7 @@ ReadArchive = Callable[[str, int, int, int], Awaitable[list[StoredMessage]]]
 """(id, incarnation, first, last): those of the messages [first, last] that the archive has."""
 
 LOST_TEXT = "[This message was lost.]"
+LOST_FILE_TEXT = "[This file was lost.]"
 LOST_TOKENS = 10
 
 PAGE_MESSAGES = 100
@@ -53,12 +57,15 @@ REBUILT_MESSAGES = 1_000
 
 
 class Repair:
-    """`losses` has a sentence for each context that is not as it was."""
+    """`losses` has a sentence for each context that is not as it was. `lost_files` are digests."""
 
-    def __init__(self, old: StateStore, archive: ReadArchive | None) -> None:
+    def __init__(
+        self, old: StateStore, archive: ReadArchive | None, lost_files: Collection[bytes] = ()
+    ) -> None:
         self.losses: list[str] = []
         self._old = old
         self._archive = archive
+        self._lost_files = lost_files
         self._copied: dict[int, int] = {}
         """By ordinal of a source: its messages up to here are in the new database."""
         self._owners: dict[int, bool] = {}
@@ -83,6 +90,9 @@ class Repair:
                 for row in self._contexts()
                 if not await self._copy_context(source, target, row)
             ]
+            target.executemany(
+                "DELETE FROM file_holders WHERE ordinal=?", [(ordinal,) for ordinal in broken]
+            )
         new = StateStore(path, self._old.shard)
         replay = Replay(new)
         for ordinal in broken:
@@ -122,20 +132,18 @@ class Repair:
                 )
         is_whole = all(self._owners[owner] for owner in owners) and all(
             _copy_rows(source, target, table, f"ordinal={row.ordinal}")
-            for table in ("preambles", "keys", "patched_metadata")
+            for table in ("preambles", "keys", "patched_metadata", "file_holders")
         )
         for owner, first, last in message_ranges(row.ordinal, meta.sources, 1, meta.last_seq):
             first = max(first, self._copied.get(owner, 0) + 1)
             async for seq, message in self._messages(row, meta, first, last):
-                if message is None:
+                if message is None or self._files_lost_by(message):
                     return False
                 packed = pack(message.body, message.info)
                 target.execute(tables.PUT_MESSAGE, (rowid(owner, seq), packed))
                 self._copied[owner] = seq
         if is_whole:
             target.execute(tables.PUT_CONTEXT, row)
-            if not _copy_rows(source, target, "file_holders", f"ordinal={row.ordinal}"):
-                self.losses.append(f"{row.id} has lost files.")
             shares = [
                 (at.ordinal, row.ordinal, at.last_seq, at.last_version) for at in meta.sources
             ]
@@ -160,18 +168,24 @@ class Repair:
             for seq in seqs:
                 yield seq, found.get(seq)
 
+    def _files_lost_by(self, message: StoredMessage) -> set[bytes]:
+        files = info_decoder.decode(message.info).files if self._lost_files else ()
+        return {file.digest for file in files if file.digest in self._lost_files}
+
     async def _create_again(self, replay: Replay, row: ContextRow) -> None:
         meta, window = read_record(row.record)
         held = {seq for low, high in held_ranges(window.extents) for seq in range(low, high + 1)}
         newest = max(1, meta.last_seq - REBUILT_MESSAGES + 1)
         lost: set[int] = set()
+        changed: set[int] = set()
+        lost_files: set[bytes] = set()
         batch: list[RestoredMessage] = []
 
         def send(upto: int, end: RestoreEnd | None = None) -> object:
             first = upto - len(batch) + 1
             command = RestoreContext(row.id, 0, Rules(), "repair", first, tuple(batch), end)
             files = [file for one in batch for file in info_decoder.decode(one.info).files]
-            # `files.drop_incomplete` looks at their contents later.
+            # `files.find_lost` looks at their contents later.
             chunks = {file.digest: chunk_count(file.size_bytes) for file in files}
             replay.machine.uploads[b"repair"] = Upload(row.id, chunks)
             batch.clear()
@@ -182,6 +196,10 @@ class Repair:
             if message is None:
                 lost.add(seq)
             found = message or left(_placeholder(seq, meta), meta.erasures)
+            if digests := self._files_lost_by(found):
+                found = _without_files(found, digests)
+                changed.add(seq)
+                lost_files |= digests
             name = self._id_row(row, meta, found)
             if seq == meta.open_seq and name is None:
                 meta.open_revision = None
@@ -199,12 +217,13 @@ class Repair:
             end = replace(end, patched=tuple(patched.values()))
         except StorageCorrupt:
             self.losses.append(f"{row.id} has lost the patched metadata of its messages.")
-        if lost & held:
+        if gone := (lost | changed) & held:
             # A restore rebuilds the window of a record that is ahead of its messages.
             end, meta.last_seq = replace(end, rebuild_from=newest), meta.last_seq + 1
-            window.extents, window.stable_count = _without(window.extents, lost), 0
+            window.extents, window.stable_count = _without(window.extents, gone), 0
         result = send(end.last_seq, replace(end, record=encode_record(meta, window)))
         self.losses.append(_loss(row.id, lost, meta, result))
+        self.losses += [f"{row.id} has lost the file {one.hex()}." for one in sorted(lost_files)]
 
     def _id_row(
         self, row: ContextRow, meta: ContextMeta, message: StoredMessage
@@ -248,6 +267,23 @@ def _placeholder(seq: int, meta: ContextMeta) -> StoredMessage:
     }
     info = Info("user", LOST_TOKENS, (Mark(TEXT, "text", LOST_TOKENS - 4),), 0)
     return StoredMessage(seq, encode_json(body), info_encoder.encode(info))
+
+
+def _without_files(message: StoredMessage, digests: set[bytes]) -> StoredMessage:
+    """The message with a note in place of each part that has one of these files."""
+    body, info = msgspec.json.decode(message.body), info_decoder.decode(message.info)
+    marks, tokens = list(info.marks), info.tokens
+    for position, mark in enumerate(info.marks):
+        stubs = find_stubs(encode_json(body["parts"][position]))
+        if any(stub.digest in digests for _, stub in stubs):
+            body["parts"][position] = {"type": "text", "text": LOST_FILE_TEXT}
+            marks[position] = Mark(TEXT, "text", LOST_TOKENS)
+            tokens += LOST_TOKENS - min(tokens, mark.tokens)
+    body.pop("source", None)  # It may have the files too, and no longer fits the parts.
+    body["token_count"] = tokens
+    files = tuple(file for file in info.files if file.digest not in digests)
+    info = replace(info, marks=tuple(marks), tokens=tokens, files=files)
+    return replace(message, body=encode_json(body), info=info_encoder.encode(info))
 
 
 def _without(extents: list[Extent], lost: set[int]) -> list[Extent]:

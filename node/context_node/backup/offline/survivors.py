@@ -18,7 +18,7 @@ from context_node.backup.offline.directories import (
     open_state,
     read_entries,
 )
-from context_node.backup.offline.files import drop_incomplete
+from context_node.backup.offline.files import find_lost
 from context_node.backup.offline.repair import ReadArchive, Repair
 from context_node.backup.offline.replay import Replay
 from context_node.contexts.window.items import timestamp
@@ -102,9 +102,7 @@ class Survivors:
         for copy in copies:
             if copy.store.path != store.path:
                 remove_database(copy.store.path, REAL_DISK)
-        with closing(connect(store.path, REAL_DISK)) as connection:
-            self._losses += await drop_incomplete(connection, bucket)
-        return Path(store.path)
+        return Path(await self._without_lost_files(store.path, shard, bucket))
 
     def warnings(self) -> list[str]:
         """What the recovered groups may lack, in sentences. Empty if they have every acknowledged
@@ -166,6 +164,21 @@ class Survivors:
         if replay.machine.restore.is_running:
             self._losses.append(f"Shard {store.shard} has only a part of the backup it restored.")
         return store
+
+    async def _without_lost_files(self, path: str, shard: int, bucket: Destination | None) -> str:
+        """The database, or another one in its place. This follows the log, whose messages may have
+        a file of the state."""
+        with closing(connect(path, REAL_DISK)) as connection:
+            lost = await find_lost(connection, bucket)
+        if not lost:
+            return path
+        with closing(StateStore(path, shard)) as store:
+            repair = Repair(store, None, lost)
+            new = await repair.write(str(self._scratch / f"{shard}-without-files.db"))
+        new.close()
+        remove_database(path, REAL_DISK)
+        self._losses += repair.losses
+        return new.path
 
     def _has_all_writes(self, shard: int, chosen: _Choice) -> bool:
         """Whether every majority of the shard's voters includes one whose whole log was read."""
