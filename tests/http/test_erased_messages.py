@@ -135,6 +135,33 @@ async def test_an_export_with_a_tombstone_can_be_appended_again() -> None:
         assert (await api.call("POST", f"{CHAT}/messages", with_text)).field == "message.erased"
 
 
+async def test_w2_no_fork_rebuild_or_switch_makes_a_call_wait_for_its_erased_result() -> None:
+    call = {"id": "a", "type": "function", "function": {"name": "pay", "arguments": "{}"}}
+    messages = [
+        {"role": "user", "content": "Pay."},
+        {"role": "assistant", "tool_calls": [call]},
+        {"role": "tool", "tool_call_id": "a", "content": "Paid."},
+    ]
+    answer = {"role": "assistant", "content": "Done."}
+    async with http_api() as api:
+
+        async def waiting(path: str) -> list[str]:
+            return list((await api.get(f"{path}/context?format=openai")).json["waits_for"])
+
+        for path, before, after in ((CHAT, [answer], []), (f"{CHAT}2", [], [answer])):
+            await post(api, f"{path}/messages?create=true", {"messages": messages + before})
+            await api.call("DELETE", f"{path}/messages/3")
+            for message in after:
+                await post(api, f"{path}/messages", {"message": message})
+
+            fork = await api.call("POST", f"{path}/fork", {"seq": 3})
+            assert await waiting(f"/v1/contexts/{fork.json['id']}") == []
+            assert (await api.call("PUT", f"{path}/branch", {"before": 4})).status == 200
+            assert await waiting(path) == []
+            assert (await api.call("POST", f"{path}/compact", {"rebuild": True})).status == 200
+            assert await waiting(path) == []
+
+
 async def test_a_stream_reports_an_erasure_also_after_a_new_connection() -> None:
     async with http_api() as api:
         await talk(api)

@@ -14,6 +14,7 @@ from context_node.contexts.api.views import ContextView
 from context_node.contexts.apply.checks import check_whole
 from context_node.contexts.shard.commands import ForkContext, KeepMessages
 from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.idempotency import key_use
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.items import info_decoder
@@ -188,11 +189,12 @@ def _check_depth(source: Context, seq: int, version: int) -> None:
 
 def _unchanged_version(replica: Replica, source: Context, seq: int) -> int | None:
     """The newest version without a message after `seq`, if the window has only grown since. None if
-    it was rewritten, or if that is not sure because the next message has grown."""
+    it was rewritten, or if that is not sure because the next message has grown. Also for a
+    tombstone: the markers in its place look like those that came with the next message."""
     if seq <= source.cold_seq or seq not in source.meta.branch:
         return None
     row, after = hot_rows(replica, source, seq, seq + 1)
-    if has_grown(after.body):
+    if has_grown(after.body) or seq in erased_seqs(source.meta.erasures):
         return None
     version, later = (info_decoder.decode(each.info).version for each in (row, after))
     rewritten = source.window.rewritten_version

@@ -1,4 +1,4 @@
-"""Keeps a window valid when a message in it is erased. Functions change nothing.
+"""Keeps a window valid when a message in it is erased. Only `end_answered` changes its input.
 
 Invariants of their results: no item is a tombstone, every result follows its call, and only calls
 at the end wait (W2).
@@ -49,6 +49,18 @@ def without_tombstones(items: list[Item]) -> list[Item]:
         return items
     gone = {each for position in blank for each in _reasoning_before(items, position)}
     return rejoined(item for position, item in enumerate(items) if position not in gone)
+
+
+def end_answered(window: Window, messages: Iterable[Item]) -> None:
+    """Give markers to the waiting calls of a window that was built from these messages, if a
+    tombstone behind them may have been a result. It no longer says which call it answered."""
+    calls = [call for each in window.open_calls.values() for call in each if call.marker is None]
+    newest = max([call.item.seq for call in calls], default=0)
+    if calls and any(
+        item.seq > newest and not item.marks and item.role not in {"assistant", *SYSTEM_ROLES}
+        for item in messages
+    ):
+        window.end_waiting()
 
 
 def with_returned(items: Sequence[Item], returned: Sequence[Item]) -> list[Item]:

@@ -34,7 +34,7 @@ from context_node.contexts.window.items import (
     stored_tokens,
 )
 from context_node.contexts.window.ranges import Range, merged, without
-from context_node.contexts.window.tombstones import with_returned, without_tombstones
+from context_node.contexts.window.tombstones import end_answered, with_returned, without_tombstones
 from context_node.contexts.window.window import Window
 from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader
@@ -291,10 +291,13 @@ def _with_later(
         return [*extents, *[Unchanged(*each) for each in later]], infos
     window = Window()
     messages = {seq: (row.body, infos[seq]) for seq, row in rows.items()}
-    window.replace_items(without_tombstones(restore_items(extents, messages)))
+    earlier = restore_items(extents, messages)
+    window.replace_items(without_tombstones(earlier))
     if returning:
         returned = [live_item(seq, *messages[seq]) for seq in seqs_in(returning)]
         window.replace_items(with_returned(window.items, returned))
-    for seq in seqs_in(later):
-        window.join(live_item(seq, rows[seq].body, infos[seq]))
+    joining = [live_item(seq, *messages[seq]) for seq in seqs_in(later)]
+    for item in joining:
+        window.join(item)
+    end_answered(window, [*earlier, *joining])
     return to_extents(window.items), {item.seq for item in window.items if item.kind == LIVE}
