@@ -444,20 +444,21 @@ def test_instructions_and_tools_are_imported_and_exported(
 
 
 @pytest.mark.slow
-def test_branches_survive_an_export_and_an_import(node: RunningNode) -> None:
+def test_branches_and_tombstones_survive_an_export_and_an_import(node: RunningNode) -> None:
     path = "/v1/contexts/a"
-    for text, parent in (("Hi", 0), ("One", 1), ("Two", 1), ("More", 2)):
+    for text, parent in (("Hi", 0), ("One", 1), ("Two", 1), ("More", 2), ("Oops", 4)):
         body = {"message": {"role": "user", "content": text}, "parent": parent}
         send(node, "POST", f"{path}/messages?create=true", body)
     send(node, "PUT", f"{path}/branch", {"head": 3})
+    send(node, "DELETE", f"{path}/messages/5")
     exported = run_command("export", "--url", node.url).stdout
 
     for _ in range(2):
         assert imported(node, "-", "--prefix", "b", stdin=exported).returncode == 0
 
     page = get(node, "/v1/contexts/ba/messages?branch=all")
-    assert [each.get("parent") for each in page["messages"]] == [None, None, 1, 2]
-    assert page["head_seq"] == 3
+    assert [each.get("parent") for each in page["messages"]] == [None, None, 1, 2, None]
+    assert page["head_seq"] == 3 and page["messages"][4]["erased"]
     shown = run_command("show", "ba", "--through", "2", "--url", node.url).stdout.decode()
     assert "1 of 2 (#2, #3)" in shown and "More" in shown and "Two" not in shown
 

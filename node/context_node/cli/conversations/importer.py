@@ -185,16 +185,18 @@ class Importer:
     async def _check_same(self, path: str, messages: list[dict[str, Any]], count: int) -> None:
         """Raise `ImportFailed` unless message `count` of the context equals that of the file.
 
-        Comparing one message is enough, because `if_seq` keeps all appends in order."""
-        if not count:
-            return
-        page = await self._client.call(
-            "GET", f"{path}/messages?from_seq={count}&limit=1&branch=all"
-        )
-        stored = page.body["messages"][0]
-        if not is_same(stored, messages[count - 1]):
+        Comparing one message is enough, because `if_seq` keeps all appends in order. A tombstone
+        has nothing to compare, so the message before it counts."""
+        for seq in range(count, 0, -1):
+            query = f"from_seq={seq}&limit=1&branch=all"
+            page = await self._client.call("GET", f"{path}/messages?{query}")
+            stored = page.body["messages"][0]
+            if stored.get("erased"):
+                continue
+            if is_same(stored, messages[seq - 1]):
+                return
             raise ImportFailed(
-                f"The context contains another conversation: its message {count} is different. "
+                f"The context contains another conversation: its message {seq} is different. "
                 "Use another --prefix, or purge the context first."
             )
 
