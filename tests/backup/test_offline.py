@@ -15,12 +15,14 @@ from context_node.backup.parts import COPIED_COLUMNS
 from context_node.backup.sources import Origin
 from context_node.cli.backup.offline import FileSource
 from context_node.contexts.api.requests import Append, Fork, PatchMetadata, PutContext, PutPolicy
+from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import PatchMetadataCommand, Rules, StoredMessage
 from context_node.raft import ConfState
 from context_node.replication.replica import Replica
 from context_node.replication.shards import shard_for
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.sqlite import PAGE_BYTES, connect
+from context_node.storage.state.snapshots import remove_database
 from context_node.storage.state.state_store import StateStore
 from support.disks.damage import change_text
 from support.disks.stored_text import packed_rows
@@ -226,6 +228,33 @@ def test_h7_a_damaged_message_gets_a_placeholder_and_earlier_forks_are_whole(
         await new.stop()
 
     run(check())
+
+
+async def test_h8_an_erasure_in_the_log_reaches_forks_that_the_repair_has_separated(
+    tmp_path: Path,
+) -> None:
+    data = tmp_path / "old"
+    old = await life(data, shards=1, maintenance=BY_HAND).start()
+    await append(old.service, "chat", "a secret", "trimmed")
+    await old.service.fork_context("chat", Fork(seq=1), "early")
+    await old.service.fork_context("chat", Fork(), "late")
+    replica = old.engine.replicas[0]
+    replica.machine.has_trimmed = True
+    await old.flush_all()
+    behind = str(tmp_path / "behind.db")
+    replica.store.backup(behind)
+    await old.service.erase_message("chat", 1)
+    await old.kill()
+    with closing(connect(behind, REAL_DISK)) as database:
+        database.execute("DELETE FROM messages WHERE row_id=?", (rowid(1, 2),))
+    remove_database(replica.store.path, REAL_DISK)
+    REAL_DISK.rename(behind, replica.store.path)
+
+    new, _ = await rescued(tmp_path / "new", data)
+
+    for name in ("chat", "early", "late"):
+        assert (await history(new.service, name))[0]["parts"] == [], name
+    await new.stop()
 
 
 async def test_a_lost_file_becomes_a_note_and_its_contexts_stay_readable(tmp_path: Path) -> None:

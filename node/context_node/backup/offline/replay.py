@@ -3,10 +3,16 @@
 from collections.abc import Iterable
 from functools import partial
 
-from context_node.contexts.api.results import CommandResult
+from msgspec.structs import replace
+
+from context_node.contexts.api.requests import ListContexts
+from context_node.contexts.api.results import CommandResult, Rewritten
 from context_node.contexts.shard.changes import Changes
 from context_node.contexts.shard.commands import Command, EraseMessage, NoteArchived, decode_command
 from context_node.contexts.shard.context import Context, read_context
+from context_node.contexts.shard.index_terms import root_term
+from context_node.contexts.shard.lineage import appender_mark
+from context_node.contexts.shard.list_filter import Family, ListFilter, family_of
 from context_node.raft import EntryKind, LoggedEntry
 from context_node.replication.command_needs import found_for
 from context_node.storage.state.mapping import read_machine, state_changes
@@ -25,15 +31,18 @@ class Replay:
         self._store = store
         self._index, self._term = store.applied().index, store.applied().term
 
-    def run(self, entries: Iterable[LoggedEntry]) -> None:
-        """Apply the entries that follow the database's state, and store their effects. Raises
-        `msgspec.DecodeError` for a command of a newer version."""
+    def run(self, entries: Iterable[LoggedEntry], *, has_copies: bool = False) -> None:
+        """Apply the entries that follow the database's state, and store their effects.
+        `has_copies`: forks may have copies of rows that they shared when the log was written.
+        Raises `msgspec.DecodeError` for a command of a newer version."""
         for index, term, kind, data, _ in entries:
             self._index, self._term = index, term
             command = decode_command(data) if kind == EntryKind.NORMAL and data else None
             # Marks of the archive would only trim messages.
             if command is not None and not isinstance(command, NoteArchived):
-                self.apply(index, command)
+                result = self.apply(index, command)
+                if has_copies and isinstance(command, EraseMessage) and type(result) is Rewritten:
+                    self._erase_copies(index, command)
         self.flush()
 
     def apply(self, index: int, command: Command) -> CommandResult:
@@ -55,6 +64,22 @@ class Replay:
         self._store.flush(state_changes(self.machine, self._index, self._term, conf_state))
         self.machine.changes = Changes()
         self.machine.contexts.clear()
+
+    def _erase_copies(self, index: int, command: EraseMessage) -> None:
+        """Repeat an erasure in all contexts that have its message (H8)."""
+        erased, seq = self._context(command.context_id), command.seq
+        assert erased is not None
+        mark = appender_mark(erased.id, erased.meta.created_at_ms, erased.meta.lineage, seq)
+        root_id = family_of(erased.id, erased.meta).root_id
+        forks = ListFilter(ListContexts(status="any"), Family(root_id, None))
+        streams = self._store.listings.streams(forks, (root_term(root_id),), None, CONTEXTS_MAX)
+        for name in [root_id, *(name for stream in streams for _, name in stream)]:
+            if (context := self._context(name)) is None:
+                continue
+            meta = context.meta
+            if appender_mark(name, meta.created_at_ms, meta.lineage, seq) == mark:
+                again = replace(command, context_id=name, incarnation=meta.incarnation)
+                self.apply(index, replace(again, archived=(), trimmed_seq=None))
 
     def _context(self, context_id: str) -> Context | None:
         contexts = self.machine.contexts
