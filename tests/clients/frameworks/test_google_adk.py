@@ -136,6 +136,27 @@ async def test_an_erased_event_leaves_its_session(async_store: AsyncStore, chat_
     assert [event.content.parts[0].text for event in found.events] == ["one", "three"]
 
 
+async def test_a_session_goes_on_without_its_newest_events(
+    async_store: AsyncStore, chat_id: str
+) -> None:
+    service = ContextStoreSessionService(async_store)
+    names = {"app_name": chat_id, "user_id": "u", "session_id": "s"}
+    chat = service._chat(await service.create_session(**names))
+
+    async def go_on(text: str) -> list[str]:
+        session = await service.get_session(**names)
+        assert session is not None
+        await service.append_event(session, said(text))
+        return [event.content.parts[0].text for event in session.events]
+
+    await chat.erase_message(1)
+    assert await go_on("secret") == ["secret"]
+    await chat.erase_message(2)
+    assert await go_on("first try") == ["first try"]
+    await chat.switch_branch(before=3)
+    assert await go_on("second try") == ["second try"]
+
+
 async def test_the_model_gets_recalled_messages(async_store: AsyncStore, chat_id: str) -> None:
     inputs: list[Any] = []
 

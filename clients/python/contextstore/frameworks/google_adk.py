@@ -101,12 +101,11 @@ class ContextStoreSessionService(BaseSessionService):
         except NotFound:
             return None
         left = [] if window is None else _left_in(window)
-        events, state = await _read(chat, left)
-        if not events:
+        events, state, last_seq = await _read(chat, left)
+        if not last_seq:
             return None
         session.state = state
-        last_seq = max(events)
-        session.last_update_time = events[last_seq].timestamp
+        session.last_update_time = events[max(events)].timestamp if events else 0.0
         session._storage_update_marker = str(last_seq)
         for prefix, shared in self._shared(session):
             for name, value in (await _read_state(shared)).items():
@@ -162,7 +161,7 @@ class ContextStoreSessionService(BaseSessionService):
             if_seq is not None
             and (if_seq + len(new)) // SNAPSHOT_EVENTS > if_seq // SNAPSHOT_EVENTS
         ):
-            _, state = await _read(chat, [(1, if_seq)])
+            _, state, _ = await _read(chat, [(1, if_seq)])
             if len(encode(state)) <= SNAPSHOT_BYTES_MAX:
                 messages[0][SNAPSHOT] = state
         try:
@@ -309,15 +308,16 @@ def _is_said(event: Event) -> bool:
 
 async def _read(
     chat: AsyncContext, skipped: list[tuple[int, int]]
-) -> tuple[dict[int, Event], dict[str, Any]]:
-    """Events by their seq, in order, and the session's own state. Ranges of seqs in `skipped` are
-    read only as far as the state needs them: back to the newest snapshot."""
+) -> tuple[dict[int, Event], dict[str, Any], int]:
+    """Events by their seq, in order, the session's own state, and the last seq, whose message may
+    be erased or on another branch. Ranges of seqs in `skipped` are read only as far as the state
+    needs them: back to the newest snapshot."""
     messages: dict[int, dict[str, Any]] = {}
-    snapshot_seq = 0
+    snapshot_seq = last_seq = 0
     before: int | None = None
     while before != 1:
         page = await chat.page(before_seq=before, limit=PAGE, format=FORMAT)
-        before = page.previous or 1
+        before, last_seq = page.previous or 1, last_seq or page.last_seq
         messages.update(zip(page.seqs, page.messages, strict=True))
         snapshot_seq = max((seq for seq, each in messages.items() if SNAPSHOT in each), default=0)
         for first, last in reversed(skipped if snapshot_seq else ()):
@@ -329,7 +329,7 @@ async def _read(
         if seq >= snapshot_seq:
             changes = event.actions.state_delta.items()
             state.update((name, value) for name, value in changes if not name.startswith(_SHARED))
-    return events, state
+    return events, state, last_seq
 
 
 def _to_message(event: Event) -> dict[str, Any]:
