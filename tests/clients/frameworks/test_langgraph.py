@@ -194,6 +194,20 @@ def test_all_branches_have_the_policy_of_the_thread_and_are_erased_with_it(
     assert store.context(chat_id).page().last_seq == 0
 
 
+def test_the_graphs_copies_of_erased_messages_do_not_return(store: Store, chat_id: str) -> None:
+    window, chat = ContextStoreWindow(store), store.context(chat_id)
+    said = [HumanMessage("Hi", id="1"), AIMessage("Hello", id="2")]
+    secret = [HumanMessage("It is hunter2.", id="3"), AIMessage("I noted hunter2.", id="4")]
+    trimmed(window, chat_id, said + secret)
+    chat.erase_message("3")
+    chat.erase_message("4")
+
+    for question in (HumanMessage("And now?", id="5"), HumanMessage("Edited", id="5")):
+        shown = trimmed(window, chat_id, [*said, *secret, question])
+        assert [each.text for each in shown] == ["Hi", "Hello", question.text]
+    assert "hunter2" not in str(list(chat.history(all_branches=True)))
+
+
 def test_a_call_without_a_result_gets_a_marker(store: Store, chat_id: str) -> None:
     call = AIMessage("", tool_calls=[{"id": "c1", "name": "find", "args": {}}])
     messages = [HumanMessage("Find it."), call, HumanMessage("Never mind.")]

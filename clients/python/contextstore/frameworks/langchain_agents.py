@@ -124,7 +124,10 @@ def _save(chat: Context, messages: Sequence[BaseMessage]) -> tuple[int, int]:
     last one, and the version of the window after it."""
     stored = _stored(messages)
     lengths = {each["data"]["metadata"][DIGEST]: count for count, each in enumerate(stored, 1)}
-    head, length = _longest_prefix(chat, lengths)
+    head, length, erased = _longest_prefix(chat, lengths)
+    # The graph's copy of an erased message must not be stored again. The last one may be an edit.
+    while length < len(stored) - 1 and (seq := erased.get((head, stored[length]["data"]["id"]))):
+        head, length = seq, length + 1
     if length == len(stored):
         return head, chat.switch_branch(head=head).version
     for batch in _batches(stored[length:]):
@@ -162,18 +165,24 @@ def _with_new_id(message: JsonObject) -> JsonObject:
     return {**message, "data": {**message["data"], "id": id and f"{id}{AGAIN}{new_key()}"}}
 
 
-def _longest_prefix(chat: Context, lengths: Mapping[str, int]) -> tuple[int, int]:
-    """The seq at which the longest stored beginning of a conversation ends, and its length.
-    `lengths` has those of all beginnings, by their digests. A message is newer than its parent, so
-    the newest match is the longest."""
+def _longest_prefix(
+    chat: Context, lengths: Mapping[str, int]
+) -> tuple[int, int, dict[tuple[int, str], int]]:
+    """The seq at which the longest stored beginning of a conversation ends, its length, and the
+    seqs of newer tombstones by their parent and id. `lengths` has those of all beginnings, by their
+    digests. A message is newer than its parent, so the newest match is the longest."""
     before, limit = None, 1
+    erased: dict[tuple[int, str], int] = {}
     while True:
         page = chat.page(before_seq=before, limit=limit, all_branches=True, media="reference")
         for message in reversed(page.messages):
+            seq = message["seq"]
             if length := lengths.get(message["metadata"].get(DIGEST)):
-                return message["seq"], length
+                return seq, length, erased
+            if message.get("erased") and (id := message.get("id")):
+                erased.setdefault((message.get("parent", seq - 1), id.partition(AGAIN)[0]), seq)
         if page.previous is None:
-            return 0, 0
+            return 0, 0, erased
         before, limit = page.previous, min(16 * limit, PAGE)
 
 
