@@ -48,8 +48,12 @@ _ACCENT: Final = re.compile(
     "\ufe00-\ufe0f]"
 )
 """Marks that writers may leave out: accents, vowel points of Hebrew and Arabic, invisible ones."""
-_PLAIN: Final = str.maketrans("\u0131łøđħ", "ilodh")
-"""Letters that Unicode does not decompose."""
+_PLAIN: Final = {
+    **str.maketrans("\u0131łøđħ\u06cc\u06a9", "ilodh\u064a\u0643"),
+    **str.maketrans({"æ": "ae", "œ": "oe"}),
+}
+"""Letters that Unicode does not decompose, and the two that Persian and Arabic keyboards write
+with different code points."""
 _REMEMBERED_MAX: Final = 0x10000
 
 
@@ -111,6 +115,8 @@ class _Letters(dict[int, str]):
             plain = ""
         elif unicodedata.category(character)[0] not in "LMN":
             plain = " "
+        elif character.isdecimal():
+            plain = str(int(character))
         else:
             bare = _ACCENT.sub("", unicodedata.normalize("NFD", character.casefold()))
             plain = unicodedata.normalize("NFC", bare).translate(_PLAIN)
