@@ -136,6 +136,26 @@ async def test_an_erased_event_leaves_its_session(async_store: AsyncStore, chat_
     assert [event.content.parts[0].text for event in found.events] == ["one", "three"]
 
 
+@pytest.mark.parametrize("budget", [None, 1_000])
+async def test_a_note_stands_before_the_call_of_an_erased_question(
+    async_store: AsyncStore, chat_id: str, budget: int | None
+) -> None:
+    service = ContextStoreSessionService(async_store, budget=budget)
+    names = {"app_name": chat_id, "user_id": "u", "session_id": "s"}
+    session = await service.create_session(**names)
+    call = types.ModelContent(types.Part.from_function_call(name="weather", args={}))
+    events = [said("Hi"), said("Hello", "model"), said("secret"), Event(author="a", content=call)]
+    await service.append_events(session, events)
+
+    await service._chat(session).erase_message(events[2].id)
+
+    found = await service.get_session(**names)
+    assert found is not None
+    await service.append_event(found, said("Well?"))
+    texts = [event.content.parts[0].text for event in found.events]
+    assert texts == ["Hi", "Hello", "[erased]", None, "Well?"]
+
+
 async def test_a_session_goes_on_without_its_newest_events(
     async_store: AsyncStore, chat_id: str
 ) -> None:

@@ -6,7 +6,7 @@ runner = Runner(agent=agent, app_name="shop", session_service=ContextStoreSessio
 import uuid
 from datetime import datetime
 from hashlib import blake2b
-from typing import Any
+from typing import Any, NamedTuple
 
 from google.adk.errors._stale_session_error import StaleSessionError
 from google.adk.errors.already_exists_error import AlreadyExistsError
@@ -39,6 +39,8 @@ SNAPSHOT = "adk_state"
 """The member of a stored message with the session's own state before its event."""
 RECALLED = "recalled"
 """The `invocation_id` of the events that stand for blocks. They are not stored."""
+ERASED = "erased-"
+"""Begins the id of an event that stands for an erased one. It is not stored."""
 _SEEN = ("here", "shortened", "cleared", "partial")
 SNAPSHOT_EVENTS = 250
 """Number of events between two snapshots."""
@@ -101,7 +103,7 @@ class ContextStoreSessionService(BaseSessionService):
         except NotFound:
             return None
         left = [] if window is None else _left_in(window)
-        events, state, last_seq = await _read(chat, left)
+        events, state, erased, last_seq = await _read(chat, left)
         if not last_seq:
             return None
         session.state = state
@@ -110,7 +112,8 @@ class ContextStoreSessionService(BaseSessionService):
         for prefix, shared in self._shared(session):
             for name, value in (await _read_state(shared)).items():
                 session.state[prefix + name] = value
-        shown = [event for seq, event in events.items() if seq > 1 and not _is_in(left, seq)]
+        kept = {seq: event for seq, event in events.items() if seq > 1 and not _is_in(left, seq)}
+        shown = _with_erased(kept, erased)
         if config is not None and config.after_timestamp is not None:
             shown = [event for event in shown if event.timestamp >= config.after_timestamp]
         if config is not None and config.num_recent_events is not None:
@@ -161,7 +164,7 @@ class ContextStoreSessionService(BaseSessionService):
             if_seq is not None
             and (if_seq + len(new)) // SNAPSHOT_EVENTS > if_seq // SNAPSHOT_EVENTS
         ):
-            _, state, _ = await _read(chat, [(1, if_seq)])
+            state = (await _read(chat, [(1, if_seq)])).state
             if len(encode(state)) <= SNAPSHOT_BYTES_MAX:
                 messages[0][SNAPSHOT] = state
         try:
@@ -187,6 +190,7 @@ class ContextStoreSessionService(BaseSessionService):
             session.events[:] = _with_blocks(session.events, window)
             return
         shown = {message.get("id") for message in window.messages}
+        shown |= {f"{ERASED}{id}" for id in shown}
         # Events without content are in no window. They stay if no later event has left.
         events = enumerate(session.events)
         cut = max(
@@ -238,6 +242,25 @@ def _left_in(window: Window) -> list[tuple[int, int]]:
         for each in window.explanation
         if each["state"] not in _SEEN and each["from_seq"] not in blanks
     ]
+
+
+def _with_erased(events: dict[int, Event], erased: list[int]) -> list[Event]:
+    """The events, with a note as a user's event where the model speaks after an erased one. Gemini
+    refuses a call without a question."""
+    found, is_missing = [], False
+    for seq in sorted([*events, *erased]):
+        if (event := events.get(seq)) is None:
+            is_missing = True
+            continue
+        if is_missing and _is_said(event) and not event.get_function_responses():
+            is_missing = False
+            if event.author != "user":
+                content = {"role": "user", "parts": [{"text": "[erased]"}]}
+                named = {"id": f"{ERASED}{event.id}", "invocation_id": event.invocation_id}
+                note = Event(**named, author="user", content=content, timestamp=event.timestamp)
+                found.append(note)
+        found.append(event)
+    return found
 
 
 def _shortened(events: list[Event], window: Window) -> list[Event]:
@@ -306,12 +329,20 @@ def _is_said(event: Event) -> bool:
     return any(part.text is None or part.text.strip() for part in parts or ())
 
 
-async def _read(
-    chat: AsyncContext, skipped: list[tuple[int, int]]
-) -> tuple[dict[int, Event], dict[str, Any], int]:
-    """Events by their seq, in order, the session's own state, and the last seq, whose message may
-    be erased or on another branch. Ranges of seqs in `skipped` are read only as far as the state
-    needs them: back to the newest snapshot."""
+class _Stored(NamedTuple):
+    events: dict[int, Event]
+    """By their seq, in order."""
+    state: dict[str, Any]
+    """The session's own."""
+    erased: list[int]
+    last_seq: int
+    """Its message may be erased, or on another branch."""
+
+
+async def _read(chat: AsyncContext, skipped: list[tuple[int, int]]) -> _Stored:
+    """The active branch. Ranges of seqs in `skipped` are read only as far as the state needs them:
+    back to the newest snapshot."""
+    erased: list[int] = []
     messages: dict[int, dict[str, Any]] = {}
     snapshot_seq = last_seq = 0
     before: int | None = None
@@ -319,6 +350,7 @@ async def _read(
         page = await chat.page(before_seq=before, limit=PAGE, format=FORMAT)
         before, last_seq = page.previous or 1, last_seq or page.last_seq
         messages.update(zip(page.seqs, page.messages, strict=True))
+        erased += page.erased
         snapshot_seq = max((seq for seq, each in messages.items() if SNAPSHOT in each), default=0)
         for first, last in reversed(skipped if snapshot_seq else ()):
             if first < before <= last + 1:
@@ -329,7 +361,7 @@ async def _read(
         if seq >= snapshot_seq:
             changes = event.actions.state_delta.items()
             state.update((name, value) for name, value in changes if not name.startswith(_SHARED))
-    return events, state, last_seq
+    return _Stored(events, state, erased, last_seq)
 
 
 def _to_message(event: Event) -> dict[str, Any]:
