@@ -177,3 +177,20 @@ def test_a_turn_goes_on_at_its_question_after_the_user_has_edited_it(chat: Conte
 
     assert (chat.page().seqs, chat.page().siblings) == ([1, 4], {1: [1, 2]})
     assert len(list(chat.history(all_branches=True))) == 4
+
+
+def test_a_turn_ends_if_its_answer_or_its_question_was_erased(chat: Context) -> None:
+    turn = chat.turn(QUESTION)
+    turn.leave()  # The next try need not wait for this claim.
+    turn.append(ANSWER)
+    chat.erase_message(2)
+
+    with pytest.raises(contextstore.Conflict, match="regenerate"):
+        chat.turn(QUESTION).append(ANSWER)
+    turn = chat.turn(QUESTION, regenerate="again")
+    turn.append(ANSWER)
+    assert turn.answer == "No."
+
+    chat.erase_message(1)
+    with pytest.raises(contextstore.Conflict, match="question was erased"):
+        chat.turn(QUESTION, regenerate="once more")

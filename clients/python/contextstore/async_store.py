@@ -624,7 +624,7 @@ class AsyncContext:
 
         Raises:
             ValueError: The question has no id, or `answer_s` is not positive.
-            Conflict: The id was used for another message.
+            Conflict: The id was used for another message, or the question was erased.
         """
         calls = TurnCalls(self._calls, question, answer_s, replaces, regenerate, recall)
         turn = AsyncTurn(self._store, calls, self._model)
@@ -1034,6 +1034,7 @@ class AsyncTurn:
 
         Raises:
             TurnTaken: Another worker has continued the turn.
+            Conflict: An earlier try has appended this step, and it was erased. Use `regenerate`.
         """
         await self._store._run(self._calls.append(messages, window))
 

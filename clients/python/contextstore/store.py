@@ -620,7 +620,7 @@ class Context:
 
         Raises:
             ValueError: The question has no id, or `answer_s` is not positive.
-            Conflict: The id was used for another message.
+            Conflict: The id was used for another message, or the question was erased.
         """
         calls = TurnCalls(self._calls, question, answer_s, replaces, regenerate, recall)
         turn = Turn(self._store, calls, self._model)
@@ -1024,6 +1024,7 @@ class Turn:
 
         Raises:
             TurnTaken: Another worker has continued the turn.
+            Conflict: An earlier try has appended this step, and it was erased. Use `regenerate`.
         """
         self._store._run(self._calls.append(messages, window))
 

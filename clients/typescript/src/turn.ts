@@ -47,7 +47,7 @@ interface ContextCalls {
     format: F,
     messages: object,
     options: TurnStepOptions & { key: string },
-  ): Promise<Window<F>>;
+  ): Promise<Window<F> & { appended: { seq: number } }>;
   send(method: string, path: string, options: RequestOptions): Promise<Received>;
 }
 
@@ -83,6 +83,8 @@ export class Turn {
   private readSeq = 0;
   /** The time since the newest message of the turn, by the server's clock. */
   private ageMs = 0;
+  /** The seqs of the tombstones that were read. They do not name their turn. */
+  private readonly erased = new Set<number>();
   /** Whether the active branch may not be the one on which the turn goes on. */
   private mustSwitch = false;
 
@@ -106,8 +108,12 @@ export class Turn {
     if (this.mustSwitch) this.id += ` ${regenerate}`;
     const hash = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(this.id));
     this.name = `turn-${toHex(new Uint8Array(hash, 0, 12))}`;
-    this.readSeq = (await this.context.append(question!, { replaces, recall })).seq - 1;
+    const { seq } = await this.context.append(question!, { replaces, recall });
+    this.readSeq = seq - 1;
     await this.poll();
+    if (this.answer === undefined && this.erased.has(seq)) {
+      throw new Conflict("This question was erased. Send another one, with a new id.");
+    }
     while (this.answer === undefined && !(await this.isClaimed())) {
       await this.sleep(POLL_INTERVAL_MS);
       await this.poll();
@@ -123,9 +129,14 @@ export class Turn {
    *
    * @param messages - As in `Context.append`.
    * @throws `TurnTaken` if another worker has continued the turn.
+   * @throws `Conflict` if an earlier try has appended this step, and it was erased.
    */
   async append(messages: object, options: TurnAppendOptions = {}): Promise<void> {
-    await this.write(messages, (marked, key) => this.context.append(marked, { ...options, key }));
+    await this.write(
+      messages,
+      (marked, key) => this.context.append(marked, { ...options, key }),
+      ({ seq }) => seq,
+    );
   }
 
   /** As `append`, and return the next window. See `Context.step`. */
@@ -134,14 +145,17 @@ export class Turn {
     messages: object,
     options: TurnStepOptions = {},
   ): Promise<Window<F>> {
-    return this.write(messages, (marked, key) =>
-      this.context.step(format, marked, { ...options, key }),
+    return this.write(
+      messages,
+      (marked, key) => this.context.step(format, marked, { ...options, key }),
+      ({ appended }) => appended.seq,
     );
   }
 
   private async write<T>(
     messages: object,
     send: (marked: object, key: string) => Promise<T>,
+    toSeq: (result: T) => number,
   ): Promise<T> {
     const key = `${this.name}-${this.newest.seq}`;
     const marked = extractMessages(messages).map((each) => withMetadata(each, { [MARK]: this.id }));
@@ -158,6 +172,10 @@ export class Turn {
         error.details,
         error.requestId,
       );
+    }
+    if (this.erased.has(toSeq(result))) {
+      // The server takes each append with this key for a retry, so the turn cannot go on.
+      throw new Conflict("The answer to this question was erased. Use regenerate for another.");
     }
     await this.noteAppended();
     return result;
@@ -232,6 +250,7 @@ export class Turn {
       const response = await this.context.send("GET", "/messages", { query });
       const { messages, next, head_seq, last_seq } = read<MessagesResponse>(response);
       const own = messages.filter((each) => each.metadata[MARK] === this.id);
+      for (const { seq, erased } of messages) if (erased) this.erased.add(seq);
       this.newest = own.at(-1) ?? this.newest ?? messages[0];
       this.readSeq = messages.at(-1)?.seq ?? this.readSeq;
       this.mustSwitch ||=

@@ -104,3 +104,16 @@ test("an answer is what follows the last tool", () => {
   assert.equal(answerIn([said({ type: "refusal" })]), "");
   assert.equal(answerIn([{ role: "system", parts: [text] }]), undefined);
 });
+
+test("a turn ends if its answer or its question was erased", async () => {
+  const chat = newChat();
+  const first = await chat.turn(QUESTION);
+  await first.leave(); // The next try need not wait for this claim.
+  await first.append(ANSWER);
+  await chat.eraseMessage(2);
+  const again = await chat.turn(QUESTION);
+  await assert.rejects(again.step("openai", ANSWER), /regenerate/);
+
+  await chat.eraseMessage(1);
+  await assert.rejects(chat.turn(QUESTION, { regenerate: "again" }), /question was erased/);
+});

@@ -22,9 +22,10 @@ from contextstore.core.contexts import ContextCalls, MessageName, WindowRead
 from contextstore.core.errors import Conflict, TurnTaken, WindowNotRead
 from contextstore.core.exchange import Pause, Steps
 from contextstore.core.messages import extract_messages, with_metadata
-from contextstore.core.responses import Window
+from contextstore.core.responses import Appended, Window
 
 T = TypeVar("T")
+Written = TypeVar("Written", Appended, Window)
 POLL_INTERVAL_S = 0.5
 """Time between two polls for the answer of another worker."""
 PAGE = 200
@@ -71,6 +72,8 @@ class TurnCalls:
         """The newest message of the turn, at first the question."""
         self._read_seq = 0
         """The last message of the context that was read."""
+        self._erased: set[int] = set()
+        """The seqs of the tombstones that were read. They do not name their turn."""
         self._must_switch = regenerate is not None
         """Whether the active branch may not be the one on which the turn goes on."""
         self._age_s = 0.0
@@ -81,6 +84,8 @@ class TurnCalls:
         appended = yield from self._context.append([self._question], **self._options)
         self._read_seq = appended.seq - 1
         yield from self._poll()
+        if self.answer is None and appended.seq in self._erased:
+            raise Conflict("This question was erased. Send another one, with a new id.")
         while self.answer is None and not (yield from self._write(self._is_claimed)):
             yield Pause(POLL_INTERVAL_S)
             yield from self._poll()
@@ -97,7 +102,9 @@ class TurnCalls:
         """As `append`, and get the window."""
         return self._continue(messages, partial(self._context.step, read=read, window=window))
 
-    def _continue(self, messages: Iterable[Any], send: Callable[..., Steps[T]]) -> Steps[T]:
+    def _continue(
+        self, messages: Iterable[Any], send: Callable[..., Steps[Written]]
+    ) -> Steps[Written]:
         key = f"{self._name}-{self._newest['seq']}"
         marked = [with_metadata(each, {MARK: self._id}) for each in extract_messages(messages)]
         return self._write(lambda: self._append(send(marked, key=key)))
@@ -106,7 +113,7 @@ class TurnCalls:
         """Let another worker answer. An interrupted write is repeated first, to learn which claims
         this worker has."""
         if self._interrupted is not None:
-            with suppress(TurnTaken, WindowNotRead):
+            with suppress(Conflict, WindowNotRead):
                 yield from self._write(self._interrupted)
         if self.answer is None:
             for key in self._claims:
@@ -123,7 +130,7 @@ class TurnCalls:
         self._interrupted = None
         return result
 
-    def _append(self, steps: Steps[T]) -> Steps[T]:
+    def _append(self, steps: Steps[Written]) -> Steps[Written]:
         try:
             result = yield from steps
         except WindowNotRead:
@@ -139,6 +146,10 @@ class TurnCalls:
                 details=error.details,
                 request_id=error.request_id,
             ) from error
+        appended = result.appended if isinstance(result, Window) else result
+        if appended is not None and appended.seq in self._erased:
+            # The server takes each append with this key for a retry, so the turn cannot go on.
+            raise Conflict("The answer to this question was erased. Use regenerate for another.")
         yield from self._note_appended()
         return result
 
@@ -175,6 +186,7 @@ class TurnCalls:
             )
             body = page.json()
             own = [each for each in body["messages"] if each["metadata"].get(MARK) == self._id]
+            self._erased.update(each["seq"] for each in body["messages"] if each.get("erased"))
             if not self._newest:
                 self._newest = body["messages"][0]
             if own:
