@@ -172,3 +172,11 @@ def test_the_model_gets_recalled_messages(store: Store, chat_id: str) -> None:
     memory.set([ChatMessage("Hello."), *shown])
 
     check_recalled([[each.content for each in shown]], list(chat.history()))
+
+
+def test_a_note_stands_for_an_erased_question(store: Store, chat_id: str) -> None:
+    memory = ContextStoreMemory(chat_id, store)
+    memory.put_messages([ChatMessage("secret"), ChatMessage("Yes.", role="assistant")])
+    store.context(chat_id).erase_message(1)
+
+    assert [each.content for each in memory.get()] == ["[erased]", "Yes."]

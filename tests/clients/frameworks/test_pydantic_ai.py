@@ -129,3 +129,21 @@ async def test_the_model_gets_recalled_messages(async_store: AsyncStore, chat_id
 
     check_recalled(inputs[-2:-1], [message async for message in chat.history()])
     assert str(inputs[-1]).count("<recalled>") <= 1
+
+
+async def test_a_note_stands_for_an_erased_question(async_store: AsyncStore, chat_id: str) -> None:
+    seen: list[Any] = []
+
+    def answer(messages: list[ModelMessage], info: AgentInfo) -> ModelResponse:
+        seen[:] = [part.content for message in messages for part in message.parts]
+        return ModelResponse([TextPart("Yes.")])
+
+    agent, history = Agent(FunctionModel(answer)), ContextStoreHistory(chat_id, async_store)
+    chat = async_store.context(chat_id)
+    for question in ("secret", "two", "secret", "four"):
+        await agent.run(question, message_history=await history.load(), capabilities=[history])
+        if question == "secret":
+            await chat.erase_message((await chat.info()).last_seq - 1)
+
+    assert seen == ["[erased]", "Yes.", "two", "Yes.", "[erased]", "Yes.", "four"]
+    assert (await chat.info()).last_seq == 8

@@ -11,6 +11,7 @@ from contextstore.core.messages import JsonObject
 from contextstore.core.responses import Window
 
 PAGE = 500
+ERASED_TEXT = "[erased]"
 _SECOND_RESULT = ("replaced", "append")
 """The state and reason of a result whose call got a newer one."""
 
@@ -35,14 +36,30 @@ def _last_lost_seq(window: Window) -> int:
 
 async def with_blanks(chat: AsyncContext, window: Window) -> list[JsonObject]:
     """The messages of a window in the format `parts`, and the blank ones in their positions.
-    Results that the window has dropped stay out."""
+    Results that the window has dropped stay out. An erased question gets a note."""
     blanks = [each for each in await read(chat, blank_seqs(window)) if each["role"] != "tool"]
     messages = []
-    for message in window.messages:
+    for message in with_notes(window):
         while blanks and blanks[0]["seq"] < (message["seq"] or 0):
             messages.append(blanks.pop(0))
         messages.append(message)
     return messages + blanks
+
+
+def with_notes(window: Window) -> list[JsonObject]:
+    """The messages of a window in the format `parts` with an explanation, and a user's note where
+    an erasure has left the model without a question. Claude and Gemini refuse such a window."""
+    erased = [each["from_seq"] for each in window.explanation if each.get("reason") == "erasure"]
+    messages, speaker, last_seq = [], "assistant", 0
+    for message in window.messages:
+        seq = message["seq"] or last_seq
+        if message["role"] == speaker == "assistant" and any(last_seq < at < seq for at in erased):
+            parts = [{"type": "text", "text": ERASED_TEXT}]
+            messages.append({"seq": None, "role": "user", "parts": parts, "metadata": {}})
+        messages.append(message)
+        if message["role"] not in ("system", "developer"):
+            speaker, last_seq = message["role"], seq
+    return messages
 
 
 async def read(chat: AsyncContext, seqs: Iterable[int]) -> list[JsonObject]:

@@ -30,7 +30,7 @@ from contextstore.core.messages import (
     with_usage,
 )
 from contextstore.core.responses import ContextInfo, Window
-from contextstore.frameworks.blanks import blank_seqs
+from contextstore.frameworks.blanks import ERASED_TEXT, blank_seqs
 
 FORMAT = "gemini"
 EVENT = "adk_event"
@@ -255,7 +255,7 @@ def _with_erased(events: dict[int, Event], erased: list[int]) -> list[Event]:
         if is_missing and _is_said(event) and not event.get_function_responses():
             is_missing = False
             if event.author != "user":
-                content = {"role": "user", "parts": [{"text": "[erased]"}]}
+                content = {"role": "user", "parts": [{"text": ERASED_TEXT}]}
                 named = {"id": f"{ERASED}{event.id}", "invocation_id": event.invocation_id}
                 note = Event(**named, author="user", content=content, timestamp=event.timestamp)
                 found.append(note)

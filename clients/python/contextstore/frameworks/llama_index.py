@@ -20,6 +20,7 @@ from pydantic import PrivateAttr, TypeAdapter
 
 from contextstore.core.errors import NotFound
 from contextstore.core.messages import encode
+from contextstore.frameworks.blanks import with_notes
 from contextstore.frameworks.foreign import are_foreign, from_openai, to_call_part
 from contextstore.store import Context, Store
 
@@ -60,7 +61,7 @@ class ContextStoreMemory(BaseMemory):
 
     def get(self, input: str | None = None, **kwargs: Any) -> list[ChatMessage]:
         try:
-            messages = self._chat.window("parts").messages
+            messages = with_notes(self._chat.window("parts", explain=True))
             if are_foreign(messages, TYPES):
                 messages = [from_openai(each) for each in self._chat.window("openai").messages]
         except NotFound:
