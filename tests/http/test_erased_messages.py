@@ -50,6 +50,18 @@ async def test_an_erased_message_keeps_its_seq_and_its_id() -> None:
         assert [each["seq"] for each in window["messages"]] == [1, 2, 4]
 
 
+async def test_a_message_is_explained_as_erased_also_after_a_switch_and_in_the_past() -> None:
+    async with http_api() as api:
+        await talk(api)
+        await api.call("DELETE", f"{CHAT}/messages/3")
+        await post(api, f"{CHAT}/messages", {"message": TALK[1], "replaces": 4})
+
+        for query in ("explain=true", "explain=true&at_version=1"):
+            found = (await api.get(f"{CHAT}/context?{query}")).json["explanation"][1]
+
+            assert (found["to_seq"], found["state"], found["reason"]) == (3, "replaced", "erasure")
+
+
 async def test_a_page_for_an_sdk_names_erased_messages_but_has_none() -> None:
     async with http_api() as api:
         await talk(api)

@@ -165,9 +165,11 @@ class Explanation:
         self._note(why.evicted, Cause("evicted", version, reason))
         self._note(why.replaced, Cause("replaced", version, why.command))
 
-    def end(self, unknown_to: int = 0) -> list[tuple[int, int, Cause]]:
+    def end(self, unknown_to: int = 0, erased: Iterable[int] = ()) -> list[tuple[int, int, Cause]]:
         """All messages as (first seq, last seq, cause). For those up to `unknown_to` an earlier
-        rewrite would be needed, which is not stored."""
+        rewrite would be needed, which is not stored. A past window, and one that a fork or a switch
+        has used again, lacks the `erased` ones without a rewrite that says so."""
+        self._note([(seq, seq) for seq in erased], Cause("replaced", None, "erasure"))
         self._note([(1, unknown_to)], Cause("unknown"))
         self._found += [(seq, seq, Cause(state)) for seq, state in self._edited.items()]
         self._found += [(first, last, Cause("blank")) for first, last in self._rest]

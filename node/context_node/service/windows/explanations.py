@@ -3,6 +3,7 @@
 from context_node.admission.scheduler import next_slice
 from context_node.contexts.compaction.explanations import Explanation
 from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.past_windows import RewriteRecord, read_rewrite
 from context_node.contexts.window.parts import encode_json
 from context_node.replication.replica import Replica
@@ -31,10 +32,11 @@ async def explain_window(
         version = found.version - 1 if rewrite.base_version is None else rewrite.base_version
         # Other requests run between, because the window of a rewrite may have many entries.
         await next_slice()
+    erased = erased_seqs(context.meta.erasures)
     return encode_json(
         [
             {"from_seq": first, "to_seq": last, **cause.facts()}
             | explanation.additions(first, last)
-            for first, last, cause in explanation.end(unknown_to)
+            for first, last, cause in explanation.end(unknown_to, erased)
         ]
     )
