@@ -48,10 +48,9 @@ _ACCENT: Final = re.compile(
     "\ufe00-\ufe0f]"
 )
 """Marks that writers may leave out: accents, vowel points of Hebrew and Arabic, invisible ones."""
-_PLAIN: Final = {
-    **str.maketrans("\u0131łøđħ\u06cc\u06a9", "ilodh\u064a\u0643"),
-    **str.maketrans({"æ": "ae", "œ": "oe"}),
-}
+_PLAIN: Final = str.maketrans(
+    dict(zip("\u0131łøđħæœ\u06cc\u06a9", [*"ilodh", "ae", "oe", *"\u064a\u0643"], strict=True))
+)
 """Letters that Unicode does not decompose, and the two that Persian and Arabic keyboards write
 with different code points."""
 _REMEMBERED_MAX: Final = 0x10000

@@ -25,7 +25,7 @@ from contextstore.core.messages import extract_messages, with_metadata
 from contextstore.core.responses import Appended, Window
 
 T = TypeVar("T")
-Written = TypeVar("Written", Appended, Window)
+Written = TypeVar("Written", bound=Appended | Window)
 POLL_INTERVAL_S = 0.5
 """Time between two polls for the answer of another worker."""
 PAGE = 200

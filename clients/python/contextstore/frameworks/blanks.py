@@ -50,7 +50,8 @@ def with_notes(window: Window) -> list[JsonObject]:
     """The messages of a window in the format `parts` with an explanation, and a user's note where
     an erasure has left the model without a question. Claude and Gemini refuse such a window."""
     erased = [each["from_seq"] for each in window.explanation if each.get("reason") == "erasure"]
-    messages, speaker, last_seq = [], "assistant", 0
+    messages: list[JsonObject] = []
+    speaker, last_seq = "assistant", 0
     for message in window.messages:
         seq = message["seq"] or last_seq
         if message["role"] == speaker == "assistant" and any(last_seq < at < seq for at in erased):
