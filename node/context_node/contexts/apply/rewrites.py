@@ -35,7 +35,7 @@ from context_node.contexts.window.items import (
     summary_item,
 )
 from context_node.contexts.window.ranges import Spans
-from context_node.contexts.window.tombstones import end_answered
+from context_node.contexts.window.tombstones import mark_erased_results
 from context_node.contexts.window.units import (
     Links,
     analyse,
@@ -330,6 +330,6 @@ def rebuilt(
     seqs = {item: before.seq for before, item in pairwise(items) if item.kind == IDENTIFIERS}
     for item in sorted([*kept, *added], key=lambda item: (seqs.get(item, item.seq), item.kind)):
         window.join(item)
-    end_answered(window, added)
+    mark_erased_results(window, added)
     # Fitted only now: a late result must find its call.
     return fit(window, plan)

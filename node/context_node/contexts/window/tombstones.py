@@ -1,4 +1,4 @@
-"""Keeps a window valid when a message in it is erased. Only `end_answered` changes its input.
+"""Keeps a window valid when a message is erased. Only `mark_erased_results` changes its input.
 
 Invariants of their results: no item is a tombstone, every result follows its call, and only calls
 at the end wait (W2).
@@ -51,7 +51,7 @@ def without_tombstones(items: list[Item]) -> list[Item]:
     return rejoined(item for position, item in enumerate(items) if position not in gone)
 
 
-def end_answered(window: Window, messages: Iterable[Item]) -> None:
+def mark_erased_results(window: Window, messages: Iterable[Item]) -> None:
     """Give markers to the waiting calls of a window that was built from these messages, if a
     tombstone behind them may have been a result. It no longer says which call it answered."""
     calls = [call for each in window.open_calls.values() for call in each if call.marker is None]

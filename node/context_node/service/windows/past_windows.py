@@ -34,7 +34,11 @@ from context_node.contexts.window.items import (
     stored_tokens,
 )
 from context_node.contexts.window.ranges import Range, merged, without
-from context_node.contexts.window.tombstones import end_answered, with_returned, without_tombstones
+from context_node.contexts.window.tombstones import (
+    mark_erased_results,
+    with_returned,
+    without_tombstones,
+)
 from context_node.contexts.window.window import Window
 from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader
@@ -299,5 +303,5 @@ def _with_later(
     joining = [live_item(seq, *messages[seq]) for seq in seqs_in(later)]
     for item in joining:
         window.join(item)
-    end_answered(window, [*earlier, *joining])
+    mark_erased_results(window, [*earlier, *joining])
     return to_extents(window.items), {item.seq for item in window.items if item.kind == LIVE}
