@@ -8,7 +8,7 @@ A size is a number of words. A word counts once in a message, however often it i
 """
 
 from bisect import bisect_right
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from itertools import accumulate
 from math import log, sqrt
 from typing import Final, TypeVar
@@ -83,17 +83,14 @@ def with_meanings(
 
 def neighbour_scores(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
     """What messages get from their best neighbour on the branch, which has all seqs of `own`."""
-    firsts = [first for first, _ in branch.ranges]
-    *starts, count = accumulate([last - first + 1 for first, last in branch.ranges], initial=0)
+    *starts, count = _starts(branch)
     shares = [
         (side * distance, NEIGHBOUR_SHARE**distance)
         for distance in range(1, NEIGHBOUR_REACH + 1)
         for side in (-1, 1)
     ]
     by_position: dict[int, float] = {}
-    for seq, score in own.items():
-        run = bisect_right(firsts, seq) - 1
-        position = starts[run] + seq - firsts[run]
+    for position, score in zip(_positions(own, branch), own.values(), strict=True):
         for step, share in shares:
             if score * share > by_position.get(position + step, 0):
                 by_position[position + step] = score * share
@@ -101,7 +98,7 @@ def neighbour_scores(own: Mapping[int, float], branch: Branch) -> dict[int, floa
     for position, score in by_position.items():
         if 0 <= position < count:
             run = bisect_right(starts, position) - 1
-            found[firsts[run] + position - starts[run]] = score
+            found[branch.ranges[run][0] + position - starts[run]] = score
     return found
 
 
@@ -116,7 +113,26 @@ def for_window(
     }
 
 
-def for_results(own: Mapping[int, float], near: Mapping[int, float]) -> dict[int, float]:
+def for_results(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
     """The scores in a list of results. A neighbour adds at most half of a message's own score, so
     that a common word next to a good match stays behind other good matches."""
-    return {seq: score + min(score / 2, near.get(seq, 0)) for seq, score in own.items()}
+    seqs = sorted(own)
+    positions = _positions(seqs, branch)
+    near = dict.fromkeys(seqs, 0.0)
+    for at, seq in enumerate(seqs):
+        for later in range(at + 1, bisect_right(positions, positions[at] + NEIGHBOUR_REACH)):
+            share, other = NEIGHBOUR_SHARE ** (positions[later] - positions[at]), seqs[later]
+            near[seq] = max(near[seq], own[other] * share)
+            near[other] = max(near[other], own[seq] * share)
+    return {seq: score + min(score / 2, near[seq]) for seq, score in own.items()}
+
+
+def _starts(branch: Branch) -> list[int]:
+    """The number of messages before each range of the branch, and that of all."""
+    return [*accumulate([last - first + 1 for first, last in branch.ranges], initial=0)]
+
+
+def _positions(seqs: Iterable[int], branch: Branch) -> list[int]:
+    """For each of these messages, how many the branch has before it."""
+    firsts, starts = [first for first, _ in branch.ranges], _starts(branch)
+    return [starts[run := bisect_right(firsts, seq) - 1] + seq - firsts[run] for seq in seqs]

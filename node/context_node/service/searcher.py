@@ -76,7 +76,7 @@ class Searcher:
         own, weights, coverage = await self._own_scores(
             replica, context, searched, text, RESULT_CANDIDATES, ranking.LISTED_CLOSENESS
         )
-        scores = ranking.for_results(own, ranking.neighbour_scores(own, searched.branch))
+        scores = ranking.for_results(own, searched.branch)
         return Matches(_without_erased(replica, context, scores), weights, coverage)
 
     async def _own_scores(
