@@ -4,6 +4,7 @@ import itertools
 import os
 import time
 from collections.abc import Callable, Iterable
+from functools import cache
 from typing import TYPE_CHECKING
 
 from aiohttp import web
@@ -101,12 +102,7 @@ def build_app(
         node_name=node_name,
         access=access,
         routes=add_routes(app.router, routes),
-        pages={
-            "/": pages.console(),
-            "/docs": pages.reference(needs_key=keyring is not None),
-            "/runbook": pages.runbook(),
-            "/openapi.json": pages.openapi(openapi.document(routes, version)),
-        },
+        pages=_static_pages(version, needs_key=keyring is not None),
         ids=(f"{boot_id}-{number:x}" for number in itertools.count(1)),
         access_log=access_log,
         admin=admin,
@@ -121,3 +117,14 @@ def build_app(
     app.middlewares.extend((middlewares.respond, middlewares.admit))
     app.on_response_prepare.append(middlewares.add_headers)
     return app
+
+
+@cache
+def _static_pages(version: str, *, needs_key: bool) -> dict[str, pages.StaticPage]:
+    """By path. They take longer to build than all the rest of an app."""
+    return {
+        "/": pages.console(),
+        "/docs": pages.reference(needs_key=needs_key),
+        "/runbook": pages.runbook(),
+        "/openapi.json": pages.openapi(openapi.document(all_routes(), version)),
+    }
