@@ -6,7 +6,7 @@ is made.
 
 import hashlib
 import json
-from functools import cache
+from functools import cache, lru_cache
 from importlib.resources import files
 
 from context_operator.resources import alerts, monitors, names
@@ -29,28 +29,31 @@ def config_map(cluster: Cluster) -> Object:
     meta = cluster.metadata
     body = names.metadata(cluster, names.dashboard(meta.name))
     body["labels"] = {**LABEL, **cluster.spec.monitoring.labels, **body["labels"]}
+    target = monitors.target(cluster)
+    age_max_s = target.backup_age_s_max or alerts.BACKUP_AGE_S_DEFAULT
+    text = _shown(f"{target.namespace}/{target.name}", target.matchers, age_max_s)
     return {
         "apiVersion": "v1",
         "kind": "ConfigMap",
         "metadata": body,
-        "data": {f"contextstore-{meta.namespace}-{meta.name}.json": json.dumps(_shown(cluster))},
+        "data": {f"contextstore-{meta.namespace}-{meta.name}.json": text},
     }
 
 
-def _shown(cluster: Cluster) -> Object:
-    target, text = monitors.target(cluster), _generated()
-    age_max_s = target.backup_age_s_max or alerts.BACKUP_AGE_S_DEFAULT
-    for general, own in ((BACKUP_AGE_MAX, f"vector({age_max_s})"), (CHOSEN, target.matchers)):
+@lru_cache(maxsize=32)
+def _shown(name: str, matchers: str, age_max_s: int) -> str:
+    """The JSON of a dashboard. Each reconcile asks for it."""
+    text = _generated()
+    for general, own in ((BACKUP_AGE_MAX, f"vector({age_max_s})"), (CHOSEN, matchers)):
         text = text.replace(_escaped(general), _escaped(own))
     shown = json.loads(text)
-    name = f"{target.namespace}/{target.name}"
     variables = [one for one in shown["templating"]["list"] if one["type"] == "datasource"]
-    return {
-        **shown,
+    shown |= {
         "uid": f"contextstore-{hashlib.sha256(name.encode()).hexdigest()[:12]}",
         "title": f"Context Store {name}",
         "templating": {"list": variables},
     }
+    return json.dumps(shown)
 
 
 @cache
