@@ -1,6 +1,5 @@
 """The cost of text and parts."""
 
-import time
 from typing import Any
 
 import msgspec
@@ -21,6 +20,7 @@ from context_node.tokens import (
 )
 from context_node.tokens.encodings import encoding
 from context_node.tokens.vocabularies import VOCABULARIES
+from support.machine.effort import examples
 
 O200K = "o200k_base"
 
@@ -34,15 +34,17 @@ def compact(part: object) -> str:
     return msgspec.json.encode(part).decode()
 
 
+@pytest.mark.generated
 @pytest.mark.parametrize("name", VOCABULARIES)
-@settings(deadline=None)
+@settings(max_examples=examples(400), deadline=None)
 @given(text=st.text(max_size=200))
 def test_short_text_costs_the_same_as_in_tiktoken(name: str, text: str) -> None:
     assert count_text(name, text) == whole(name, text)
 
 
+@pytest.mark.generated
 @pytest.mark.parametrize("name", VOCABULARIES)
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(250), deadline=None)
 @given(
     words=st.lists(
         st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=12),
@@ -90,14 +92,24 @@ def test_long_compact_json_costs_the_same_as_in_tiktoken(name: str) -> None:
 @pytest.mark.parametrize(
     "piece", ["a", " ", "\n", "\t ", "!", "7", "\u00a0", "\u3000", "😀", "漢", "\u0301"]
 )
-def test_s1_hostile_text_neither_fails_nor_stalls(name: str, piece: str) -> None:
+def test_s1_hostile_text_neither_fails_nor_stalls(
+    name: str, piece: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """S1: tiktoken alone panics at a million blanks in a row, and is slow if it finds no end of a
-    word."""
-    text = (piece * 2**20)[: 2**20] + "x"
-    start = time.process_time()
-    tokens = count_text(name, text)
-    assert 0 < tokens <= len(text.encode())
-    assert time.process_time() - start < 5.0
+    word. So it gets only slices, and each character once."""
+    lengths: list[int] = []
+    encode = encoding(name).encode_ordinary
+
+    def noted(text: str) -> list[int]:
+        lengths.append(len(text))
+        return encode(text)
+
+    monkeypatch.setattr(encoding(name), "encode_ordinary", noted)
+    size = 2**20 if name == O200K else 2 * THREAD_CHARS_MIN
+    text = (piece * size)[:size] + "x"
+
+    assert 0 < count_text(name, text) <= len(text.encode())
+    assert max(lengths) <= SLICE_CHARS_MAX and sum(lengths) == len(text)
 
 
 def test_a_cut_inside_a_word_adds_at_most_a_few_tokens_per_slice() -> None:
