@@ -1,6 +1,7 @@
 """Fixtures of all tests."""
 
 import asyncio
+import gc
 from collections import Counter
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
@@ -18,6 +19,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     repeated = [name for name, count in Counter(item.nodeid for item in items).items() if count > 1]
     if repeated:
         raise pytest.UsageError(f"several tests have the name {repeated[0]}")
+
+
+def pytest_collection_finish() -> None:
+    """Keep the garbage collector away from modules and collected tests, which live to the end."""
+    gc.freeze()
+    gc.set_threshold(10_000)
 
 
 @pytest.fixture(params=["uvloop", "asyncio"])

@@ -41,7 +41,7 @@ from support.fault_runs.linearizability import (
     Swap,
     check_linearizable,
 )
-from support.machine.effort import examples
+from support.machine.effort import examples, seeds
 
 pytestmark = pytest.mark.generated
 
@@ -352,7 +352,8 @@ def any_log(rng: Random, operations_max: int) -> tuple[list[LogOperation], Histo
     return operations, numbered(message_ids)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.generated
+@pytest.mark.parametrize("seed", seeds(10))
 def test_check_linearizable_agrees_with_every_order_of_registers(seed: int) -> None:
     verdicts = {True: 0, False: 0}
     for number in range(2_500):
@@ -367,7 +368,8 @@ def test_check_linearizable_agrees_with_every_order_of_registers(seed: int) -> N
     assert min(verdicts.values()) > 500
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.generated
+@pytest.mark.parametrize("seed", seeds(10))
 def test_both_checkers_agree_with_every_order_of_a_log(seed: int) -> None:
     verdicts = {True: 0, False: 0}
     for number in range(2_500):

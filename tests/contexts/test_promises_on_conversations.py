@@ -4,6 +4,7 @@ strategy: generated ones, and the three samples of `bench/`."""
 import json
 from collections import Counter
 from collections.abc import Callable, Iterator
+from functools import cache
 from itertools import pairwise, product
 from random import Random
 from typing import Any
@@ -34,19 +35,27 @@ def talks() -> Iterator[Talk]:
         yield Talk(messages, token_budget, policy)
 
 
-def check_each(check: Callable[[Chat, Window], None]) -> None:
-    for talk in talks():
-        for chat in replayed(talk):
-            window = chat.window()
+@cache
+def replays() -> list[tuple[Talk, list[tuple[bytes, list[bytes]]]]]:
+    """Each talk, with the window and the history after each of its steps."""
+    return [
+        (talk, [(chat.window_bytes(), bodies(chat)) for chat in replayed(talk)]) for talk in talks()
+    ]
+
+
+def check_each(check: Callable[[list[Message], Window], None]) -> None:
+    for talk, steps in replays():
+        for encoded, stored_bodies in steps:
+            window = json.loads(encoded)
             try:
-                check(chat, window)
+                check([*map(json.loads, stored_bodies)], window)
             except AssertionError as error:
                 error.add_note(f"{talk}\n{json.dumps(window)}")
                 raise
 
 
 def test_w1_a_window_is_within_its_budget_or_says_why_not() -> None:
-    def check(chat: Chat, window: Window) -> None:
+    def check(history: list[Message], window: Window) -> None:
         used = sum(message["token_count"] for message in window["messages"])
         assert used == window["used_tokens"]
         assert (used > window["token_budget"]) == window["over_budget"]
@@ -56,9 +65,9 @@ def test_w1_a_window_is_within_its_budget_or_says_why_not() -> None:
 
 
 def test_w2_a_call_and_its_result_stay_or_leave_together() -> None:
-    def check(chat: Chat, window: Window) -> None:
+    def check(history: list[Message], window: Window) -> None:
         calls, results = links(window["messages"])
-        history_calls, history_results = links(history(chat))
+        history_calls, history_results = links(history)
         assert results.keys() <= calls.keys()
         for call_id in calls.keys() & history_results.keys():
             if history_calls[call_id] == history_results[call_id] == 1:
@@ -68,9 +77,9 @@ def test_w2_a_call_and_its_result_stay_or_leave_together() -> None:
 
 
 def test_w3_the_system_messages_at_the_beginning_never_leave() -> None:
-    def check(chat: Chat, window: Window) -> None:
+    def check(history: list[Message], window: Window) -> None:
         prefix = []
-        for message in history(chat):
+        for message in history:
             if message["role"] not in ("system", "developer"):
                 break
             prefix.append(message["seq"])
@@ -81,8 +90,8 @@ def test_w3_the_system_messages_at_the_beginning_never_leave() -> None:
 
 def test_w4_a_window_that_is_not_rewritten_only_grows_at_its_end() -> None:
     grown = 0
-    for talk in talks():
-        windows = (chat.window() for chat in replayed(talk))
+    for talk, steps in replays():
+        windows = (json.loads(window) for window, _ in steps)
         for before, after in pairwise(windows):
             if before["rewritten_version"] == after["rewritten_version"]:
                 stays = before["messages"]
@@ -94,21 +103,20 @@ def test_w4_a_window_that_is_not_rewritten_only_grows_at_its_end() -> None:
 
 
 def test_w5_a_conversation_gives_the_same_windows_whenever_a_node_forgets_or_restarts() -> None:
-    for talk in talks():
+    for talk, steps in replays():
         random = Random(len(talk.messages))
-        for chat, other in zip(replayed(talk), replayed(talk), strict=True):
+        for chat, (window, _) in zip(replayed(talk), steps, strict=True):
             random.choice((chat.forget, chat.restart, chat.flush, int))()
-            assert chat.window_bytes() == other.window_bytes(), talk
+            assert chat.window_bytes() == window, talk
 
 
 def test_w6_compaction_leaves_the_history_as_it_was() -> None:
-    for talk in talks():
-        before: list[Message] = []
-        for chat in replayed(talk):
-            now = history(chat)
+    for talk, steps in replays():
+        before: list[bytes] = []
+        for _, now in steps:
             sealed = len(before) if len(now) > len(before) else -1  # the newest one has grown
             assert now[:sealed] == before[:sealed], talk
-            assert [message["seq"] for message in now] == list(range(1, len(now) + 1))
+            assert [json.loads(body)["seq"] for body in now] == list(range(1, len(now) + 1))
             before = now
 
 
@@ -120,20 +128,20 @@ def test_w7_history_comes_back_as_the_sdk_wrote_it(format: str) -> None:
         for message in conversation.messages:
             chat.say_prepared(prepare_messages([message], format))
 
-        written = write_history(history(chat), format)
+        written = write_history([*map(json.loads, bodies(chat))], format)
 
         if format == "parts":
             written = [{name: each[name] for name in ("role", "parts")} for each in written]
         assert written == conversation.messages
 
 
-def history(chat: Chat) -> list[Message]:
+def bodies(chat: Chat) -> list[bytes]:
     """The stored messages, as pages show them."""
     chat.flush()
     context = chat.context("c")
     assert context is not None
     rows = chat.rows(context.ordinal, [(1, context.meta.last_seq)])
-    return [json.loads(body) for _, body, _ in rows]
+    return [body for _, body, _ in rows]
 
 
 def links(messages: list[Message]) -> tuple[Counter[str], Counter[str]]:

@@ -17,6 +17,7 @@ from context_operator.planning import plan, steps
 from context_operator.planning.observed import Desired
 from context_operator.planning.shortfall import find_shortfall
 from support.kubernetes.operated_cluster import SYSTEM, World
+from support.machine.effort import examples
 
 NEW, OLD = "new", "old"
 
@@ -65,7 +66,8 @@ def check_goal(world: World, desired: Desired) -> None:
             assert sorted(replicas.values()) == [True] * desired.factor
 
 
-@settings(max_examples=60, deadline=None)
+@pytest.mark.generated
+@settings(max_examples=examples(200), deadline=None)
 @given(
     st.lists(
         st.tuples(st.integers(1, 6), st.sampled_from([NEW, OLD]), st.booleans()),

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from context_node.contexts.api.views import ContextView
+from support.machine.effort import seeds
 from support.machine.waiting import until
 from support.nodes.node_lives import random_write
 from support.nodes.running_nodes import BY_HAND, NodeLife, everything, life, run
@@ -116,7 +117,8 @@ class Shaken:
         self.node = new
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.generated
+@pytest.mark.parametrize("seed", seeds(20))
 def test_w5_a_disturbed_node_responds_like_an_undisturbed_one(tmp_path: Path, seed: int) -> None:
     """W5: both get the same requests. One is restarted, killed, evicted, truncated, vacuumed and
     moved by snapshots at random."""

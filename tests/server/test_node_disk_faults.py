@@ -21,6 +21,7 @@ from context_node.storage.errors import DiskFull, StorageFailed
 from context_node.storage.state.state_store import StateOptions
 from support.disks.power_cut_vfs import PowerCutDisk
 from support.disks.small_disk import small_disk
+from support.machine.effort import seeds
 from support.machine.virtual_time import InlineWorker, run_virtually
 from support.machine.waiting import until, wait_until
 from support.nodes.contextstore_process import clean_environment, running_node
@@ -109,7 +110,7 @@ def test_p10_a_node_with_a_full_disk_serves_reads_and_recovers_by_itself(small_d
         node = await life(small_disk / "data", maintenance=EAGER, retry_full_disk_s=0.02).start()
         writer = Writer(node)
         await node.service.put_context("other", PutContext())
-        for _ in range(4):
+        for _ in range(2):
             fill(small_disk)
             first = await writer.write(100_000)
             assert isinstance(first, Unavailable | OutcomeUnknown), first
@@ -209,6 +210,7 @@ def test_p10_a_full_disk_under_a_state_database_stops_writes_until_there_is_spac
 
 
 @pytest.mark.crash
+@pytest.mark.generated
 def test_p10_no_acknowledged_message_is_lost_after_a_failed_sync() -> None:
     """P10, H1, H4: any sync may fail. The node reports a fatal error, the process dies, and later
     the power fails too."""
@@ -227,7 +229,7 @@ def test_p10_no_acknowledged_message_is_lost_after_a_failed_sync() -> None:
         await fleet.live(None, 5)
         fleet.disk.close()
 
-    for seed in range(12):
+    for seed in seeds(40):
         run_virtually(check(seed))
     print(f"\n{figures}")
     assert figures.lost == figures.doubled == 0

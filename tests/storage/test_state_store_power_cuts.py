@@ -10,6 +10,7 @@ from context_node.storage.sqlite import Synchronous
 from context_node.storage.state.state_store import StateOptions, StateStore
 from support.disks.power_cut_vfs import PowerCutDisk
 from support.disks.state_changes import StateModel, read_contents
+from support.machine.effort import seeds
 
 pytestmark = pytest.mark.crash
 
@@ -66,9 +67,10 @@ class Life:
         )
 
 
-@pytest.mark.parametrize("chunk", range(6))
+@pytest.mark.generated
+@pytest.mark.parametrize("chunk", seeds(20))
 def test_h3_after_a_power_cut_the_state_matches_its_applied_index(chunk: int) -> None:
-    """H3, P7: after 120 power cuts, no checkpointed change is lost and no flush is partly there."""
+    """H3, P7: after 20 power cuts, no checkpointed change is lost and no flush is partly there."""
     for seed in range(chunk * 20, chunk * 20 + 20):
         rng = random.Random(seed)
         disk = PowerCutDisk(cut_at=rng.randint(1, 1500))
@@ -106,10 +108,11 @@ def test_without_syncs_a_power_cut_loses_checkpointed_state() -> None:
     assert broken >= 15
 
 
+@pytest.mark.generated
 def test_p10_a_failed_sync_makes_the_checkpoint_fail_and_poisons_the_store() -> None:
     """P10: the fsync is never retried. The next start rewrites the WAL, so a later power cut loses
     nothing."""
-    for seed in range(20):
+    for seed in seeds(50):
         rng = random.Random(seed)
         disk = PowerCutDisk()
         store, model = open_state(disk), StateModel()

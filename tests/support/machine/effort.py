@@ -11,3 +11,8 @@ EFFORT = float(os.environ.get("TEST_EFFORT", USUAL))
 def examples(count: int) -> int:
     """The share of `count`, but at least 10."""
     return max(10, round(count * EFFORT))
+
+
+def seeds(count: int) -> range:
+    """The share of `count` seeds of long runs, but at least one."""
+    return range(max(1, round(count * EFFORT)))
