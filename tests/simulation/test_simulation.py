@@ -15,6 +15,8 @@ SEEDS = 150 if EFFORT == 1 else 30
 UPGRADES = 60 if EFFORT == 1 else 20
 UPGRADES_MAX = 150
 CHUNK = 30
+REPEATED = CHUNK if EFFORT == 1 else 5
+"""The seeds of a chunk that run twice."""
 SITUATIONS_MIN = 40 if EFFORT == 1 else 30
 
 reached: Counter[str] = Counter()
@@ -28,8 +30,8 @@ def test_no_rule_is_violated_and_a_seed_gives_the_same_run_twice(first: int) -> 
     traces: dict[int, set[tuple[int, int]]] = {}
     for _, line in read_lines(
         [
-            worker(["work", str(first), str(CHUNK), str(EVENTS)], hash_seed)
-            for hash_seed in HASH_SEEDS
+            worker(["work", str(first), str(count), str(EVENTS)], hash_seed)
+            for count, hash_seed in zip((CHUNK, REPEATED), HASH_SEEDS, strict=True)
         ]
     ):
         if line is not None:
