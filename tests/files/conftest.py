@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.service import backups, files
+from context_node.service import backups
 from support.nodes.node_tests import call_with_node
 from support.nodes.running_nodes import BY_HAND, NodeLife, life
 
@@ -12,12 +12,11 @@ from support.nodes.running_nodes import BY_HAND, NodeLife, life
 @pytest.fixture(autouse=True)
 def unpaced(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backups, "PAUSE_FACTOR", 0.0)
-    monkeypatch.setattr(files, "UPLOAD_BYTES_PER_S", 1 << 40)
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> NodeLife:
-    return life(tmp_path / "node", shards=1, maintenance=BY_HAND)
+    return life(tmp_path / "node", shards=1, maintenance=BY_HAND, upload_bytes_per_second=1 << 40)
 
 
 @pytest.hookimpl(tryfirst=True)

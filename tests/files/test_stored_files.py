@@ -19,8 +19,9 @@ from context_node.contexts.api.errors import (
 from context_node.contexts.api.requests import Fork
 from context_node.contexts.shard.file_state import CHUNK_BYTES
 from support.disks.stored_text import files_with
+from support.machine.virtual_time import InlineWorker, run_virtually
 from support.nodes.clusters import TestCluster, cluster_admin, until
-from support.nodes.running_nodes import NodeLife, append
+from support.nodes.running_nodes import NodeLife, append, options
 from support.nodes.stored_files import attach, command, content, digest, readable, stored_bytes
 
 
@@ -36,6 +37,19 @@ async def test_a_content_is_stored_once_and_counts_for_each_context(node: NodeLi
     assert await stored_bytes(node) == len(photo)
     (totals,) = node.node.shards.replica(0).totals(["a"])
     assert len(photo) < totals.bytes < len(photo) + 5_000
+
+
+def test_an_upload_keeps_to_the_rate_of_its_node(tmp_path: Path) -> None:
+    async def check() -> None:
+        settings = options(tmp_path, shards=1, upload_bytes_per_second=CHUNK_BYTES)
+        node = await NodeLife(settings, make_worker=InlineWorker).start()
+        virtual_s = asyncio.get_running_loop().time
+        began_s = virtual_s()
+        await attach(node, "a", content(6))
+        assert round(virtual_s() - began_s) == 5, "the first chunk does not wait"
+        await node.stop()
+
+    run_virtually(check())
 
 
 async def test_a_hash_alone_gives_another_context_nothing(node: NodeLife) -> None:

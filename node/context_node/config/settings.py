@@ -223,6 +223,11 @@ class Settings:
         reason="maximum size of a file in a message, such as an image; the body of an append may "
         "exceed `batch_bytes_max` by the base64 of this size, and is held in memory",
     )
+    upload_bytes_per_second: int = setting(
+        8 * MIB, group=LIMITS, unit="bytes", low=MIB, high=1024 * MIB,
+        reason="size of the files that a node takes in a second, for the shards that it leads; "
+        "with less, uploads take longer and delay other writes less",
+    )
     batch_messages_max: int = setting(
         1000, group=LIMITS, unit="messages", low=1, high=10_000,
         reason="maximum number of messages in one append; they are applied in one step",

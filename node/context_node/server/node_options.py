@@ -39,6 +39,8 @@ class NodeOptions:
     """Cache that all state databases share."""
     queued_bytes_per_shard_max: int = 8 << 20
     """Maximum size of the pending proposals of one shard."""
+    upload_bytes_per_second: int = 8 << 20
+    """Rate at which the node proposes chunks of files, for all uploads and shards together."""
     recall_timeout_s: float = 1.0
     stream_lag_max: int = 1_000
     """Number of messages that a stream may be behind; above it, it gets a gap."""

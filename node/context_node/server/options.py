@@ -184,6 +184,7 @@ def node_options(
             queue_wait_s=settings.queue_wait_s, in_flight_bytes_max=settings.in_flight_bytes_max
         ),
         stream_lag_max=settings.stream_lag_messages_max,
+        upload_bytes_per_second=settings.upload_bytes_per_second,
         recall_timeout_s=settings.recall_timeout_ms / 1000,
         queued_bytes_per_shard_max=settings.proposal_queue_bytes_max,
         scrub=ScrubOptions(settings.scrub_interval_s, settings.scrub_rate_bytes),

@@ -231,6 +231,7 @@ class NodeParts:
             rules=options.rules,
             defaults=options.defaults,
             stream_lag_max=options.stream_lag_max,
+            upload_bytes_per_second=options.upload_bytes_per_second,
             has_archive=options.has_archive,
             bucket=options.bucket,
             embeddings=self.embeddings,

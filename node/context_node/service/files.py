@@ -29,9 +29,6 @@ from context_node.service.file_contents import read_content
 from context_node.service.operations import Operations, ServiceParts
 from context_node.service.routing import On, read, write
 
-UPLOAD_BYTES_PER_S = 8 << 20
-"""Rate at which a node proposes chunks, for all uploads and shards together."""
-
 UNSTORED_BYTES_MAX = 4 << 20
 """Size of a shard's changes in memory at which a chunk waits for their flush."""
 
@@ -183,7 +180,8 @@ class Files(Operations):
                 if is_paced:
                     now_s = asyncio.get_running_loop().time()
                     at_s = max(now_s, self._next_chunk_at_s)
-                    self._next_chunk_at_s = at_s + len(command.data) / UPLOAD_BYTES_PER_S
+                    rate = self._parts.upload_bytes_per_second
+                    self._next_chunk_at_s = at_s + len(command.data) / rate
                     await asyncio.sleep(at_s - now_s)
                 results.append(self._shards.replica_for(context_id).propose(command))
         finally:

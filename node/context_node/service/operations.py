@@ -39,6 +39,8 @@ class ServiceParts:
     defaults: Defaults
     stream_lag_max: int
     """Number of messages that a stream may be behind; above it, it gets a gap."""
+    upload_bytes_per_second: int
+    """Rate at which the node proposes chunks of files, for all uploads and shards together."""
     has_archive: bool
     worker: Worker
     """Checkpoints the state databases, and may read them."""
