@@ -225,6 +225,7 @@ async def listen(node: NodeLife) -> HttpServer:
     return await serve(build_app(node.service, version="0.0.0", open_mode=True), "127.0.0.1", 0)
 
 
+@pytest.mark.slow
 def test_s3_writes_get_only_documented_responses_while_leaders_move_die_and_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

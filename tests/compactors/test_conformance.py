@@ -52,6 +52,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("fault", "rule"), FAULTS.items())
 async def test_the_kit_finds_a_planted_fault(fault: str, rule: str) -> None:
     timeout_s = 2.0 if fault == "is_slow" else 30.0
@@ -64,6 +65,7 @@ async def test_a_correct_strategy_has_no_findings(name: str) -> None:
     assert await check_plugin(f"{MODULE}:{name}", timeout_s=30.0, tried=tried()) == []
 
 
+@pytest.mark.slow
 async def test_the_example_package_keeps_every_rule_in_every_case() -> None:
     name = "newest_questions:newest_questions"
     assert await check_plugin(name, timeout_s=30.0) == []

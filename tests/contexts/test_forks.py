@@ -110,6 +110,7 @@ def check_explanation(window: dict[str, Any]) -> None:
     assert inside == {message["seq"] for message in window["messages"] if message["seq"]}
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 @pytest.mark.parametrize("first", range(0, LIVES, LIVES_PER_TEST))
 def test_w5_each_version_equals_the_window_that_was_served_also_on_forks_of_forks(

@@ -366,6 +366,7 @@ def test_an_output_is_shortened_before_the_task_and_the_task_only_if_it_must() -
     assert shortened(checked(chat))[0] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 @pytest.mark.parametrize("strategy", ["last_n", "agent", "worker"])
 def test_w1_random_runs_fit_and_no_compaction_ends_below_half_of_its_target(strategy: str) -> None:

@@ -139,6 +139,7 @@ async def received(api: Api, method: str, path: str, body: Any, headers: dict[st
         return f"{response.headers}{(await response.read()).decode()}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scopes", [*SCOPES, "ticket"])
 async def test_s5_no_route_shows_a_key_more_than_its_scopes_allow(
     scopes: str, tmp_path: Path

@@ -278,6 +278,7 @@ def test_scaling_up_without_enough_machines_can_be_undone(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", [WAITING, HANGING], ids=["does not start", "starts and hangs"])
 def test_a_wrong_image_affects_only_one_pod_and_can_be_undone(
     run: Run, state: dict[str, Any]

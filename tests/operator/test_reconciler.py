@@ -106,6 +106,7 @@ def test_an_operator_that_dies_at_any_point_continues(run: Run, point: str) -> N
     assert died, "it never got there"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("every", [5, 7, 11, 13])
 def test_an_unreliable_api_server_only_delays_the_operator(run: Run, every: int) -> None:
     """Some requests fail before they have an effect."""

@@ -133,6 +133,7 @@ def run(script: str, *arguments: str) -> str:
     return result.stdout
 
 
+@pytest.mark.slow
 def test_the_demo_runs_and_shows_no_broken_window_of_context_store() -> None:
     """W1, W2, W3 over HTTP. The demo itself fails if one is broken."""
     options = ["--no-libraries", "--markdown", "--budgets", "300", "900"]

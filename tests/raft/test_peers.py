@@ -164,6 +164,7 @@ ENTRIES = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.data())
 def test_random_messages_never_break_the_process(data: st.DataObject) -> None:

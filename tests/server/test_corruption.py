@@ -85,6 +85,7 @@ def test_h7_a_node_whose_log_has_lost_a_message_does_not_start(tmp_path: Path) -
         assert texts(node, "chat") == ["Pay 100 euros"], "the refused starts destroyed nothing"
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 def test_h7_random_damage_gives_a_right_response_or_a_clear_error(tmp_path: Path) -> None:
     async def check() -> None:

@@ -117,6 +117,7 @@ class Shaken:
         self.node = new
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 @pytest.mark.parametrize("seed", seeds(20))
 def test_w5_a_disturbed_node_responds_like_an_undisturbed_one(tmp_path: Path, seed: int) -> None:

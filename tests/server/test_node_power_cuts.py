@@ -32,6 +32,7 @@ def test_without_syncs_power_cuts_break_the_promises(log: Synchronous, state: Sy
     assert broken >= 3
 
 
+@pytest.mark.slow
 def test_a_run_can_be_repeated_from_its_seed() -> None:
     first, second = Figures(), Figures()
     for figures in (first, second):

@@ -62,6 +62,7 @@ def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(elements, "PACKED_BYTES_MIN", 300)
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 def test_w8_patched_windows_equal_those_written_from_nothing(tmp_path: Path) -> None:
     async def check() -> None:

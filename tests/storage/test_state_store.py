@@ -259,6 +259,7 @@ def test_rows_that_a_fork_shares_stay_until_it_is_deleted(store: StateStore) -> 
         assert count(table) == 0
 
 
+@pytest.mark.slow
 def test_a_vacuum_removes_purged_bytes_from_the_files(store: StateStore, tmp_path: Path) -> None:
     """After purge, sweep and checkpoint no file holds a byte of it."""
     flush = changes(1)

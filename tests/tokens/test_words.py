@@ -90,6 +90,7 @@ ENDS = [
 TEXTS = st.lists(NEIGHBOURS, max_size=40).map("".join) | st.text(max_size=60)
 
 
+@pytest.mark.slow
 @each_encoding
 @settings(max_examples=examples(1500), deadline=None)
 @given(texts=st.lists(TEXTS, max_size=6))
