@@ -41,10 +41,10 @@ _ESCAPES = {
     rb"\r": b"",
 }
 """PHP and Swift escape a slash, .NET a plus sign, and Gson an equals sign."""
-_CHAR = rb"(?:[\w+/-]|\\/|\\u002[bBfF])"
+_CHAR = rb"(?>[\w+/-]|\\/|\\u002[bBfF])"
 _DENSE = re.compile(rb"[\w+/\\-]{512}")
-_WORDS = re.compile(rb"(?:%b{1,59}+(?!%b)|(?!%b)\\(?:u....|.)){0,2000}+" % (_CHAR, _CHAR, _CHAR))
-_RUN = re.compile(rb"(?:[\w+/-]++|\\/|\\u002[bBfF])*+")
+_WORDS = re.compile(rb"(?>%b{1,59}+(?!%b)|(?!%b)\\(?:u....|.)){0,2000}+" % (_CHAR, _CHAR, _CHAR))
+_RUN = re.compile(rb"(?>[\w+/-]++|\\/|\\u002[bBfF])*+")
 _PADDING = re.compile(rb"(=|\\u003[dD])?(=|\\u003[dD])?")
 _FIRST_LINE = re.compile(rb"(%b{60,76}+)(\\r)?\\n" % _CHAR)
 
@@ -144,7 +144,7 @@ def _lines(json: bytes, position: int, spelling: Spelling) -> Iterator[tuple[int
 @cache
 def _line_patterns(chars: int, has_returns: bool) -> tuple[re.Pattern[bytes], re.Pattern[bytes]]:
     line_break = rb"\\r\\n" if has_returns else rb"\\n"
-    full_lines = rb"(?:%b{%d}+%b(?=%b)){0,128}+" % (_CHAR, chars, line_break, _CHAR)
+    full_lines = rb"(?>%b{%d}+%b(?=%b)){0,128}+" % (_CHAR, chars, line_break, _CHAR)
     return re.compile(full_lines), re.compile(rb"%b{0,%d}+" % (_CHAR, chars))
 
 

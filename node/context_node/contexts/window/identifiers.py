@@ -87,7 +87,7 @@ _IN_TEXT = re.compile(
     | (?P<path>[A-Za-z]:\\[\w.\\-]*\w
         | (?:~|\.\.?)?/[\w.@+-]++/[\w.@+/-]*\w
         | [\w.-][\w./-]{0,199}\w\.[A-Za-z][a-z0-9]{0,4}(?![\w/(]|\.\w))
-    | (?P<id>\#?[A-Za-z0-9]\w*+(?:[.:-]\w++)*+)
+    | (?P<id>\#?[A-Za-z0-9]\w*+(?>[.:-]\w++)*+)
     )""",
     re.ASCII | re.VERBOSE,
 )
@@ -203,7 +203,7 @@ def _decoded(text: str) -> Any:
         return text
     # The decoder's own limit of depth differs between replicas.
     depth = 0
-    for bracket in re.findall(r'"(?:[^"\\]++|\\.)*+"?|([\[\]{}])', text):
+    for bracket in re.findall(r'"(?>[^"\\]++|\\.)*+"?|([\[\]{}])', text):
         depth += (bracket in ("[", "{")) - (bracket in ("]", "}"))
         if depth > NESTING_MAX:
             return text
