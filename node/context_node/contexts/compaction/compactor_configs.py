@@ -7,13 +7,21 @@ shard runs them, and their result comes back as a rewrite of a range.
 
 import re
 from typing import Any, Literal
-from urllib.parse import urlsplit
 
 import msgspec
 
 from context_node.contexts.api.errors import InvalidPolicy
 
 _NAME = re.compile(r"[A-Za-z0-9_-][A-Za-z0-9._-]{0,252}")
+_URL = re.compile(
+    r"""https?://(?P<login>[^\s/?\#]*@)?
+    (?:[\w.-]+ | \[[\da-f.]*:[\da-f.]*:[\da-f:.]*\])
+    (?::(?P<port>\d{1,5}))?
+    (?:[/?\#][!-~]*)?""",
+    re.ASCII | re.IGNORECASE | re.VERBOSE,
+)
+"""Replicas must accept the same URLs (W5), and `urllib.parse` differs between Python releases."""
+URL_CHARS_MAX = 2_048
 TEXT_CHARS_MAX = 16_000
 
 Compression = Literal["json", "toon"]
@@ -148,14 +156,10 @@ def _check_length(text: str, most: int, field: str) -> None:
 
 
 def _check_url(url: str, field: str) -> None:
-    try:
-        parts = urlsplit(url)
-        is_valid = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0
-    except ValueError:
-        is_valid = False
-    if not is_valid or len(url) > 2048 or not url.isascii() or not url.isprintable() or " " in url:
+    found = _URL.fullmatch(url) if len(url) <= URL_CHARS_MAX else None
+    if found is None or not 0 < int(found["port"] or 1) < 65_536:
         raise InvalidPolicy(f"{field} must be a URL such as https://example.com/path.", field=field)
-    if parts.username is not None or parts.password is not None:
+    if found["login"]:
         raise InvalidPolicy(
             f"{field} must not contain a user or a password; everybody who reads the policy would"
             " see it. Put it into a file of compactor_keys_dir and name the file in `key`.",
