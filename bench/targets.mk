@@ -18,6 +18,9 @@ bench-uploads: setup ## Measure small appends on three nodes with and without up
 bench-versions: setup ## Compare the speed of this checkout with another commit (REF=COMMIT; needs wrk and Go; 10 min)
 	$(BIN)/python bench/cluster/versions.py $(or $(REF),HEAD) $(ARGS)
 
+bench-start: setup ## Compare the CPU time and the memory of a node's start with another commit (REF=COMMIT; 1 min)
+	$(BIN)/python bench/cluster/start.py $(or $(REF),HEAD) $(ARGS)
+
 bench-scaling: setup ## Measure how many more steps 3, 5 and 9 nodes take, and plot it (DATA=FILE for your conversations; 4 min, 2 min with ARGS=--quick)
 	$(BIN)/python bench/cluster/scaling.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 

@@ -4,6 +4,7 @@ Each command imports the node or the HTTP client only when it runs, so that `--h
 fast.
 """
 
+import gc
 import platform
 import sys
 from pathlib import Path
@@ -112,8 +113,12 @@ def run_node(
         loaded = load_settings(flags=flags, config=config, defaults=defaults)
     except SettingsError as error:
         raise CannotStart("\n".join(error.problems)) from error
+    # Modules live as long as the process, so the garbage collector would scan them for nothing.
+    gc.disable()
     from context_node.server.process import run_process
 
+    gc.freeze()
+    gc.enable()
     sys.exit(run_process(loaded.settings, warnings=loaded.warnings, is_dev=is_dev))
 
 

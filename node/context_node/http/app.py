@@ -4,7 +4,7 @@ import itertools
 import os
 import time
 from collections.abc import Callable, Iterable
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from aiohttp import web
@@ -102,7 +102,7 @@ def build_app(
         node_name=node_name,
         access=access,
         routes=add_routes(app.router, routes),
-        pages=_static_pages(version, needs_key=keyring is not None),
+        page=partial(_static_page, version=version, needs_key=keyring is not None),
         ids=(f"{boot_id}-{number:x}" for number in itertools.count(1)),
         access_log=access_log,
         admin=admin,
@@ -120,11 +120,15 @@ def build_app(
 
 
 @cache
-def _static_pages(version: str, *, needs_key: bool) -> dict[str, pages.StaticPage]:
-    """By path. They take longer to build than all the rest of an app."""
-    return {
-        "/": pages.console(),
-        "/docs": pages.reference(needs_key=needs_key),
-        "/runbook": pages.runbook(),
-        "/openapi.json": pages.openapi(openapi.document(all_routes(), version)),
-    }
+def _static_page(path: str, *, version: str, needs_key: bool) -> pages.StaticPage:
+    """Built at its first request, because the pages take longer to build than the rest of an app
+    and most nodes never serve them."""
+    match path:
+        case "/":
+            return pages.console()
+        case "/docs":
+            return pages.reference(needs_key=needs_key)
+        case "/runbook":
+            return pages.runbook()
+        case _:
+            return pages.openapi(openapi.document(all_routes(), version))

@@ -124,8 +124,8 @@ class Environment:
     access: Access
     routes: Mapping[web.AbstractRoute, Route]
     """The row in the table of routes for each route of aiohttp's router."""
-    pages: Mapping[str, StaticPage]
-    """The static pages, by path."""
+    page: Callable[[str], StaticPage]
+    """Returns the static page at a path. Safe from any thread; the first call may take 0.1 s."""
     ids: Iterator[str]
     """Ids for requests that have none."""
     access_log: bool

@@ -5,15 +5,12 @@ import random
 import time
 from collections.abc import Callable
 from functools import cache
+from typing import TYPE_CHECKING
 
 from aiohttp import web
 from prometheus_client import CollectorRegistry, ProcessCollector
 
 from context_node import __version__
-from context_node.archive.archiver import Archiver
-from context_node.archive.cold import ColdReads
-from context_node.archive.postgres import Postgres, PostgresOptions
-from context_node.archive.uris import unchecked_hosts
 from context_node.compactors.runner import CompactorOptions, Compactors
 from context_node.config.settings import Settings
 from context_node.http.app import build_app
@@ -33,15 +30,15 @@ from context_node.server.metrics import (
 )
 from context_node.server.node import Node
 from context_node.server.options import (
-    archive_options,
-    cache_sizes,
     client_url,
     connections_within,
-    for_reading,
     http_limits,
     raise_files_limit,
 )
 from context_node.telemetry.tracing import TracingError, create_tracer
+
+if TYPE_CHECKING:
+    from context_node.archive.archiver import Archiver
 
 logger = logging.getLogger("contextstore.process")
 
@@ -52,37 +49,16 @@ def now_ms() -> int:
 
 def build_archiver(
     settings: Settings, node: Node
-) -> tuple[Archiver, ArchiveMetrics] | tuple[None, None]:
-    """Connect a node to its archive. Returns the archiver and its metrics; None without an archive.
+) -> "tuple[Archiver, ArchiveMetrics] | tuple[None, None]":
+    """Connect a node to its archive. Returns the archiver and its metrics; None without one."""
+    if settings.has_archive:
+        from context_node.server.archive import connect_archive
 
-    The archiver gets every event from the start of the node, and copies only while it runs.
-    """
-    options = archive_options(settings)
-    if options is None:
-        if settings.archive_tail_keep is not None:
-            reason = "archive_tail_keep has no effect without an archive; set archive_postgres_file"
-            logger.warning(
-                "a setting is ignored", extra={"event": "setting_ignored", "reason": reason}
-            )
-        return None, None
-    read_options, archiving = options
-    postgres = with_host_warnings(read_options)
-    archiver = Archiver(
-        node.shards,
-        Postgres(postgres),
-        archiving,
-        cluster_id=lambda: node.store.cluster_id,
-        now_ms=now_ms,
-        jitter=random.random,
-        bucket=node.options.bucket,
-    )
-    cold = ColdReads(
-        Postgres(lambda: for_reading(postgres())),
-        lambda: node.store.cluster_id,
-        cache_bytes=cache_sizes(settings).archive,
-    )
-    node.use_archive(cold, archiver.note, archiver.health)
-    return archiver, ArchiveMetrics(archiver, cold)
+        return connect_archive(settings, node, now_ms)
+    if settings.archive_tail_keep is not None:
+        reason = "archive_tail_keep has no effect without an archive; set archive_postgres_file"
+        logger.warning("a setting is ignored", extra={"event": "setting_ignored", "reason": reason})
+    return None, None
 
 
 def build_compactors(settings: Settings, node: Node) -> Compactors:
@@ -95,35 +71,6 @@ def build_compactors(settings: Settings, node: Node) -> Compactors:
         now_ms=now_ms,
         jitter=random.random,
     )
-
-
-UNCHECKED = (
-    "The certificate of this Postgres host is not verified, so another machine can impersonate it "
-    "and read all history. Add sslmode=verify-full&sslrootcert=FILE to the archive's URI; "
-    "FILE contains the certificate of the authority that signed it."
-)
-
-
-def with_host_warnings(read: Callable[[], PostgresOptions]) -> Callable[[], PostgresOptions]:
-    """`read`, which also logs one warning for each host whose certificate is not verified.
-
-    A check at the start of the node is not enough: the file with the URI may change later.
-    """
-    warned: set[str] = set()
-
-    def read_and_warn() -> PostgresOptions:
-        options = read()
-        for host in unchecked_hosts(options.dsn):
-            if host not in warned:
-                warned.add(host)
-                fields = {"host": host, "reason": UNCHECKED}
-                logger.warning(
-                    "the archive's host is not verified",
-                    extra={"event": "archive_host_not_verified", **fields},
-                )
-        return options
-
-    return read_and_warn
 
 
 def build_http_api(

@@ -4,18 +4,21 @@ A scrape reads only counters in memory, so its cost does not depend on the amoun
 """
 
 from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from context_node.archive.archiver import Archiver
-from context_node.archive.cold import ColdReads
 from context_node.compactors.due import DueContexts
 from context_node.compactors.runner import Compactors
 from context_node.replication.audit_log import erasure_counts
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.server.node import Node
+
+if TYPE_CHECKING:
+    from context_node.archive.archiver import Archiver
+    from context_node.archive.cold import ColdReads
 
 
 class NodeMetrics(Collector):
@@ -272,7 +275,7 @@ class ArchiveMetrics(Collector):
     """Metrics of a node's archiver, for the shards that the node leads, and of its reads of trimmed
     messages."""
 
-    def __init__(self, archiver: Archiver, cold: ColdReads) -> None:
+    def __init__(self, archiver: "Archiver", cold: "ColdReads") -> None:
         self._archiver = archiver
         self._cold = cold
 

@@ -1,23 +1,17 @@
 """Maps the settings to the options of each part of a node.
 
-Every setting that a running node uses is read here, so this file shows what a setting changes.
+Every setting that a running node uses is read here or in `archive`, so these files show what a
+setting changes.
 """
 
 import os
 import resource
-from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
-from typing import NamedTuple
 
 import msgspec
 
 from context_node import __version__
 from context_node.admission.fair_queue import AdmissionLimits
-from context_node.archive import uris
-from context_node.archive.archiver import ArchiverOptions
-from context_node.archive.batches import BatchLimits
-from context_node.archive.postgres import PostgresOptions
 from context_node.backup.destination import Destination, open_destination
 from context_node.backup.errors import BackupError
 from context_node.cluster.members import address
@@ -203,42 +197,6 @@ def embedding_options(settings: Settings) -> EmbeddingOptions | None:
         settings.embeddings_key_file,
         settings.embeddings_timeout_s,
     )
-
-
-COLD_CONNECT_S, COLD_COMMAND_S = 3.0, 10.0
-"""Timeouts for reads of trimmed messages. They are short because a client waits for the
-response."""
-
-
-class ArchiveSetup(NamedTuple):
-    """How to connect to the archive, and when to copy."""
-
-    postgres: Callable[[], PostgresOptions]
-    """Called for each connection, as the file with the URI may change."""
-    archiver: ArchiverOptions
-
-
-def archive_options(
-    settings: Settings,
-) -> ArchiveSetup | None:
-    """The options of the archive; None without one."""
-    if not settings.has_archive:
-        return None
-
-    def postgres() -> PostgresOptions:
-        path = settings.archive_postgres_file
-        dsn = uris.read_file(path) if path is not None else settings.archive_postgres or ""
-        return PostgresOptions(dsn, settings.archive_schema)
-
-    limits = BatchLimits(settings.archive_batch_messages, tail_keep=settings.archive_tail_keep)
-    return ArchiveSetup(
-        postgres, ArchiverOptions(settings.archive_flush_s, limits, settings.archive_lag_warn_bytes)
-    )
-
-
-def for_reading(options: PostgresOptions) -> PostgresOptions:
-    """The same connection options with the timeouts for reads of trimmed messages."""
-    return replace(options, connect_timeout_s=COLD_CONNECT_S, command_timeout_s=COLD_COMMAND_S)
 
 
 def http_limits(settings: Settings, connections_max: int) -> HttpLimits:

@@ -148,9 +148,10 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
     services: list[asyncio.Task[None]] = []
     try:
         with explained_start_errors(settings):
-            # Load the tokenizer now. At the first write it would stall all other requests, just
-            # when a new node has received leaderships.
-            await asyncio.to_thread(preload, options.context_defaults(settings).tokenizer)
+            if node.cluster is not None:
+                # At the first write, loading the vocabulary would slow all other requests, just
+                # when the node has received leaderships. A single node can wait until it is used.
+                await asyncio.to_thread(preload, options.context_defaults(settings).tokenizer)
             await start_or_stop(node, shutdown)
         if not shutdown.requested.is_set():
             if node.admin is not None and settings.rebalance == "auto":

@@ -3,8 +3,8 @@ the rates of the model.
 
     costs = count_parts("o200k_base", [{"type": "text", "text": "Hello, world"}])  # [3]
 
-Call `needs_thread` first, and count in a worker thread if it returns True. Call `preload` at
-start-up: loading a vocabulary takes up to 0.5 s and 50 MiB.
+Call `needs_thread` first, and count in a worker thread if it returns True. A vocabulary is loaded
+at its first use or by `preload`, which takes up to 0.5 s and 50 MiB.
 """
 
 from context_node.tokens.counting import (

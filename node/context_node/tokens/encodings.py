@@ -5,6 +5,7 @@ SHA-256 of the ranks is checked at each load. Text is never read as a special to
 from a user is ordinary text.
 """
 
+import ctypes
 import hashlib
 import threading
 from collections.abc import Callable
@@ -51,6 +52,7 @@ def encoding(name: str) -> tiktoken.Encoding:
     with _loading:
         if name not in _loaded:
             _loaded[name] = _build(name)
+            _release_free_memory()
         return _loaded[name]
 
 
@@ -113,3 +115,11 @@ def _build(name: str) -> tiktoken.Encoding:
     # is not used here. Emptying it frees 20 to 40 MiB.
     ranks.clear()
     return built
+
+
+def _release_free_memory() -> None:
+    """Building an encoding leaves about 15 MiB of freed blocks, which glibc would keep. Other C
+    libraries have no `malloc_trim`."""
+    library = ctypes.CDLL(None)
+    if hasattr(library, "malloc_trim"):
+        library.malloc_trim(0)

@@ -4,6 +4,8 @@ These routes need no key and also respond under overload. `/metrics` contains ra
 ids.
 """
 
+import asyncio
+
 import msgspec
 from aiohttp import web
 from prometheus_client import generate_latest
@@ -48,5 +50,5 @@ async def metrics(request: web.Request) -> web.Response:
 
 async def page(request: web.Request) -> web.Response:
     """GET /, /docs, /runbook and /openapi.json"""
-    static = request.app[ENVIRONMENT].pages[request.path]
+    static = await asyncio.to_thread(request.app[ENVIRONMENT].page, request.path)
     return web.Response(body=static.body, headers=static.headers)

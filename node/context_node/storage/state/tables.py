@@ -15,7 +15,6 @@ files, and `search_index.py` those of the search.
 from typing import Any, Final
 
 import apsw
-import apsw.ext
 
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.erasures import ERASED_DIGEST
@@ -250,6 +249,8 @@ def sweep(connection: apsw.Connection, rows_max: int) -> bool:
 
 def hashing(connection: apsw.Connection, statement: str) -> str:
     """A query for the hash of all rows of `statement`. It needs SQLite's extension shathree."""
-    columns = apsw.ext.query_info(connection, statement).description
+    from apsw.ext import query_info  # Only the comparison of replicas needs this large module.
+
+    columns = query_info(connection, statement).description
     hashes = " || ".join(f'hex(sha3_agg("{name}"))' for name, _ in columns)
     return f"SELECT sha3({hashes}) FROM ({statement} LIMIT -1)"  # the limit keeps the order

@@ -1,0 +1,79 @@
+"""Connects a node to its archive. A node without one imports neither this module nor asyncpg."""
+
+import logging
+import random
+from collections.abc import Callable
+from dataclasses import replace
+
+from context_node.archive import uris
+from context_node.archive.archiver import Archiver, ArchiverOptions
+from context_node.archive.batches import BatchLimits
+from context_node.archive.cold import ColdReads
+from context_node.archive.postgres import Postgres, PostgresOptions
+from context_node.config.settings import Settings
+from context_node.server.metrics import ArchiveMetrics
+from context_node.server.node import Node
+from context_node.server.options import cache_sizes
+
+logger = logging.getLogger("contextstore.process")
+
+COLD_CONNECT_S, COLD_COMMAND_S = 3.0, 10.0
+"""Timeouts for reads of trimmed messages. They are short because a client waits for the
+response."""
+
+UNCHECKED = (
+    "The certificate of this Postgres host is not verified, so another machine can impersonate it "
+    "and read all history. Add sslmode=verify-full&sslrootcert=FILE to the archive's URI; "
+    "FILE contains the certificate of the authority that signed it."
+)
+
+
+def connect_archive(
+    settings: Settings, node: Node, now_ms: Callable[[], int]
+) -> tuple[Archiver, ArchiveMetrics]:
+    """Return the node's archiver and its metrics.
+
+    The archiver gets every event from the start of the node, and copies only while it runs.
+    """
+    postgres = _postgres_options(settings)
+    limits = BatchLimits(settings.archive_batch_messages, tail_keep=settings.archive_tail_keep)
+    archiver = Archiver(
+        node.shards,
+        Postgres(postgres),
+        ArchiverOptions(settings.archive_flush_s, limits, settings.archive_lag_warn_bytes),
+        cluster_id=lambda: node.store.cluster_id,
+        now_ms=now_ms,
+        jitter=random.random,
+        bucket=node.options.bucket,
+    )
+    cold = ColdReads(
+        Postgres(lambda: _for_reading(postgres())),
+        lambda: node.store.cluster_id,
+        cache_bytes=cache_sizes(settings).archive,
+    )
+    node.use_archive(cold, archiver.note, archiver.health)
+    return archiver, ArchiveMetrics(archiver, cold)
+
+
+def _postgres_options(settings: Settings) -> Callable[[], PostgresOptions]:
+    """A function that reads the options for each connection, because the file with the URI may
+    change. It logs one warning for each host whose certificate is not verified."""
+    warned: set[str] = set()
+
+    def read() -> PostgresOptions:
+        path = settings.archive_postgres_file
+        dsn = uris.read_file(path) if path is not None else settings.archive_postgres or ""
+        for host in uris.unchecked_hosts(dsn):
+            if host not in warned:
+                warned.add(host)
+                logger.warning(
+                    "the archive's host is not verified",
+                    extra={"event": "archive_host_not_verified", "host": host, "reason": UNCHECKED},
+                )
+        return PostgresOptions(dsn, settings.archive_schema)
+
+    return read
+
+
+def _for_reading(options: PostgresOptions) -> PostgresOptions:
+    return replace(options, connect_timeout_s=COLD_CONNECT_S, command_timeout_s=COLD_COMMAND_S)
