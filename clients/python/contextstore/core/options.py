@@ -7,6 +7,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Any, Protocol, TypeAlias
 from weakref import WeakSet
 
@@ -70,11 +71,17 @@ class Http(httpx.Client):
             self.close()
 
 
-def _trusted() -> ssl.SSLContext | bool:
-    """The authorities in `CONTEXTSTORE_CA_CERT`; without it, True for those of httpx."""
-    authorities = os.environ.get("CONTEXTSTORE_CA_CERT", "").strip()
+def _trusted() -> ssl.SSLContext:
+    """The authorities in `CONTEXTSTORE_CA_CERT`; without it, those of httpx."""
+    names = ("CONTEXTSTORE_CA_CERT", "SSL_CERT_FILE", "SSL_CERT_DIR")
+    return _tls_context(*(os.environ.get(name, "").strip() for name in names))
+
+
+@lru_cache(maxsize=1)
+def _tls_context(authorities: str, *_read_by_httpx: str) -> ssl.SSLContext:
+    """Shared by all clients, because reading the usual authorities takes about 50 ms."""
     if not authorities:
-        return True
+        return httpx.create_ssl_context()
     try:
         return ssl.create_default_context(cadata=authorities)
     except (ssl.SSLError, TypeError):
