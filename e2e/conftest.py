@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 import yaml
 
-from drivers.environments import ROOT, Environment, Unavailable, chosen
+from drivers.environments import ROOT, Environment, chosen
 from drivers.faults import Faults
-from drivers.kubernetes_cli import Failed, apply, kubectl, run
+from drivers.kubernetes_cli import Failed, Unavailable, apply, kubectl, run
 from drivers.store_cluster import APPS, Cluster
 from support.machine.missing import skip_outside_ci
 

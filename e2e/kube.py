@@ -16,8 +16,8 @@ import tempfile
 from pathlib import Path
 
 import programs
-from drivers.environments import IMAGE, ROOT, STATE, Unavailable, local
-from drivers.kubernetes_cli import Failed, kubectl
+from drivers.environments import IMAGE, ROOT, STATE, local
+from drivers.kubernetes_cli import Failed, Unavailable, kubectl
 
 NAME = "contextstore"
 
@@ -30,6 +30,9 @@ def main() -> None:
         local(options.name).down()
         shutil.rmtree(STATE / options.name, ignore_errors=True)
         print(f"The local Kubernetes {options.name!r} and its data are deleted.")
+    elif options.prepare:
+        local(options.name).prepare()
+        print("The programs are ready. `make kube` starts the local Kubernetes.")
     else:
         print("Starting a local Kubernetes. The first time takes up to 15 minutes.", flush=True)
         image = local(options.name).up()
@@ -50,6 +53,7 @@ def parsed_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="make kube ARGS=…", description=__doc__)
     parser.add_argument("--name", default=NAME, help="name of the local Kubernetes")
     action = parser.add_mutually_exclusive_group()
+    action.add_argument("--prepare", action="store_true", help="only download and build programs")
     action.add_argument("--delete", action="store_true", help="delete the local Kubernetes")
     action.add_argument("--context", help="use this context of your kubeconfig; needs --image")
     parser.add_argument("--image", metavar="REPOSITORY:TAG", help="what `make image` has built")

@@ -8,7 +8,7 @@ import pytest
 
 from context_node.health.cluster_view import ClusterView, cluster_info
 from context_node.placement.planner import plan
-from drivers.environments import NEXT_VERSION
+from drivers.images import NEXT_VERSION
 from drivers.kubernetes_cli import Failed, apply, condition, get, kubectl, until
 from drivers.store_cluster import Cluster
 

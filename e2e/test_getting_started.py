@@ -1,6 +1,7 @@
 """A newcomer's way, in order: `make kube`, README's commands, the examples, and the files of a
 release. They get a Kubernetes of their own, because each installs the operator."""
 
+import base64
 import json
 import os
 import re
@@ -11,11 +12,12 @@ from unittest.mock import patch
 
 import pytest
 
-from drivers.environments import IMAGE, ROOT, Unavailable, local
-from drivers.kubernetes_cli import apply, get, kubectl, run, until
+from drivers.environments import IMAGE, ROOT, local
+from drivers.kubernetes_cli import Unavailable, apply, get, kubectl, run, until
 from drivers.postgres_pod import PostgresPod
 from drivers.store_cluster import Cluster
 from support.machine.missing import skip_outside_ci
+from support.machine.project_tools import tool
 
 pytestmark = pytest.mark.install
 
@@ -23,11 +25,28 @@ NAME = "getting-started"
 EXAMPLES = ROOT / "examples/kubernetes"
 USERS_CONFIG = "apiVersion: v1\nkind: Config\ncurrent-context: production\n"
 DEMO = Cluster("default", "demo", IMAGE)
+STORE_PICTURE = r"""
+import base64, json, random, sys, urllib.request
+
+def ask(path, body=None):
+    headers = {"Authorization": "Bearer " + sys.argv[1], "Content-Type": "application/json"}
+    data = body and json.dumps(body).encode()
+    request = urllib.request.Request("http://demo:4000" + path, data, headers)
+    return urllib.request.urlopen(request, timeout=60).read()
+
+picture = b"\xff\xd8\xff" + random.Random(1).randbytes(2_000_000)
+url = "data:image/jpeg;base64," + base64.b64encode(picture).decode()
+message = {"role": "user", "content": [{"type": "image_url", "image_url": {"url": url}}]}
+ask("/v1/contexts/photo/messages?create=true", {"message": message})
+page = json.loads(ask("/v1/contexts/photo/messages?format=openai&media=reference"))
+reference = page["messages"][0]["content"][0]["image_url"]["url"][:200]
+print(reference, "is the picture" if ask(reference) == picture else "is something else")
+"""
 
 
-def shell(script: str) -> str:
+def shell(script: str, folder: Path = ROOT) -> str:
     """Run commands in the clone, and return their output."""
-    done = subprocess.run(["bash", "-euc", script], cwd=ROOT, stdout=subprocess.PIPE, text=True)
+    done = subprocess.run(["bash", "-euc", script], cwd=folder, stdout=subprocess.PIPE, text=True)
     print(done.stdout)
     assert done.returncode == 0, script
     return done.stdout
@@ -35,22 +54,25 @@ def shell(script: str) -> str:
 
 @pytest.fixture(scope="module", autouse=True)
 def make_kube(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The output of `make kube`, for a user who has a kubeconfig. The tests then have the
-    environment of its shell script."""
+    """The output of `make kube`, in a new clone of a user who has a kubeconfig. The tests then
+    have the environment of its shell script."""
     try:
         local(NAME).down()
     except Unavailable as error:
         skip_outside_ci(str(error))
     users = tmp_path_factory.mktemp("user") / "config"
     users.write_text(USERS_CONFIG)
+    clone = tmp_path_factory.mktemp("clone")
+    tool("dist").copy_source(clone)
     with patch.dict(os.environ, KUBECONFIG=str(users)):
         try:
-            output = shell(f'make -s kube ARGS="--name {NAME}"')
-            lines = shell(f'. build/kube/{NAME}/env; echo "$KUBECONFIG"; echo "$PATH"').splitlines()
+            output = shell(f'make -s kube ARGS="--name {NAME}"', clone)
+            script = f'. build/kube/{NAME}/env; echo "$KUBECONFIG"; echo "$PATH"'
+            lines = shell(script, clone).splitlines()
             with patch.dict(os.environ, KUBECONFIG=lines[0], PATH=lines[1]):
                 yield output
         finally:
-            shell(f'make -s kube ARGS="--delete --name {NAME}"')
+            shell(f'make -s kube ARGS="--delete --name {NAME}"', clone)
     assert users.read_text() == USERS_CONFIG
 
 
@@ -65,6 +87,13 @@ def postgres() -> PostgresPod:
 def test_make_kube_ends_with_an_append_from_a_pod(make_kube: str) -> None:
     assert '{"seq":1,' in make_kube
     assert "Where is my order?" in kubectl("contextstore", "window", "demo", "hello")
+
+
+def test_a_picture_of_2_mb_is_stored_as_a_file_and_read_by_its_reference() -> None:
+    """With the Python of the image, which is not that of the other tests."""
+    key = base64.b64decode(get("secret", "demo-api-key", "default")["data"]["api-key"]).decode()
+    said = kubectl("exec", "demo-0", "-c", "node", "--", "python3", "-c", STORE_PICTURE, key)
+    assert re.fullmatch(r"/v1/contexts/photo/files/[0-9a-f]{64} is the picture\n", said)
 
 
 def test_make_kube_uses_a_context_if_asked_and_keeps_its_cluster() -> None:

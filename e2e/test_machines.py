@@ -10,7 +10,7 @@ import pytest
 
 from drivers.environments import ROOT
 from drivers.faults import Faults
-from drivers.kubernetes_cli import condition, get, kubectl, run, until
+from drivers.kubernetes_cli import Unavailable, condition, get, kubectl, run, until
 from drivers.store_cluster import Cluster
 from test_faults import cordoned, healthy_machines, needs_class
 
@@ -43,7 +43,10 @@ def added() -> Iterator[ExitStack]:
 @pytest.fixture
 def four_machines(faults: Faults, added: ExitStack) -> list[str]:
     if len(workers()) < 4:
-        added.enter_context(faults.another_machine())
+        try:
+            added.enter_context(faults.another_machine())
+        except Unavailable as error:
+            pytest.skip(str(error))
     healthy_machines()
     return sorted(workers())
 

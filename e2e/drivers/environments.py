@@ -3,6 +3,9 @@ runs, or the local Kubernetes of e2e/localkube.
 
 Each environment starts a cluster that has the image, and provides the faults of its machines
 (`faults.py`). None reads or changes the user's kubeconfig.
+
+`make kube` imports this module before any package is installed, so it and its imports use only the
+standard library.
 """
 
 import json
@@ -18,9 +21,8 @@ from typing import Protocol
 
 import programs
 from drivers.faults import Faults, KindFaults, LocalkubeFaults
-from drivers.kubernetes_cli import Failed, run
-from drivers.minio_pod import MINIO_DOCKERFILE
-from drivers.postgres_pod import postgres_dockerfile
+from drivers.images import MINIO_DOCKERFILE, next_dockerfile, postgres_dockerfile
+from drivers.kubernetes_cli import Failed, Unavailable, run
 
 ROOT = Path(__file__).resolve().parents[2]
 LOCALKUBE = ROOT / "e2e" / "localkube" / "localkube.py"
@@ -30,7 +32,6 @@ IMAGE = f"contextstore:{VERSION}"
 """The chart's default, so that a local cluster needs no values."""
 NEXT_IMAGE, POSTGRES_IMAGE = "contextstore:next", "contextstore-postgres:dev"
 MINIO_IMAGE = "contextstore-minio:dev"
-NEXT_VERSION = "0.1.1"
 MACHINES = int(os.environ.get("E2E_MACHINES", "3"))
 """Number of machines that take pods."""
 PACKAGES = (
@@ -40,16 +41,14 @@ PACKAGES = (
 )  # fmt: skip
 
 
-class Unavailable(Exception):
-    """The environment is not available here. The message says what is missing."""
-
-
 class Environment(Protocol):
     """Methods return names of images: `up` ours, `next_image` a newer version, `postgres_image` and
     `minio_image` those of `postgres_pod.py` and `minio_pod.py`. The last three return an empty
-    string if there is none. `up` keeps a running cluster, and gives this process its kubeconfig,
-    kubectl and helm."""
+    string if there is none. `prepare` does the downloads and builds that need no running cluster.
+    `up` prepares, keeps a running cluster, and gives this process its kubeconfig, kubectl and
+    helm."""
 
+    def prepare(self) -> None: ...
     def up(self) -> str: ...
     def down(self) -> None: ...
     def next_image(self) -> str: ...
@@ -84,8 +83,11 @@ class Given:
     """An existing cluster. It must be able to pull `$E2E_IMAGE`, `$E2E_NEXT_IMAGE` for upgrades,
     `$E2E_POSTGRES_IMAGE` for the archive and `$E2E_MINIO_IMAGE` for backups."""
 
-    def up(self) -> str:
+    def prepare(self) -> None:
         programs.provide("kubectl", "helm")
+
+    def up(self) -> str:
+        self.prepare()
         os.environ["KUBECONFIG"] = os.environ["E2E_KUBECONFIG"]
         return os.environ.get("E2E_IMAGE", IMAGE)
 
@@ -114,9 +116,12 @@ class Kind:
         # Without --kubeconfig, kind changes the user's current context.
         self._cluster = ("--name", name, "--kubeconfig", str(self._kubeconfig))
 
-    def up(self) -> str:
+    def prepare(self) -> None:
         programs.provide("kind", "kubectl", "helm")
         subprocess.run(["make", "-s", "image", f"IMAGE={IMAGE}"], cwd=ROOT, check=True)
+
+    def up(self) -> str:
+        self.prepare()
         self._kubeconfig.parent.mkdir(parents=True, exist_ok=True)
         if self._name in run("kind", "get", "clusters").split():
             run("kind", "export", "kubeconfig", *self._cluster)
@@ -172,9 +177,19 @@ class Localkube:
         self._work = Path(os.environ.get("LOCALKUBE_WORK") or Path.home() / ".cache/localkube")
         self._command = (sys.executable, str(LOCALKUBE), f"--work={self._work}", f"--name={name}")
 
-    def up(self) -> str:
+    def prepare(self) -> None:
         subprocess.run(["make", "-s", "wheel"], cwd=ROOT, check=True)
-        self._install_tools()
+        if not programs.on_path("containerd", "buildah", "debootstrap", "nft"):
+            print(f"Installing from Debian: {' '.join(PACKAGES)}", flush=True)
+            apt = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-qq")
+            run(*apt, "update", timeout_s=600)
+            run(*apt, "install", "--no-install-recommends", *PACKAGES, timeout_s=1800)
+        programs.provide("go")
+        self._run("build")
+        self._run("base-image")
+
+    def up(self) -> str:
+        self.prepare()
         if not succeeds(*self._command, "status"):
             self.down()
             try:
@@ -206,16 +221,6 @@ class Localkube:
     def faults(self) -> Faults | None:
         return LocalkubeFaults(self._run)
 
-    def _install_tools(self) -> None:
-        if not programs.on_path("containerd", "buildah", "debootstrap", "nft"):
-            print(f"Installing from Debian: {' '.join(PACKAGES)}", flush=True)
-            apt = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-qq")
-            run(*apt, "update", timeout_s=600)
-            run(*apt, "install", "--no-install-recommends", *PACKAGES, timeout_s=1800)
-        programs.provide("go")
-        self._run("build")
-        self._run("base-image")
-
     def _build(self, tag: str, dockerfile: str, folder: Path = ROOT) -> str:
         with tempfile.NamedTemporaryFile("w") as file:
             file.write(dockerfile)
@@ -231,24 +236,3 @@ class Localkube:
         if check and done.returncode:
             raise Failed(f"localkube {' '.join(arguments)} ended with {done.returncode}")
         return done.stdout.strip()
-
-
-def next_dockerfile(image: str) -> str:
-    """A Dockerfile for the same program with a newer version number, which the status then
-    shows, and a higher feature level."""
-    # `contextstore --version` and the nodes' reports read this metadata.
-    folder = "import importlib.metadata as m; print(m.distribution('contextstore-server')._path)"
-    command = (
-        f"sed -i 's/^Version: .*/Version: {NEXT_VERSION}/' $(python3 -c \"{folder}\")/METADATA"
-    )
-    module = "import context_node.contexts.shard.commands as c"
-    level = (
-        f"sed -i 's/^NEWEST: Final = /&1 + /' $(python3 -c \"{module}; print(c.__file__)\")"
-        f' && python3 -c "{module}; assert c.NEWEST > 1"'
-    )
-    return (
-        f"FROM {image}\nUSER 0\n"
-        f"RUN {level}\n"
-        f"RUN {command} && contextstore --version | grep -F {NEXT_VERSION}\n"
-        "USER 10001:10001\n"
-    )

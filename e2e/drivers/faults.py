@@ -9,9 +9,7 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Protocol
 
-import pytest
-
-from drivers.kubernetes_cli import run
+from drivers.kubernetes_cli import Unavailable, run
 
 
 class Faults(Protocol):
@@ -27,7 +25,7 @@ class Faults(Protocol):
         ...
 
     def another_machine(self) -> AbstractContextManager[None]:
-        """Add a machine for the time of the block. Skips the test if that is not possible."""
+        """Add a machine for the time of the block. Raises `Unavailable` if that is impossible."""
         ...
 
 
@@ -108,7 +106,7 @@ class KindFaults:
             time.sleep(seconds)
 
     def another_machine(self) -> AbstractContextManager[None]:
-        pytest.skip("kind cannot add a machine later: set E2E_MACHINES=4 to start with four")
+        raise Unavailable("kind cannot add a machine later: set E2E_MACHINES=4 to start with four")
 
     @contextmanager
     def _stopped(self, process: str) -> Iterator[None]:

@@ -16,6 +16,10 @@ class Failed(AssertionError):
     """A command failed. The message is its output."""
 
 
+class Unavailable(Exception):
+    """The environment cannot do this here. The message says what is missing."""
+
+
 def run(*command: str, stdin: str | None = None, timeout_s: float = 120.0) -> str:
     """The output of a command. Raises `Failed`."""
     scaled = [

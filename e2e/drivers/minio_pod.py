@@ -11,7 +11,6 @@ from typing import Any
 from context_operator.credentials import certificates
 from drivers.kubernetes_cli import apply, kubectl, until
 
-MINIO_DOCKERFILE = "FROM scratch\nCOPY minio /usr/bin/minio\n"
 USER, PASSWORD, BUCKET = "contextstore", "a-secret-of-a-test", "backups"
 FILES = f"/data/{BUCKET}"
 LABELS = {"app": "minio"}

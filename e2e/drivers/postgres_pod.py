@@ -6,10 +6,10 @@ the pod can be deleted and return.
 
 from typing import Any
 
+from drivers.images import POSTGRES_PROGRAMS as PROGRAMS
 from drivers.kubernetes_cli import Failed, apply, kubectl, until
 
 USER, DATABASE = "contextstore", "postgres"
-PROGRAMS = "/opt/postgres"
 START = f"""set -e
 data=/var/lib/postgres/data
 if [ ! -f $data/PG_VERSION ]; then
@@ -23,15 +23,6 @@ chmod 700 $data
 exec {PROGRAMS}/postgres -D $data -h '*' -k /tmp -c fsync=off
 """
 LABELS = {"app": "pg"}
-
-
-def postgres_dockerfile(base: str) -> str:
-    return f"""FROM {base}
-USER 0
-RUN apt-get update -qq && apt-get install -y -qq --no-install-recommends postgresql \\
- && ln -s /usr/lib/postgresql/*/bin {PROGRAMS} && rm -rf /var/lib/apt/lists/*
-USER 10001:10001
-"""
 
 
 class PostgresPod:
