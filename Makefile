@@ -54,13 +54,13 @@ demo: setup ## Compare windows with those of LangChain and LlamaIndex (DATA=FILE
 
 ##@ Check
 
-# Many tests wait for elections and disks, so each core can take two processes.
+# Many tests wait for elections and timeouts, so each core can take two processes.
 TESTERS ?= $(shell echo $$(( 2 * $$(getconf _NPROCESSORS_ONLN) )))
-TESTS = -m pytest -m "not slow" -n $(TESTERS) --dist loadfile $(ARGS)
+TESTS = -m pytest -m "not slow" --in-memory -n $(TESTERS) --dist loadfile $(ARGS)
 TEST_PYTHON := $(WITH) postgres,helm,node,minio $(BIN)/python
 
-test: setup ## Run the tests, in about five minutes (ARGS="tests/contexts -k pins")
-	$(TEST_PYTHON) $(TESTS)
+test: $(VENV)/.tests ## Run the tests, in under four minutes (ARGS="tests/contexts -k pins")
+	PYTHONHASHSEED=0 $(TEST_PYTHON) $(TESTS)
 
 e2e: setup ## Test the operator on a local Kubernetes (ARGS="-m core" for ten minutes instead of hours)
 	cd e2e && ../$(BIN)/python -m pytest -c pytest.ini $(ARGS)
@@ -121,10 +121,14 @@ clean: ## Remove .venv, caches and build results, but no data
 
 # Rarer checks, which CONTRIBUTING.md describes.
 
+# The property tests draw new examples here. TEST_SEED=… repeats those of an earlier run.
+TEST_SEED ?= $(shell echo $$RANDOM$$RANDOM)
+
 # Two long tests share two cores, so each may take several times as long as alone.
 test-all: test
-	TEST_EFFORT=1 $(TEST_PYTHON) -m pytest -m "slow or generated" -n 2 --dist loadfile \
-		--no-loadscope-reorder --timeout=1200 -o faulthandler_timeout=1500 $(ARGS)
+	TEST_EFFORT=1 $(TEST_PYTHON) -m pytest -m "slow or generated or hypothesis" -n 2 --dist loadfile \
+		--hypothesis-seed=$(TEST_SEED) --no-loadscope-reorder --timeout=1200 \
+		-o faulthandler_timeout=1500 $(ARGS)
 
 coverage: export COVERAGE_FILE := $(CURDIR)/build/coverage/data
 coverage: setup
@@ -170,6 +174,12 @@ $(VENV)/.installed: $(VENV)/.node requirements/dev.lock clients/python/pyproject
 	@echo "Installing the packages for development"
 	@$(INSTALL) --quiet --require-hashes -r requirements/dev.lock
 	@$(INSTALL) --quiet --no-deps --no-build-isolation -e clients/python
+	@touch $@
+
+# Otherwise each process of the first run would compile all modules. That run reports any error.
+$(VENV)/.tests: $(VENV)/.installed
+	@echo "Compiling the tests"
+	@$(TEST_PYTHON) -m pytest --collect-only >/dev/null || true
 	@touch $@
 
 %/node_modules/.installed: %/package-lock.json | $(VENV)/.python

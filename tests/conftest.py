@@ -10,8 +10,27 @@ from typing import Any
 import pytest
 import uvloop
 
+from support.machine.examples import configure_examples
 from support.machine.loops import Run
+from support.machine.temporary_files import keep_temporary_files_in_memory
 from support.machine.waiting import until
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--in-memory", action="store_true", help="keep temporary files in /dev/shm, if it has room"
+    )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("in_memory"):
+        keep_temporary_files_in_memory()
+    configure_examples(has_seed=config.getoption("hypothesis_seed") is not None)
+
+
+def pytest_report_header(config: pytest.Config) -> str:
+    seed = config.getoption("hypothesis_seed")
+    return "examples: fixed" if seed is None else f"examples: new, by --hypothesis-seed={seed}"
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -24,7 +43,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def pytest_collection_finish() -> None:
     """Keep the garbage collector away from modules and collected tests, which live to the end."""
     gc.freeze()
-    gc.set_threshold(10_000)
+    gc.set_threshold(20_000)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _short_collections() -> None:
+    """The same for the caches and the reports that earlier tests have left."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(params=["uvloop", "asyncio"])

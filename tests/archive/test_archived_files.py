@@ -13,7 +13,7 @@ from support.media import png
 from support.nodes.archived_nodes import archived_node
 from support.nodes.contextstore_process import run_command
 from support.nodes.http_api import http_api
-from support.nodes.running_nodes import life, run
+from support.nodes.running_nodes import SHARDS, life, run
 from support.nodes.stored_files import attach, content, readable, stored_bytes
 
 PHOTO = png(64, 64, 200_000)
@@ -38,7 +38,9 @@ def test_files_are_archived_restored_verified_and_erased(
 
 async def archive_and_restore(tmp_path: Path, dsn: str) -> None:
     shared, purged, draft, final = contents = [content(9), content(), content(), content()]
-    fork = next(name for name in map(str, range(99)) if shard_for(name, 4) == shard_for("a", 4))
+    fork = next(
+        name for name in map(str, range(99)) if shard_for(name, SHARDS) == shard_for("a", SHARDS)
+    )
     async with archived_node(tmp_path / "old", dsn, tail_keep=0) as old:
         await attach(old.life, "a", shared)
         await attach(old.life, "a", purged, shared)

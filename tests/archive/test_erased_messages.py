@@ -260,7 +260,7 @@ def test_h8_restored_forks_with_rows_of_their_own_lose_the_message_too(
                     else:
                         assert all(MARKER.encode() in each for each in await exports(api, names))
                         await ask(api, "DELETE", f"{names[-1]}/messages/{SEQ}")
-                    await new.maintenance.vacuum.run()
+                    await new.vacuum()
                     assert not any(MARKER.encode() in each for each in await exports(api, names))
                     assert files_with(tmp_path / str(number), MARKER.encode()) == []
                     assert b"stays" in (await exports(api, [other]))[0]

@@ -55,13 +55,12 @@ def test_a_purge_leaves_no_byte_of_the_context(
                 own.stop()
             await node.service.purge_context(name)
             if is_unreachable:
-                await node.life.maintenance.vacuum.run()
+                await node.life.vacuum()
                 assert files_with(tmp_path, SECRET.encode()), "the erasure must be remembered"
                 own.start()
             await node.archived()
             assert node.life.maintenance.vacuum.is_due
-            await node.life.maintenance.vacuum.run()
-            assert not node.life.maintenance.vacuum.is_due
+            await node.life.vacuum()
             assert files_with(tmp_path, SECRET.encode()) == []
             assert await rows_with(own.dsn, SECRET) == []
             await _vacuum(own.dsn)

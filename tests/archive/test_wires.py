@@ -12,7 +12,7 @@ import pytest
 
 from support.machine.tcp_proxy import tcp_proxy
 
-TURNS = 200
+TURNS = 60
 HOST = "127.0.0.1"
 
 

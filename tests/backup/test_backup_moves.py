@@ -8,6 +8,7 @@ from context_node.backup.pages import Query, RowsQuery
 from context_node.replication.shards import shard_for
 from support.nodes.backed_up_nodes import back_up, backup_rows, in_memory, node_rows, noise
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
+from support.nodes.running_nodes import SHARDS
 
 
 @pytest.mark.slow
@@ -18,7 +19,7 @@ async def test_b1_a_context_is_whole_if_its_shard_leaves_the_node_between_two_pa
     cluster, destination = await TestCluster(tmp_path).start(3), in_memory()
     newcomer, asked = await cluster.add(), cluster.nodes[2]
     number, admin = cluster_parts(newcomer).members.number, cluster_admin(cluster.nodes[0])
-    shard = shard_for("c", 4)
+    shard = shard_for("c", SHARDS)
     for _ in range(8):
         await cluster.append("c", noise(800))
     leader = await cluster.leader(shard)

@@ -256,7 +256,7 @@ async def test_a_directory_from_a_volume_snapshot_is_not_taken_for_unchanged(
 
 
 async def test_a_backup_has_the_named_policies(tmp_path: Path) -> None:
-    node, destination = await life(tmp_path).start(), in_memory()
+    node, destination = await life(tmp_path, shards=4).start(), in_memory()
     await node.service.put_policy("short", PutPolicy("last_n", {"limit": 3}))
     await node.service.put_context("c", PutContext())
 

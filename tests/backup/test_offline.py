@@ -132,7 +132,7 @@ def test_the_newest_replica_counts_also_with_entries_that_are_not_committed(tmp_
 
 def test_a_shard_without_a_replica_is_named_and_the_others_are_restored(tmp_path: Path) -> None:
     async def check() -> None:
-        old = await life(tmp_path / "old").start()
+        old = await life(tmp_path / "old", shards=4).start()
         names = [f"chat-{number}" for number in range(10)]
         for name in names:
             await append(old.service, name)

@@ -140,7 +140,7 @@ STEPS_MAX = 50_000
 steps, and is skipped."""
 
 
-@settings(max_examples=examples(300), deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=examples(300), suppress_health_check=list(HealthCheck))
 @given(
     seed=SEEDS,
     count=st.integers(1, 60),
@@ -233,7 +233,7 @@ def go_stale(
 MUTATIONS = (drop, swap, double, go_stale)
 
 
-@settings(max_examples=examples(400), deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=examples(400), suppress_health_check=list(HealthCheck))
 @given(seed=SEEDS, count=st.integers(4, 40), mutation=st.sampled_from(MUTATIONS))
 def test_both_checkers_refuse_a_log_with_one_planted_fault(
     seed: int, count: int, mutation: Any

@@ -9,8 +9,8 @@ import pytest
 import contextstore
 from formats import validators
 from formats.provider import Provider, running
+from support.machine.environments import PYTHON_SDKS
 from support.machine.missing import skip_outside_ci
-from support.nodes import python_sdks
 from support.nodes.contextstore_process import RunningNode, running_node
 
 collect_ignore = ["frameworks"]
@@ -41,7 +41,7 @@ def installed_sdks() -> None:
     """The SDKs, and what the provider needs."""
     try:
         validators.install()
-        python_sdks.install()
+        PYTHON_SDKS.install()
     except subprocess.CalledProcessError as error:
         skip_outside_ci(f"the SDKs could not be installed from PyPI and npm: {error}")
 

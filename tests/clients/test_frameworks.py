@@ -8,7 +8,7 @@ import pytest
 from context_node.security.api_keys import create_key
 from formats.provider import Provider
 from support.machine.effort import EFFORT
-from support.nodes import python_sdks
+from support.machine.environments import PYTHON_SDKS
 from support.nodes.contextstore_process import running_node
 
 SUITE = Path(__file__).parent / "frameworks"
@@ -48,7 +48,7 @@ def test_sdks_and_frameworks_work_with_the_client(
     files = sorted(SUITE.glob(f"test_{part}*.py"))
     options = ["-q", "-c", SUITE / "pytest.ini", "--confcutdir", SUITE]
     environment = {**tenant, "TEST_EFFORT": str(EFFORT), **provider.environment}
-    python_sdks.run("-m", "pytest", *options, *files, environment=environment)
+    PYTHON_SDKS.run("-m", "pytest", *options, *files, environment=environment)
 
 
 @pytest.mark.parametrize("framework", FRAMEWORKS)
@@ -56,7 +56,7 @@ def test_a_provider_accepts_each_window_of_a_long_chat(
     framework: str, tenant: dict[str, str], provider: Provider
 ) -> None:
     environment = {**tenant, **provider.environment}
-    python_sdks.run(SUITE / "long_chat.py", framework, environment=environment)
+    PYTHON_SDKS.run(SUITE / "long_chat.py", framework, environment=environment)
     lengths = [len(request.steps) for request in provider.answered]
     assert len(lengths) == 24
     assert max(lengths) < 27, "the whole chat has 27 steps or more, and has outgrown its window"

@@ -10,7 +10,7 @@ import pytest
 
 from contextstore import Store
 from formats.provider import Provider
-from support.nodes import python_sdks
+from support.machine.environments import PYTHON_SDKS
 from support.nodes.contextstore_process import RunningNode
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -27,7 +27,7 @@ def examples(page: str) -> list[str]:
 def run(node: RunningNode, provider: Provider) -> Callable[[str], str]:
     """Run a program with the node and the provider, and return what it prints."""
     environment = {"CONTEXTSTORE_URL": node.url, **provider.environment}
-    return lambda code: python_sdks.run("-c", code, environment=environment)
+    return lambda code: PYTHON_SDKS.run("-c", code, environment=environment)
 
 
 TURNS = """

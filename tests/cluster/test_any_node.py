@@ -8,9 +8,7 @@ from context_node.replication.read_index import Reader
 from context_node.replication.shards import shard_for
 from support.disks.stored_text import files_with
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
-from support.nodes.running_nodes import NodeLife, append, everything, list_ids, run
-
-SHARDS = 4
+from support.nodes.running_nodes import SHARDS, NodeLife, append, everything, list_ids, run
 
 
 def test_h5_every_node_shows_a_write_that_another_node_acknowledged(tmp_path: Path) -> None:
@@ -113,14 +111,13 @@ def test_a_purge_removes_the_bytes_from_the_files_of_every_node(tmp_path: Path) 
             await append(cluster.nodes[0].service, "c", f"{phrase} {number}")
         await until(cluster.is_quiet)
         for node in cluster.nodes:
-            await node.maintenance.vacuum.run()
-            assert not node.maintenance.vacuum.is_due
+            await node.vacuum()
             assert files_with(Path(node.options.data_dir), phrase.encode())
         await cluster.nodes[1].service.purge_context("c")
         await until(cluster.is_quiet)
         for node in cluster.nodes:
             assert node.maintenance.vacuum.is_due
-            await node.maintenance.vacuum.run()
+            await node.vacuum()
             assert not files_with(Path(node.options.data_dir), phrase.encode())
         await cluster.stop()
 

@@ -18,9 +18,7 @@ from context_node.storage.errors import StorageFailed
 from context_node.storage.sqlite import connect
 from support.disks.stored_text import change_messages
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
-from support.nodes.running_nodes import append, life, message, run
-
-SHARDS = 4
+from support.nodes.running_nodes import SHARDS, append, life, message, run
 
 
 def test_w5_replicas_agree_after_any_entry_under_load(tmp_path: Path) -> None:

@@ -45,7 +45,7 @@ async def stored(cluster: TestCluster) -> None:
     await cluster.append("chat", PAY)
     await until(cluster.is_quiet)
     for node in cluster.nodes:
-        await node.maintenance.vacuum.run()
+        await node.vacuum()
 
 
 async def check_repaired(cluster: TestCluster, texts: list[str]) -> None:

@@ -19,6 +19,7 @@ from context_node.storage.errors import DiskFull
 from context_node.transport.handshake import PeerIdentity
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.running_nodes import (
+    SHARDS,
     NodeLife,
     append,
     everything,
@@ -27,8 +28,6 @@ from support.nodes.running_nodes import (
     message_texts,
     run,
 )
-
-SHARDS = 4
 
 
 def test_s3_the_death_of_any_node_costs_no_data_and_no_availability(tmp_path: Path) -> None:

@@ -281,6 +281,7 @@ def test_p4_a_shard_takes_writes_while_transfers_of_its_leadership_fail(
         while not transferring.done():
             await append_to(leader, f"text {written}")
             written += 1
+            await asyncio.wait([transferring], timeout=0.02)
         with pytest.raises(Unavailable, match="not taken over"):
             await transferring
         assert written

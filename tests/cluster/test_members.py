@@ -47,7 +47,7 @@ def test_a_member_does_not_start_with_another_number_of_shards(tmp_path: Path) -
     wrong ones."""
 
     async def check() -> None:
-        cluster = await TestCluster(tmp_path).start(3)
+        cluster = await TestCluster(tmp_path, shards=4).start(3)
         node = cluster.nodes[2]
         await node.stop()
         with pytest.raises(StorageFailed, match="holds 4 shards, not 8"):

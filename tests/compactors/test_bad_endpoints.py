@@ -135,10 +135,10 @@ async def test_a_wrong_replacement_changes_nothing_and_the_context_says_why(
 async def check_failing(node: CompactingNode, reason: str) -> None:
     """Talk until the window was above its budget, and check that the store evicted itself."""
     await node.context("c")
-    await node.talk("c", 16)
+    await node.talk("c", 6, words=60)
     compaction = await node.failed("c")
     assert compaction["last_error"].startswith(reason), compaction
-    await node.talk("c", 10)
+    await node.talk("c", 4, words=60)
     window = await node.window("c")
     assert window["forced"] and not window["over_budget"] and window["used_tokens"] <= 1000
     assert await node.summaries("c") == []

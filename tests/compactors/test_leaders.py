@@ -20,9 +20,7 @@ from context_node.contexts.api.requests import (
 from context_node.replication.shards import shard_for
 from support.compactors.endpoints import Asked, endpoint, json_responder, silence
 from support.nodes.clusters import TestCluster, cluster_admin, until
-from support.nodes.running_nodes import NodeLife, append, run
-
-SHARDS = 4
+from support.nodes.running_nodes import SHARDS, NodeLife, append, run
 
 
 def now_ms() -> int:

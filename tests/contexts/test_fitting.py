@@ -23,7 +23,7 @@ def body(window: Window, plan: Plan) -> bytes:
 
 
 @pytest.mark.generated
-@settings(max_examples=examples(300), deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=examples(300), suppress_health_check=list(HealthCheck))
 @given(moves=logs(60), budget=st.integers(1, 1_500))
 def test_w5_a_window_that_follows_equals_a_new_one(moves: list[Step], budget: int) -> None:
     shard = StoredShard()

@@ -475,6 +475,5 @@ TestModelComparison = ModelComparison.TestCase
 TestModelComparison.settings = settings(
     max_examples=examples(200),
     stateful_step_count=50,
-    deadline=None,
     suppress_health_check=list(HealthCheck),
 )

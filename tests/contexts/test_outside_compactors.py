@@ -1,7 +1,7 @@
 """The range that a compactor outside the state machine replaces, and its runs."""
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 
 from context_node.contexts.api.errors import InvalidPolicy
 from context_node.contexts.api.results import Begun, CommandResult, Done, ErrorResult, Rewritten
@@ -9,9 +9,10 @@ from context_node.contexts.compaction.run_state import HOUR_MS, LATE, Run
 from context_node.contexts.compaction.selection import Choice, choose_range
 from context_node.contexts.compaction.strategies import parse_strategy
 from context_node.contexts.shard.commands import BeginRun, FailRun
+from context_node.contexts.window.items import IDENTIFIERS
 from context_node.contexts.window.units import analyse
 from support.contexts.random_commands import Step, logs, perform
-from support.contexts.window_messages import RULES, assistant, call, result, system, user
+from support.contexts.window_messages import RULES, Message, assistant, call, result, system, user
 from support.disks.stored_shard import StoredShard
 from support.machine.effort import examples
 
@@ -63,9 +64,25 @@ class TestChoice:
         assert choose(shard) is None
 
 
+PLAIN_APPEND = {"guard": None, "key": None, "message_id": None, "late_ms": 0}
+LISTING = ("last_n", b'{"limit":8,"identifiers":true,"compress":"json"}')
+LONG_RESULTS = Message("tool", (("json", "c", 1, 240), ("result", "a", 160), ("long", 200)))
+PINNED = Message("user", (("opaque", 20), ("opaque", 6)), pinned=True)
+STEP = Message("assistant", (("ui", "c", "input-available", 0), ("json", "a", 2, 240)))
+GROWING_LIST = [
+    Step("put", "c", {"budget": 500, "ratios": (0.4, 0.1), "policy": LISTING, "key": None}),
+    Step("append", "c", {"messages": [LONG_RESULTS], **PLAIN_APPEND}),
+    Step("append", "c", {"messages": [PINNED], **PLAIN_APPEND}),
+    Step("edit", "c", {"back": 1, "messages": [STEP]}),
+    Step("append", "c", {"messages": [PINNED], **PLAIN_APPEND}),
+]
+"""A log after which a rewrite adds a value to the list of identifiers."""
+
+
 @pytest.mark.generated
-@settings(max_examples=examples(400), deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=examples(400), suppress_health_check=list(HealthCheck))
 @given(moves=logs(50))
+@example(moves=GROWING_LIST)
 def test_w2_w3_a_chosen_range_can_be_replaced_and_has_nothing_of_the_floor(
     moves: list[Step],
 ) -> None:
@@ -80,7 +97,9 @@ def test_w2_w3_a_chosen_range_can_be_replaced_and_has_nothing_of_the_floor(
             continue
         items = context.window.items
         floor = [unit for unit in analyse(items).units if unit.floor]
-        before = [items[position].body for unit in floor for position in unit.positions]
+        staying = [items[position] for unit in floor for position in unit.positions]
+        # The list of identifiers stays too, but it gains those of the replaced messages.
+        before = [item.body for item in staying if item.kind != IDENTIFIERS]
         version = context.meta.version
         result = shard.rewrite(
             user(choice.result_tokens_max), covers=choice[:2], if_version=version
@@ -157,6 +176,7 @@ class TestRuns:
         ("summarize", {"endpoint": "https://a", "model": "m", "key": "../etc"}, "config.key"),
         ("summarize", {"endpoint": "https://a", "model": "m", "api": "x"}, "config.api"),
         ("webhook", {"url": "https://me:secret@a"}, "config.url"),
+        ("webhook", {"url": "https://[example.com]/"}, "config.url"),
         ("webhook", {"url": "https://a b"}, "config.url"),
         ("webhook", {"url": "https://a:99999"}, "config.url"),
         ("webhook", {"url": "https://a", "max_tokens": 1}, "config.max_tokens"),

@@ -123,7 +123,7 @@ def test_a_version_with_an_earlier_form_of_a_message_is_gone() -> None:
 
 
 @pytest.mark.generated
-@settings(deadline=None, max_examples=examples(100))
+@settings(max_examples=examples(100))
 @given(
     before=logs(60, KEEPING_HISTORY),
     after=logs(20, KEEPING_HISTORY),

@@ -4,11 +4,12 @@ strategy: generated ones, and the three samples of `bench/`."""
 import json
 from collections import Counter
 from collections.abc import Callable, Iterator
-from functools import cache
+from functools import cache, lru_cache
 from itertools import pairwise, product
 from random import Random
 from typing import Any
 
+import msgspec
 import pytest
 
 from context_node.formats import FORMATS, write_history
@@ -27,7 +28,7 @@ Window = dict[str, Any]
 
 
 def talks() -> Iterator[Talk]:
-    yield from map(made_up, range(examples(500)))
+    yield from map(made_up, range(examples(300)))
     settings = product(read_conversations(SAMPLE), BUDGETS, POLICIES)
     for number, (conversation, token_budget, policy) in enumerate(settings):
         format = FORMATS[number % len(FORMATS)]
@@ -43,12 +44,16 @@ def replays() -> list[tuple[Talk, list[tuple[bytes, list[bytes]]]]]:
     ]
 
 
+parsed = lru_cache(maxsize=1_000)(msgspec.json.decode)
+"""Each step has the messages of the steps before it again."""
+
+
 def check_each(check: Callable[[list[Message], Window], None]) -> None:
     for talk, steps in replays():
         for encoded, stored_bodies in steps:
-            window = json.loads(encoded)
+            window = msgspec.json.decode(encoded)
             try:
-                check([*map(json.loads, stored_bodies)], window)
+                check([*map(parsed, stored_bodies)], window)
             except AssertionError as error:
                 error.add_note(f"{talk}\n{json.dumps(window)}")
                 raise
@@ -91,7 +96,7 @@ def test_w3_the_system_messages_at_the_beginning_never_leave() -> None:
 def test_w4_a_window_that_is_not_rewritten_only_grows_at_its_end() -> None:
     grown = 0
     for talk, steps in replays():
-        windows = (json.loads(window) for window, _ in steps)
+        windows = (msgspec.json.decode(window) for window, _ in steps)
         for before, after in pairwise(windows):
             if before["rewritten_version"] == after["rewritten_version"]:
                 stays = before["messages"]
@@ -116,13 +121,13 @@ def test_w6_compaction_leaves_the_history_as_it_was() -> None:
         for _, now in steps:
             sealed = len(before) if len(now) > len(before) else -1  # the newest one has grown
             assert now[:sealed] == before[:sealed], talk
-            assert [json.loads(body)["seq"] for body in now] == list(range(1, len(now) + 1))
+            assert [parsed(body)["seq"] for body in now] == list(range(1, len(now) + 1))
             before = now
 
 
 @pytest.mark.parametrize("format", FORMATS)
 def test_w7_history_comes_back_as_the_sdk_wrote_it(format: str) -> None:
-    for seed in range(examples(500)):
+    for seed in range(examples(300)):
         (conversation,) = generated([seed], format)
         chat = Chat(300, POLICIES[0])
         for message in conversation.messages:

@@ -41,6 +41,7 @@ from support.contexts.window_messages import (
 )
 from support.disks.restored_shard import SOURCE, TALK, copy_policies, parts, restore, talk
 from support.disks.stored_shard import StoredShard
+from support.machine.effort import examples
 
 
 def context_meta(shard: StoredShard, context_id: str = "c") -> ContextMeta:
@@ -116,7 +117,8 @@ def without_key(step: Step) -> Step:
     )
 
 
-@settings(deadline=None)
+@pytest.mark.generated
+@settings(max_examples=examples(400))
 @given(logs(40), logs(12), st.integers(0, 2**32))
 def test_a_restored_shard_equals_the_old_one_and_behaves_like_it(
     before: list[Step], after: list[Step], seed: int
@@ -161,7 +163,8 @@ def test_a_restored_shard_equals_the_old_one_and_behaves_like_it(
         assert without_records(shown(new, context_id), more) == shown(old, context_id)
 
 
-@settings(deadline=None)
+@pytest.mark.generated
+@settings(max_examples=examples(400))
 @given(logs(40), st.integers(0, 2**32))
 def test_a_record_that_is_ahead_of_the_messages_is_cut(before: list[Step], seed: int) -> None:
     rng = Random(seed)

@@ -4,6 +4,7 @@ import json
 from random import Random
 from typing import Any
 
+import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
@@ -13,6 +14,7 @@ from context_node.formats import FORMATS, FormatError, read, write_history, writ
 from formats.test_anthropic import MESSAGES as ANTHROPIC_MESSAGES
 from formats.test_history import MESSAGES
 from formats.test_openai import MESSAGES as OPENAI_MESSAGES
+from support.machine.effort import examples
 
 GOOD = [(format, message) for format, messages in MESSAGES.items() for message in messages]
 GOOD += [("openai", message) for message in OPENAI_MESSAGES]
@@ -56,7 +58,8 @@ def is_stored(parts: list[Any]) -> bool:
     return True
 
 
-@settings(max_examples=600, deadline=None)
+@pytest.mark.generated
+@settings(max_examples=examples(2_500))
 @given(st.randoms(use_true_random=False), st.sampled_from(GOOD), st.booleans())
 def test_a_spoilt_message_is_refused_or_written(
     random: Random, good: tuple[str, Any], says_format: bool

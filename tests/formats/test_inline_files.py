@@ -23,7 +23,7 @@ def spelled(content: bytes, is_url_safe: bool, is_padded: bool, line_break: str)
     return line_break.join(text[at : at + 76] for at in range(0, len(text), 76))
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 @given(
     st.sampled_from([12_400, 49_148, 49_149, 49_150, 70_001]),
     st.tuples(st.booleans(), st.booleans(), st.sampled_from(["", "", "\n", "\r\n"])),

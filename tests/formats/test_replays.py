@@ -30,9 +30,10 @@ def test_w7_windows_of_generated_conversations_are_accepted() -> None:
     assert set(validation.validated) == set(FORMATS)
 
 
+@pytest.mark.generated
 def test_w7_windows_of_generated_conversations_keep_the_rules_that_no_package_checks() -> None:
     validation = ValidationRun(by_rules)
-    read_made_up(range(200), validation)
+    read_made_up(range(examples(700)), validation)
     validation.close()
 
     assert [(each.problem, each.origin) for each in validation.rejections] == []
@@ -76,11 +77,13 @@ def test_every_family_of_models_has_windows() -> None:
     table = resources.files("context_node.formats").joinpath("models.toml").read_text("utf-8")
     names = [plain_name(name) for models in MODELS.values() for name in models if name]
 
+    rules = tomllib.loads(table)["rules"]
+
     def find_pattern(name: str) -> str:
-        fitting = [each for each in tomllib.loads(table)["rules"] if fnmatchcase(name, each)]
+        fitting = [each for each in rules if fnmatchcase(name, each)]
         return max(fitting, key=len, default="")
 
-    assert {find_pattern(name) for name in names} >= set(tomllib.loads(table)["rules"])
+    assert {find_pattern(name) for name in names} >= set(rules)
 
 
 def test_identical_windows_are_validated_once() -> None:

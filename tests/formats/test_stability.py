@@ -55,7 +55,7 @@ def conversations(draw: st.DrawFn) -> list[dict[str, Any]]:
     return [{"seq": seq, **each} for seq, each in enumerate(messages, 1)]
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=150)
 @given(conversations(), st.sampled_from(FORMATS), st.booleans())
 def test_a_growing_window_gives_a_growing_request(
     messages: list[dict[str, Any]], format: str, names_model: bool
@@ -71,7 +71,7 @@ def test_a_growing_window_gives_a_growing_request(
         before = written
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=100)
 @given(conversations())
 def test_nothing_changes_before_an_answer_where_system_text_may_stand_behind_a_user(
     messages: list[dict[str, Any]],

@@ -4,7 +4,7 @@ import math
 from typing import Any
 
 import pytest
-from hypothesis import example, given, settings
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from context_node import formats, tokens
@@ -145,7 +145,6 @@ VALUES = st.recursive(
 OBJECTS = st.dictionaries(KEYS, VALUES, max_size=4)
 
 
-@settings(deadline=None)
 @example([{"name": "a", "namespace": ["b"]}])
 @given(st.lists(OBJECTS, max_size=2) | st.dictionaries(KEYS, OBJECTS, max_size=2))
 def test_any_tools_are_refused_or_can_be_counted_and_written(tools: Any) -> None:

@@ -1,9 +1,11 @@
 """S1: invalid input causes a 4xx that names the field, never a 500, and changes nothing."""
 
+import asyncio
 import gzip
 import zlib
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack
+from typing import Any, NamedTuple
 
 import msgspec
 import pytest
@@ -12,7 +14,7 @@ import zstandard
 from context_node.http.limits import HttpLimits
 from context_node.http.schema import json_body
 from support.nodes.controlled_service import ControlledService
-from support.nodes.http_api import JSON, http_api
+from support.nodes.http_api import JSON, Api, http_api
 
 MESSAGES = "/v1/contexts/c1/messages?create=true"
 TEXT = {"role": "user", "parts": [{"type": "text", "text": "hi"}]}
@@ -23,23 +25,45 @@ def digest(service: ControlledService) -> list[int]:
     return [replica.applied_index for replica in service.node.shards.all()]
 
 
-async def refused(
-    data: bytes, status: int = 400, path: str = MESSAGES, headers: dict[str, str] | None = None
-) -> Any:
-    """Send a body to a node that has a context. Check that the node rejects it with `status` and
-    changes nothing. Returns the error."""
-    service = ControlledService()
-    async with http_api(service) as api:
-        await api.append("c1")
-        before = digest(service)
-        response = await api.call(
+class Shared(NamedTuple):
+    """A node with the context c1, for all tests that need no node of their own."""
+
+    service: ControlledService
+    api: Api
+
+    async def refused(
+        self,
+        data: bytes,
+        status: int = 400,
+        path: str = MESSAGES,
+        headers: dict[str, str] | None = None,
+    ) -> Any:
+        """Send a body. Check that the node rejects it with `status` and changes nothing. Returns
+        the error."""
+        before = digest(self.service)
+        response = await self.api.call(
             "POST", path, data=data, headers=JSON if headers is None else headers
         )
         assert response.status == status, (response.status, response.body[:300])
         assert response.error
-        assert digest(service) == before
-        assert (await api.append("c1")).status == 201, "the node still serves"
+        assert digest(self.service) == before
+        assert (await self.api.append("c1")).status == 201, "the node still serves"
         return response.json
+
+
+@pytest.fixture(scope="module")
+def runner() -> Iterator[asyncio.Runner]:
+    with asyncio.Runner() as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def node(runner: asyncio.Runner) -> Iterator[Shared]:
+    service, stack = ControlledService(), AsyncExitStack()
+    api = runner.run(stack.enter_async_context(http_api(service)))
+    runner.run(api.append("c1"))
+    yield Shared(service, api)
+    runner.run(stack.aclose())
 
 
 def with_part(text: bytes) -> bytes:
@@ -103,8 +127,10 @@ def with_part(text: bytes) -> bytes:
         (b'{"message":{"role":"user","parts":[{"type":"x"}]},"messages":[]}', "messages"),
     ],
 )  # fmt: skip
-async def test_the_error_for_an_invalid_body_names_the_field(data: bytes, field: str) -> None:
-    assert (await refused(data))["details"]["field"] == field
+async def test_the_error_for_an_invalid_body_names_the_field(
+    node: Shared, data: bytes, field: str
+) -> None:
+    assert (await node.refused(data))["details"]["field"] == field
 
 
 @pytest.mark.parametrize(
@@ -117,8 +143,8 @@ async def test_the_error_for_an_invalid_body_names_the_field(data: bytes, field:
         b'{"deep":[99999999999999999999]}',
     ],
 )  # fmt: skip
-async def test_values_outside_i_json_are_rejected(value: bytes) -> None:
-    await refused(with_part(value))
+async def test_values_outside_i_json_are_rejected(node: Shared, value: bytes) -> None:
+    await node.refused(with_part(value))
 
 
 @pytest.mark.parametrize(
@@ -149,10 +175,9 @@ def test_half_a_surrogate_pair_in_a_message_is_repaired(value: bytes, text: str)
         b"-0.0",
     ],
 )
-async def test_extreme_values_of_i_json_are_accepted(value: bytes) -> None:
-    async with http_api() as api:
-        response = await api.call("POST", MESSAGES, data=with_part(value), headers=JSON)
-        assert response.status == 201, response.body
+async def test_extreme_values_of_i_json_are_accepted(node: Shared, value: bytes) -> None:
+    response = await node.api.call("POST", MESSAGES, data=with_part(value), headers=JSON)
+    assert response.status == 201, response.body
 
 
 async def test_the_last_value_of_a_repeated_key_wins() -> None:
@@ -175,8 +200,8 @@ async def test_the_last_value_of_a_repeated_key_wins() -> None:
         b"[],{}" * 1_000_000,
     ],
 )
-async def test_deep_nesting_is_rejected_before_decoding(data: bytes) -> None:
-    await refused(data)
+async def test_deep_nesting_is_rejected_before_decoding(node: Shared, data: bytes) -> None:
+    await node.refused(data)
 
 
 async def test_nesting_up_to_the_limit_and_brackets_in_strings_are_accepted() -> None:
@@ -239,10 +264,10 @@ async def test_a_body_above_the_limit_is_not_read_completely() -> None:
         assert (await api.raw(endless)).startswith(b"HTTP/1.1 413 ")
 
 
-async def test_the_limit_applies_to_the_decompressed_size() -> None:
+async def test_the_limit_applies_to_the_decompressed_size(node: Shared) -> None:
     bomb = gzip.compress(b" " * 50_000_000)
     assert len(bomb) < 100_000
-    response = await refused(bomb, 413, headers={**JSON, "Content-Encoding": "gzip"})
+    response = await node.refused(bomb, 413, headers={**JSON, "Content-Encoding": "gzip"})
     assert response["error"] == "too_large"
 
 
@@ -268,43 +293,41 @@ def in_members(data: bytes) -> bytes:
     ],
 )  # fmt: skip
 async def test_valid_compressed_bodies_are_accepted_and_invalid_ones_rejected(
-    coding: str, pack: Callable[[bytes], bytes]
+    node: Shared, coding: str, pack: Callable[[bytes], bytes]
 ) -> None:
     body = pack(msgspec.json.encode({"message": TEXT}))
     headers = {**JSON, "Content-Encoding": coding}
-    async with http_api() as api:
-        assert (await api.call("POST", MESSAGES, data=body, headers=headers)).status == 201
+    assert (await node.api.call("POST", MESSAGES, data=body, headers=headers)).status == 201
     for broken in (b"not packed at all", body[:-9], b""):
-        assert (await refused(broken, headers=headers))["error"] == "invalid_request"
+        assert (await node.refused(broken, headers=headers))["error"] == "invalid_request"
 
 
-async def test_an_unknown_content_coding_causes_415() -> None:
+async def test_an_unknown_content_coding_causes_415(node: Shared) -> None:
     for coding in ("br", "gzip, gzip", "x"):
-        response = await refused(b"{}", 415, headers={**JSON, "Content-Encoding": coding})
+        response = await node.refused(b"{}", 415, headers={**JSON, "Content-Encoding": coding})
         assert "gzip" in response["details"]["accepted"]
 
 
-async def test_too_many_gzip_members_are_rejected() -> None:
-    await refused(gzip.compress(b"{") * 100, headers={**JSON, "Content-Encoding": "gzip"})
+async def test_too_many_gzip_members_are_rejected(node: Shared) -> None:
+    await node.refused(gzip.compress(b"{") * 100, headers={**JSON, "Content-Encoding": "gzip"})
 
 
-async def test_a_wrong_content_type_causes_415_and_a_missing_one_means_json() -> None:
+async def test_a_wrong_content_type_causes_415_and_a_missing_one_means_json(node: Shared) -> None:
     data = msgspec.json.encode({"message": TEXT})
     for content_type in (
         "text/plain", "application/xml", "application/x-www-form-urlencoded",
         "application/json; charset=utf-16", "json", ";",
         "application/merge-patch+json",
     ):  # fmt: skip
-        assert (await refused(data, 415, headers={"Content-Type": content_type}))[
+        assert (await node.refused(data, 415, headers={"Content-Type": content_type}))[
             "error"
         ] == "unsupported_media_type"
-    async with http_api() as api:
-        for headers in (
-            {},
-            {"Content-Type": "application/json; charset=UTF-8"},
-            {"Content-Type": "Application/JSON"},
-        ):
-            assert (await api.call("POST", MESSAGES, data=data, headers=headers)).status == 201
+    for headers in (
+        {},
+        {"Content-Type": "application/json; charset=UTF-8"},
+        {"Content-Type": "Application/JSON"},
+    ):
+        assert (await node.api.call("POST", MESSAGES, data=data, headers=headers)).status == 201
 
 
 @pytest.mark.parametrize(
@@ -317,11 +340,10 @@ async def test_a_wrong_content_type_causes_415_and_a_missing_one_means_json() ->
         ("a.b_c:d~e@f-g", 404), ("...", 404), ("%61", 404),
     ],
 )  # fmt: skip
-async def test_ids_are_validated_after_decoding(context_id: str, status: int) -> None:
-    async with http_api() as api:
-        response = await api.get(f"/v1/contexts/{context_id}")
-        assert response.status == status
-        assert response.error == ("context_not_found" if status == 404 else "invalid_request")
+async def test_ids_are_validated_after_decoding(node: Shared, context_id: str, status: int) -> None:
+    response = await node.api.get(f"/v1/contexts/{context_id}")
+    assert response.status == status
+    assert response.error == ("context_not_found" if status == 404 else "invalid_request")
 
 
 async def test_encoded_and_plain_ids_name_the_same_context() -> None:
@@ -346,11 +368,11 @@ async def test_encoded_and_plain_ids_name_the_same_context() -> None:
         ("&".join(f"a{n}=1" for n in range(100)), "query"),
     ],
 )  # fmt: skip
-async def test_the_error_for_an_invalid_parameter_names_it(query: str, field: str) -> None:
-    async with http_api() as api:
-        await api.append("c1")
-        response = await api.get(f"/v1/contexts/c1/messages?{query}")
-        assert (response.status, response.field) == (400, field), response.json
+async def test_the_error_for_an_invalid_parameter_names_it(
+    node: Shared, query: str, field: str
+) -> None:
+    response = await node.api.get(f"/v1/contexts/c1/messages?{query}")
+    assert (response.status, response.field) == (400, field), response.json
 
 
 async def test_unknown_parameters_are_rejected_on_every_route() -> None:
@@ -376,10 +398,10 @@ async def test_unknown_parameters_are_rejected_on_every_route() -> None:
             )
 
 
-async def test_an_invalid_idempotency_key_causes_400() -> None:
+async def test_an_invalid_idempotency_key_causes_400(node: Shared) -> None:
     data = msgspec.json.encode({"message": TEXT})
     for key in ("", " ", "a b", "x" * 257, "é"):
-        response = await refused(data, headers={**JSON, "Idempotency-Key": key})
+        response = await node.refused(data, headers={**JSON, "Idempotency-Key": key})
         assert response["details"]["field"] == "Idempotency-Key"
 
 

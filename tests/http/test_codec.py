@@ -4,12 +4,14 @@ import json
 from typing import Any
 
 import msgspec
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.http import compression
 from context_node.http.schema import json_body
+from support.machine.effort import examples
 
 ANYTHING = msgspec.json.Decoder(Any)
 DEPTH_MAX = 5
@@ -31,7 +33,8 @@ def depth(value: Any) -> int:
     return 0
 
 
-@settings(max_examples=300, deadline=None)
+@pytest.mark.generated
+@settings(max_examples=examples(1_000))
 @given(values, st.booleans())
 def test_only_values_nested_too_deep_are_rejected(value: Any, ascii_only: bool) -> None:
     data = json.dumps(value, ensure_ascii=ascii_only).encode()
@@ -44,7 +47,7 @@ def test_only_values_nested_too_deep_are_rejected(value: Any, ascii_only: bool) 
         assert decoded == value
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=300)
 @given(st.binary(max_size=60) | st.text('[]{}",:\\u0189dDef-+.eEtrn ', max_size=60).map(str.encode))
 @example(b'"\\')
 @example(b'"' + b"\\" * 9)

@@ -7,6 +7,7 @@ import pytest
 from context_node.replication.shards import shard_for
 from context_node.service import forks
 from support.nodes.node_service import appended, node_api
+from support.nodes.running_nodes import SHARDS
 
 
 async def test_a_fork_shares_the_history_and_goes_its_own_way(tmp_path: Path) -> None:
@@ -39,7 +40,9 @@ async def test_a_fork_shares_the_history_and_goes_its_own_way(tmp_path: Path) ->
 
         for body, status in (({"seq": 99}, 404), ({"id": "c1"}, 409), ({"seq": -1}, 400)):
             assert (await api.call("POST", f"{path}/fork", body)).status == status
-        elsewhere = next(one for one in "abcdef" if shard_for(one, 4) != shard_for("c1", 4))
+        elsewhere = next(
+            one for one in "abcdef" if shard_for(one, SHARDS) != shard_for("c1", SHARDS)
+        )
         other = await api.call("POST", f"{path}/fork", {"id": elsewhere})
         assert other.status == 422
         possible = other.json["details"]["possible"]

@@ -156,9 +156,6 @@ def schema(request: pytest.FixtureRequest) -> Any:
 @pytest.mark.fuzz
 @settings(
     max_examples=EXAMPLES,
-    deadline=None,
-    derandomize=True,
-    database=None,
     phases=[Phase.explicit, Phase.generate],
     suppress_health_check=list(HealthCheck),
 )

@@ -6,23 +6,28 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
+import uvloop
 
 from support.kubernetes.emulated_kubernetes import EmulatedKubernetes
-from support.kubernetes.operator_runner import Operator, Run
+from support.kubernetes.operator_runner import DirectClient, Operator, Run, client_over_http
 
 
 @pytest.fixture
-def run() -> Run:
+def run(request: pytest.FixtureRequest) -> Run:
     def go(check: Callable[[Operator], Coroutine[Any, Any, None]]) -> None:
         async def bounded() -> None:
             async with asyncio.timeout(120), AsyncExitStack() as stack:
                 kubernetes = EmulatedKubernetes()
-                operator = Operator(kubernetes, await kubernetes.serve(stack), stack)
+                if request.node.get_closest_marker("over_http"):
+                    kube = client_over_http(await kubernetes.serve(stack))
+                else:
+                    kube = DirectClient(kubernetes)
+                operator = Operator(kubernetes, kube, stack)
                 try:
                     await check(operator)
                 finally:
                     await operator.reconciler.close()
 
-        asyncio.run(bounded())
+        uvloop.run(bounded())
 
     return go

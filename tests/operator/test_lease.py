@@ -17,6 +17,7 @@ def fast(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "TRY_S", 0.001)
 
 
+@pytest.mark.over_http
 def test_another_operator_takes_over_when_the_holder_is_silent(run: Run) -> None:
     async def check(operator: Operator) -> None:
         now = [0.0]
@@ -46,6 +47,7 @@ def test_another_operator_takes_over_when_the_holder_is_silent(run: Run) -> None
     run(check)
 
 
+@pytest.mark.over_http
 def test_a_holder_that_cannot_renew_stops_before_another_may_begin(run: Run) -> None:
     async def check(operator: Operator) -> None:
         seconds = itertools.count()
@@ -69,6 +71,7 @@ def test_a_holder_that_cannot_renew_stops_before_another_may_begin(run: Run) -> 
     run(check)
 
 
+@pytest.mark.over_http
 def test_only_one_of_many_operators_gets_a_free_lease(run: Run) -> None:
     async def check(operator: Operator) -> None:
         kube = operator.environment.kube

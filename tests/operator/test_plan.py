@@ -67,7 +67,7 @@ def check_goal(world: World, desired: Desired) -> None:
 
 
 @pytest.mark.generated
-@settings(max_examples=examples(200), deadline=None)
+@settings(max_examples=examples(200))
 @given(
     st.lists(
         st.tuples(st.integers(1, 6), st.sampled_from([NEW, OLD]), st.booleans()),

@@ -47,6 +47,7 @@ async def whole_life(operator: Operator) -> None:
     assert operator.cluster.begun == 1
 
 
+@pytest.mark.over_http
 def test_a_cluster_can_be_created_and_changed_and_always_has_all_conditions(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=3)

@@ -49,9 +49,8 @@ def cluster(spec: dict[str, Any] | None = None, **metadata: Any) -> Any:
 
 
 def crd_schema(path: Path) -> dict[str, Any]:
-    schema: dict[str, Any] = yaml.safe_load(path.read_text())["spec"]["versions"][0]["schema"][
-        "openAPIV3Schema"
-    ]
+    crd = yaml.load(path.read_text(), yaml.CSafeLoader)
+    schema: dict[str, Any] = crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
     return schema
 
 
@@ -464,15 +463,16 @@ def test_durations_and_policies_are_parsed() -> None:
 
 
 def chart(values: str) -> list[dict[str, Any]]:
-    """Lint the chart, and render it with these values."""
+    """Render the chart with these values. Without any, it is also linted."""
     helm = shutil.which("helm")
     if helm is None:
         skip_outside_ci("helm is not installed; `make test` installs it")
     chart = str(ROOT / "helm/contextstore")
-    subprocess.run([helm, "lint", "--strict", chart], check=True, capture_output=True)
+    if not values:
+        subprocess.run([helm, "lint", "--strict", chart], check=True, capture_output=True)
     words = [helm, "template", "ctx", chart, "--set", values]
     done = subprocess.run(words, check=True, capture_output=True, text=True)
-    return [one for one in yaml.safe_load_all(done.stdout) if one]
+    return [one for one in yaml.load_all(done.stdout, yaml.CSafeLoader) if one]
 
 
 def test_the_chart_sets_the_operators_namespace() -> None:

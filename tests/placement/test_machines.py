@@ -13,9 +13,7 @@ from context_node.placement.model import ClusterInfo, NodeInfo, ShardInfo, Step
 from support.machine.effort import examples
 from support.nodes.planned_cluster import SYSTEM, Cluster, cluster, counts, shard, survives, voters
 
-ANY_SHAPE = settings(
-    max_examples=examples(100), deadline=None, suppress_health_check=[HealthCheck.too_slow]
-)
+ANY_SHAPE = settings(max_examples=examples(100), suppress_health_check=[HealthCheck.too_slow])
 
 
 def on(machines: str) -> list[NodeInfo]:

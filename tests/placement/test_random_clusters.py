@@ -28,9 +28,7 @@ from support.nodes.planned_cluster import (
 
 pytestmark = pytest.mark.generated
 
-ANY_SHAPE = settings(
-    max_examples=examples(150), deadline=None, suppress_health_check=[HealthCheck.too_slow]
-)
+ANY_SHAPE = settings(max_examples=examples(150), suppress_health_check=[HealthCheck.too_slow])
 
 seeds = st.integers(0, 2**32)
 
@@ -170,7 +168,7 @@ def test_a_plan_does_not_depend_on_the_order_of_nodes_and_shards(state: ClusterI
     assert plan(turned, 3).steps == plan(state, 3).steps
 
 
-@settings(max_examples=examples(200), deadline=None)
+@settings(max_examples=examples(200))
 @given(
     st.lists(
         st.tuples(st.integers(1, 3), st.lists(st.integers(0, 2), min_size=4, max_size=4)),

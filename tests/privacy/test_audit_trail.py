@@ -33,7 +33,7 @@ async def test_events_say_who_did_what_and_outlive_a_kill_but_name_no_user(
         await one.ask("POST", "/erasures", {**selector, "dry_run": True})
         await one.api.call("POST", "/v1/erasures", selector, {"X-Request-Id": "ticket-7"})
         await one.node.restart(hard=True)
-        await one.node.maintenance.vacuum.run()
+        await one.node.vacuum()
 
     assert b"marker" not in bytes_in(tmp_path)
     async with served(tmp_path) as one:

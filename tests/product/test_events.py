@@ -17,7 +17,8 @@ LEVELS = {"debug", "info", "warning", "error", "critical", "exception", "log"}
 
 def names_in(path: Path) -> Iterator[str]:
     """The event of each call of a logger. The text of a call without one is returned instead."""
-    for call in ast.walk(ast.parse(path.read_text("utf-8"))):
+    source = path.read_text("utf-8")
+    for call in ast.walk(ast.parse(source if "logger" in source else "")):
         if not isinstance(call, ast.Call):
             continue
         match call.func:

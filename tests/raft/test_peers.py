@@ -165,7 +165,7 @@ ENTRIES = st.lists(
 
 
 @pytest.mark.slow
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=150)
 @given(st.data())
 def test_random_messages_never_break_the_process(data: st.DataObject) -> None:
     """A broken invariant may end a replica, because its data would be wrong otherwise. Then every
@@ -204,7 +204,7 @@ def test_random_messages_never_break_the_process(data: st.DataObject) -> None:
             return
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=100)
 @given(st.data())
 def test_a_damaged_message_never_breaks_the_process(data: st.DataObject) -> None:
     cluster = Cluster()

@@ -84,7 +84,7 @@ def test_the_limit_grows_with_the_databases() -> None:
     assert wal_limit([0], BYTES_MAX) == BYTES_MAX
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=100)
 @given(
     st.lists(st.integers(0, 3_000), min_size=1, max_size=40),
     st.floats(0, 0.99),

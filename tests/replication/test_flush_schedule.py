@@ -92,7 +92,7 @@ def test_a_pause_earns_no_turns() -> None:
     assert one.due([(5_000.0, 5), (5_000.0, 5)], 5_003.0) == [0]
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200)
 @given(rates=st.lists(st.floats(0, 500_000), min_size=1, max_size=40), rounds=st.integers(1, 150))
 def test_no_change_waits_longer_than_its_limit(rates: list[float], rounds: int) -> None:
     shards = Shards(rates)

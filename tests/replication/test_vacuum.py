@@ -87,7 +87,7 @@ def test_purged_bytes_are_removed_after_a_crash(tmp_path: Path) -> None:
 
     async def check() -> None:
         marker = "find-me-" + "b03d77"
-        node = await life(tmp_path, maintenance=BY_HAND).start()
+        node = await life(tmp_path, maintenance=BY_HAND, shards=4).start()
         await append(node.service, "secret", marker)
         await node.service.purge_context("secret")
         await node.kill()

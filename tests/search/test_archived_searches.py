@@ -53,5 +53,5 @@ async def test_trimmed_messages_are_found_without_the_archive_and_after_a_restor
         assert (await service.search("chat", "zebraquokka locker", 10)).results == bare
         assert len(bare) == 2 and files_with(tmp_path / "old", b"zebraquokka")
         await service.erase_message("chat", 1)
-        await old.life.maintenance.vacuum.run()
+        await old.life.vacuum()
         assert files_with(tmp_path / "old", b"zebraquokka") == []

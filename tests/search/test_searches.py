@@ -162,7 +162,7 @@ async def test_h8_the_words_leave_the_files(tmp_path: Path, how: str) -> None:
         await append(node.service, "chat", "one", SECRET.upper(), "three")
         name = await fork(node.service, "chat")
         await node.service.purge_context("chat")
-        await node.maintenance.vacuum.run()
+        await node.vacuum()
         assert await seqs(node.service, name, SECRET) == [2]
         assert files_with(tmp_path, SECRET.encode())  # Only the index has it in lower case.
         await node.restart(state=StateOptions(has_index="off" not in how))
@@ -173,7 +173,7 @@ async def test_h8_the_words_leave_the_files(tmp_path: Path, how: str) -> None:
             else node.service.erase_message(name, 2)
         )
         await node.restart(hard=True, state=StateOptions())
-        await node.maintenance.vacuum.run()
+        await node.vacuum()
 
         assert files_with(tmp_path, SECRET.encode()) == []
         assert await places(node.service, f"{SECRET} stays") == [("other", 1)]

@@ -80,7 +80,7 @@ def test_h1_a_node_does_not_start_without_one_of_its_state_databases(tmp_path: P
     """The log is cut at each checkpoint, so a new empty database would silently lose messages."""
 
     async def check() -> None:
-        node = await life(tmp_path).start()
+        node = await life(tmp_path, shards=4).start()
         for number in range(8):
             await append(node.service, f"c{number}")
         await node.stop()
@@ -106,7 +106,7 @@ def test_h1_a_node_does_not_start_with_an_older_copy_of_a_state_database(tmp_pat
     """A database from a backup lacks entries that the newer log no longer has."""
 
     async def check() -> None:
-        node = await life(tmp_path).start()
+        node = await life(tmp_path, shards=4).start()
         await append(node.service, "c", "one")
         await node.stop()
         path = next(

@@ -15,9 +15,8 @@ from context_node.contexts.api.results import CommandResult
 from context_node.replication.proposals import outcome_unknown
 from context_node.replication.shards import shard_for
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
-from support.nodes.running_nodes import NodeLife, append, history, message_texts, run
+from support.nodes.running_nodes import SHARDS, NodeLife, append, history, message_texts, run
 
-SHARDS = 4
 CODE = "for (let i = 0; i < 10; i++) { console.log(`строка ${i}`); }"
 """Costs a different number of tokens in each tokenizer."""
 

@@ -71,9 +71,7 @@ async def ask(node: NodeLife, query: Query) -> Page:
     return await node.service.page("c", at, limit, descending)
 
 
-@settings(
-    max_examples=50, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
-)
+@settings(max_examples=50, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(
     stored=st.integers(0, 20),
     fresh=st.integers(0, 20),

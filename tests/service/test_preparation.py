@@ -50,7 +50,7 @@ WORDS = st.sampled_from(["Word", " and", " " * 40, "\n", '{"a": 12}', "日本", 
 IMAGE = " data:image/png;base64,iVBORw0KGg" + "A" * 1_190 + " "
 
 
-@settings(max_examples=examples(100), deadline=None)
+@settings(max_examples=examples(100))
 @given(
     st.lists(WORDS | st.sampled_from([IMAGE, " many words" * 30]), min_size=8).map("".join),
     st.sampled_from(["", "gpt-5.2", "claude-opus-4-7", "llama-3.3-70b", "qwen3-32b"]),

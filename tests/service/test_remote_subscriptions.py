@@ -23,9 +23,7 @@ from context_node.replication.shards import shard_for
 from context_node.service.streams import remote_subscriptions
 from context_node.service.streams.remote_subscriptions import RemoteSubscription, SubscriptionServer
 from support.nodes.clusters import TestCluster, until
-from support.nodes.running_nodes import NodeLife, append, message, run
-
-SHARDS = 4
+from support.nodes.running_nodes import SHARDS, NodeLife, append, message, run
 
 
 async def with_an_empty_node(folder: Path) -> tuple[TestCluster, NodeLife]:

@@ -127,6 +127,5 @@ TestLogStore = LogStoreMachine.TestCase
 TestLogStore.settings = settings(
     max_examples=examples(60),
     stateful_step_count=40,
-    deadline=None,
     suppress_health_check=[HealthCheck.too_slow],
 )

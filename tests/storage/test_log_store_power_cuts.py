@@ -20,6 +20,7 @@ from support.disks.log_model import (
     recovered_view,
 )
 from support.disks.power_cut_vfs import PowerCutDisk
+from support.machine.effort import seeds
 
 pytestmark = pytest.mark.crash
 
@@ -89,9 +90,10 @@ def recovered_after_power_cut(disk: PowerCutDisk, rng: random.Random) -> View:
     return found
 
 
-@pytest.mark.parametrize("chunk", range(8))
+@pytest.mark.generated
+@pytest.mark.parametrize("chunk", seeds(30))
 def test_p1_every_committed_batch_outlives_a_power_cut(chunk: int) -> None:
-    """P1, P9: after 160 power cuts at random operations, exactly the committed batches are
+    """P1, P9: after 20 power cuts at random operations, exactly the committed batches are
     recovered, in order."""
     for seed in range(chunk * 20, chunk * 20 + 20):
         rng = random.Random(seed)

@@ -66,11 +66,11 @@ def test_p6_a_shard_moves_to_a_fresh_node_by_snapshots(tmp_path: Path) -> None:
     writes."""
 
     async def check() -> None:
-        source = await life(tmp_path / "a", maintenance=BY_HAND).start()
+        source = await life(tmp_path / "a", maintenance=BY_HAND, shards=4).start()
         await fill(source)
         await source.flush_all()
         before = await everything(source.service)
-        target = await life(tmp_path / "b", maintenance=EAGER).start()
+        target = await life(tmp_path / "b", maintenance=EAGER, shards=4).start()
         await append(target.service, "plain-0", "of the fresh node")
         for shard in range(4):
             snapshot = await source.node.store.take_snapshot(shard)

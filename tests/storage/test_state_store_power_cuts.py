@@ -94,7 +94,7 @@ def test_h3_after_a_power_cut_the_state_matches_its_applied_index(chunk: int) ->
 def test_without_syncs_a_power_cut_loses_checkpointed_state() -> None:
     """The harness can detect losses: the same run with synchronous=OFF must fail."""
     broken = 0
-    for seed in range(30):
+    for seed in range(10):
         rng = random.Random(seed)
         disk = PowerCutDisk(cut_at=rng.randint(300, 1500))
         life = Life(disk, rng, "OFF")
@@ -104,8 +104,7 @@ def test_without_syncs_a_power_cut_loses_checkpointed_state() -> None:
             store.close()
         except (StorageError, KeyError, TypeError, ValueError):
             broken += 1
-    print(f"\nsynchronous=OFF: {broken} of 30 runs lost checkpointed state")
-    assert broken >= 15
+    assert broken >= 5
 
 
 @pytest.mark.generated

@@ -36,7 +36,7 @@ def compact(part: object) -> str:
 
 @pytest.mark.generated
 @pytest.mark.parametrize("name", VOCABULARIES)
-@settings(max_examples=examples(400), deadline=None)
+@settings(max_examples=examples(400))
 @given(text=st.text(max_size=200))
 def test_short_text_costs_the_same_as_in_tiktoken(name: str, text: str) -> None:
     assert count_text(name, text) == whole(name, text)
@@ -44,7 +44,7 @@ def test_short_text_costs_the_same_as_in_tiktoken(name: str, text: str) -> None:
 
 @pytest.mark.generated
 @pytest.mark.parametrize("name", VOCABULARIES)
-@settings(max_examples=examples(250), deadline=None)
+@settings(max_examples=examples(250))
 @given(
     words=st.lists(
         st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=12),
@@ -105,7 +105,7 @@ def test_s1_hostile_text_neither_fails_nor_stalls(
         return encode(text)
 
     monkeypatch.setattr(encoding(name), "encode_ordinary", noted)
-    size = 2**20 if name == O200K else 2 * THREAD_CHARS_MIN
+    size = 2**20 if name == O200K and piece in ("a", " ", "\n") else 2 * THREAD_CHARS_MIN
     text = (piece * size)[:size] + "x"
 
     assert 0 < count_text(name, text) <= len(text.encode())

@@ -4,7 +4,7 @@ import base64
 import struct
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from context_node.formats.acceptance import model_named
@@ -78,7 +78,6 @@ FILES = {"image/png": png(64, 64), "application/pdf": pdf(3), "audio/mpeg": mp3(
          "audio/wav": wav(0.01)}  # fmt: skip
 
 
-@settings(deadline=None)
 @given(st.sampled_from(sorted(FILES)), st.integers(0, 400), st.binary(max_size=3))
 def test_counting_a_damaged_file_never_raises(mime: str, position: int, junk: bytes) -> None:
     content = base64.b64decode(FILES[mime])
@@ -349,7 +348,6 @@ FIELDS = [
 ]
 
 
-@settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.sampled_from(sorted(MEDIA_TYPES)), st.dictionaries(st.sampled_from(FIELDS), JSON))
 def test_s1_no_media_part_makes_counting_fail(part_type: str, fields: dict[str, object]) -> None:
     """S1: the HTTP layer does not check media, so their fields may have any value."""

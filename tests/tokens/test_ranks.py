@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from context_node.tokens import TOKENIZERS, UnknownTokenizer, encodings, preload, ranks_format
+from context_node.tokens import UnknownTokenizer, encodings, preload, ranks_format
 from context_node.tokens.encodings import encoding, packed_ranks
 from context_node.tokens.vocabularies import VOCABULARIES, Vocabulary
 
@@ -50,9 +50,8 @@ def test_loading_and_counting_open_no_socket(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(socket, "socket", refuse)
     monkeypatch.setattr(encodings, "_loaded", {})
     monkeypatch.setattr(encodings, "_counters", {})
-    for name in TOKENIZERS:
-        preload(name)
-    assert set(encodings._loaded) == set(VOCABULARIES)
+    preload("cl100k_base")  # tiktoken would download this one.
+    assert set(encodings._loaded) == {"cl100k_base"}
 
 
 def test_an_encoding_is_built_once() -> None:

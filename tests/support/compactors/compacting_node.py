@@ -93,7 +93,7 @@ async def compacting_node(
     """Run a node until the test ends. A fatal error of the node fails the test."""
     failures: list[BaseException] = []
     node = Node(
-        NodeOptions(str(data_dir), shards=4),
+        NodeOptions(str(data_dir), shards=2),
         now_ms=now_ms,
         random_bytes=os.urandom,
         on_fatal=failures.append,

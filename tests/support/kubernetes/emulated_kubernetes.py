@@ -15,9 +15,9 @@ import random
 import re
 import ssl
 import tempfile
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from aiohttp import web
@@ -73,6 +73,15 @@ class ApiError(Exception):
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
         self.status = status
+
+
+class Call(NamedTuple):
+    """A request without its body."""
+
+    method: str
+    path: str
+    query: Mapping[str, str]
+    content_type: str
 
 
 class EmulatedKubernetes:
@@ -176,18 +185,23 @@ class EmulatedKubernetes:
         return await _serve(stack, self._respond, "127.0.0.1", 0)
 
     async def _respond(self, request: web.Request) -> web.Response:
-        self.requests += 1
+        call = Call(request.method, request.path, request.query, request.content_type)
         try:
-            self.fails(request.method, request.path)
-            return web.json_response(self._handle(request, await request.read()))
+            return web.json_response(body=self.respond(call, await request.read()))
         except ApiError as rejection:
             return web.json_response(
                 {"kind": "Status", "message": str(rejection), "code": rejection.status},
                 status=rejection.status,
             )
 
-    def _handle(self, request: web.Request, content: bytes) -> Object:
-        body = json.loads(content) if content else {}
+    def respond(self, request: Call, content: bytes) -> bytes:
+        """The JSON of the response to a request. Raises `ApiError`."""
+        self.requests += 1
+        self.fails(request.method, request.path)
+        return msgspec.json.encode(self._handle(request, content))
+
+    def _handle(self, request: Call, content: bytes) -> Object:
+        body = msgspec.json.decode(content) if content else {}
         match = PATH.fullmatch(request.path)
         if match is None:
             everywhere = LIST_ALL.fullmatch(request.path)
@@ -284,7 +298,7 @@ class EmulatedCluster:
         """Storage classes whose claims get a volume."""
         self.forgets_pods = False
         """Whether the StatefulSet controller creates no pod until the StatefulSet changes."""
-        self._set_seen = self._cluster_id = ""
+        self._set_seen, self._cluster_id = b"", ""
         self.epoch = 0
         self.fails: Callable[[int, Object], Object | None] = lambda _ordinal, _spec: None
         """Called with ordinal and pod spec when a pod is created. Returns the status of a pod that
@@ -332,7 +346,7 @@ class EmulatedCluster:
                 names.claim(self._name, ordinal),
             ) not in kube.objects:
                 world.stores.pop(ordinal, None)
-        set_seen, self._set_seen = self._set_seen, json.dumps(stateful_set)
+        set_seen, self._set_seen = self._set_seen, msgspec.json.encode(stateful_set)
         is_changed = set_seen != self._set_seen
         is_asleep = self.forgets_pods and not is_changed
         for ordinal in range(world.size):

@@ -1,18 +1,25 @@
 """Runs the operator's reconciles of one emulated cluster. Each reconcile advances a simulated
 clock."""
 
+import asyncio
 import json
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+import msgspec
 from kubernetes import client
 
 from context_operator.kube_client import KubeClient, KubeError
 from context_operator.reconciler import ClusterReconciler, OperatorEnvironment
 from context_operator.resources import names
-from support.kubernetes.emulated_kubernetes import EmulatedCluster, EmulatedKubernetes
+from support.kubernetes.emulated_kubernetes import (
+    ApiError,
+    Call,
+    EmulatedCluster,
+    EmulatedKubernetes,
+)
 
 TURNS_MAX = 400
 
@@ -21,19 +28,49 @@ class Crash(Exception):
     """The simulated end of the operator's process."""
 
 
+def client_over_http(url: str) -> KubeClient:
+    """The operator's own client of an API server."""
+    settings = client.Configuration(host=url)
+    settings.retries = False
+    return KubeClient(client.ApiClient(settings))
+
+
+class DirectClient(KubeClient):
+    """Calls the emulated API server without a thread and a socket, in a fraction of the time."""
+
+    def __init__(self, kubernetes: EmulatedKubernetes) -> None:
+        self._kubernetes = kubernetes
+
+    async def _call(
+        self,
+        method: str,
+        path: str,
+        *,
+        query: list[tuple[str, str]] | None = None,
+        body: dict[str, Any] | None = None,
+        content_type: str = "application/json",
+    ) -> Any:
+        await asyncio.sleep(0)
+        call = Call(method, path, dict(query or ()), content_type)
+        try:
+            response = self._kubernetes.respond(call, json.dumps(body).encode() if body else b"")
+        except ApiError as error:
+            raise KubeError(error.status, str(error)) from error
+        return msgspec.json.decode(response)
+
+
 class Operator:
     """A reconciler of the cluster apps/demo. `crashes_at` decides where it crashes; it then
     restarts without memory."""
 
-    def __init__(self, kubernetes: EmulatedKubernetes, url: str, stack: AsyncExitStack) -> None:
+    def __init__(
+        self, kubernetes: EmulatedKubernetes, kube: KubeClient, stack: AsyncExitStack
+    ) -> None:
         self.kubernetes, self.stack = kubernetes, stack
         self.cluster = EmulatedCluster(kubernetes, "apps", "demo", stack)
         self.seconds = 0.0
         kubernetes.now = self.now
         self.crashes_at: Callable[[str], bool] = lambda _point: False
-        settings = client.Configuration(host=url)
-        settings.retries = False
-        kube = KubeClient(client.ApiClient(settings))
         self.environment = OperatorEnvironment(
             kube,
             "image:1",

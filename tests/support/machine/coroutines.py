@@ -22,5 +22,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
         async with asyncio.timeout(DEADLINE_S):
             await pyfuncitem.obj(**arguments)
 
-    asyncio.run(bounded())
+    # A fixture `runner` lets the tests of a module share an event loop, and so a server.
+    runner = pyfuncitem.funcargs.get("runner")
+    (runner.run if isinstance(runner, asyncio.Runner) else asyncio.run)(bounded())
     return True

@@ -10,10 +10,11 @@ from typing import Any
 from context_node.server.node import Node
 from context_node.server.node_options import NodeOptions
 from support.nodes.http_api import Api, http_api
+from support.nodes.running_nodes import SHARDS
 
 
 @asynccontextmanager
-async def node_api(data_dir: Path, *, shards: int = 4, **options: Any) -> AsyncIterator[Api]:
+async def node_api(data_dir: Path, *, shards: int = SHARDS, **options: Any) -> AsyncIterator[Api]:
     """Run a node with an HTTP server on a free port. A fatal error of the node fails the test."""
     failures: list[BaseException] = []
     node = Node(

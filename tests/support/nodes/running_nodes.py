@@ -30,6 +30,9 @@ from context_node.storage.worker import Worker
 
 DEADLINE_S = 120.0
 
+SHARDS = 2
+"""Number of shards unless a test asks for another. Each costs a database at every start."""
+
 BY_HAND = MaintenanceLimits(interval_s=1e6)
 """Limits under which maintenance runs only when a test starts it."""
 
@@ -155,6 +158,13 @@ class NodeLife:
             for context_id in [context_id for context_id in contexts if context_id not in dirty]:
                 del contexts[context_id]
 
+    async def vacuum(self) -> None:
+        """Remove purged data from the files. Like the node, it repeats a vacuum that a concurrent
+        write has left incomplete."""
+        await self.maintenance.vacuum.run()
+        while self.maintenance.vacuum.is_due:
+            await self.maintenance.vacuum.run()
+
     async def flush_all(self) -> None:
         """Store the changes of every replica. Like the node, it waits for a checkpoint that is
         under way, which has the database's write lock."""
@@ -186,8 +196,8 @@ async def kill(node: Node) -> None:
 
 
 def options(data_dir: Path | str, **changes: Any) -> NodeOptions:
-    """Options for a small node, with four shards unless `changes` says otherwise."""
-    return NodeOptions(str(data_dir), **{"shards": 4, **changes})
+    """Options for a small node, with these `changes`."""
+    return NodeOptions(str(data_dir), **{"shards": SHARDS, **changes})
 
 
 def life(data_dir: Path | str, **changes: Any) -> NodeLife:

@@ -54,6 +54,6 @@ async def readable(service: Service, context_id: str, *contents: bytes) -> list[
 async def stored_bytes(node: NodeLife) -> int:
     """The size of all chunks on a node, once it has removed the unused ones."""
     await node.flush_all()
-    await node.maintenance.vacuum.run()
+    await node.vacuum()
     statement = "SELECT coalesce(sum(length(data)), 0) FROM file_chunks"
     return sum(replica.store._database.execute(statement).get for replica in node.replicas)
