@@ -40,7 +40,8 @@ about the same size on average. Ours are compacted in every turn, at 800k tokens
 as by default. The 1,000 chats are appended in OpenAI's format, and our node's `memory_limit` is
 512 MiB.
 
-The table shows how many times less CPU time our servers need than the table and its app.
+The table shows how many times less CPU time our servers need than the table and its app. It
+leaves out our client, and an app that queries the table directly would save its HTTP service.
 """
 
 ONE_NODE = """\

@@ -21,8 +21,9 @@ def shell(command: str) -> str:
 
 def test_every_command_works_in_its_order(tmp_path: Path) -> None:
     before_kubernetes = README.split("## On Kubernetes")[0]
-    run, test, append, window = re.findall(r"```sh\n(.*?)```", before_kubernetes, re.DOTALL)
-    assert (run, test) == ("make run\n", "make test\n")
+    make, append, window = re.findall(r"```sh\n(.*?)```", before_kubernetes, re.DOTALL)
+    run, test = (line.partition("#")[0].strip() for line in make.splitlines())
+    assert (run, test) == ("make run", "make test")
     # Environment variables, so that the command stays the one in README.
     settings = {"CONTEXTSTORE_PORT": "0", "CONTEXTSTORE_DATA_DIR": str(tmp_path)}
     with running_process(run.split(), cwd=ROOT, **settings) as node:
