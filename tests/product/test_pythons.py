@@ -1,0 +1,72 @@
+"""The product behaves the same on every Python that README names."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from support.contexts.digests import digests
+from support.machine.environments import OTHER_PYTHONS, Environment
+from support.machine.project_tools import tool
+
+ROOT = Path(__file__).resolve().parents[2]
+READING_TEXT = (
+    "files",
+    "formats",
+    "contexts/test_identifiers.py",
+    "contexts/test_shortening.py",
+    "contexts/test_strategy_configs.py",
+    "http/test_media.py",
+    "service/test_compression.py",
+)
+"""The tests of the code with the most regular expressions."""
+
+POSSESSIVE_GROUP_END = re.compile(r"(?<!\()\)([*+?]|\{[^}]*\})\+")
+
+
+@pytest.fixture(params=OTHER_PYTHONS, ids=lambda python: python.name)
+def python(request: pytest.FixtureRequest) -> Environment:
+    request.param.install()
+    return request.param
+
+
+@pytest.mark.slow
+def test_files_formats_and_identifiers_work(python: Environment) -> None:
+    tests = [ROOT / "tests" / name for name in READING_TEXT]
+    options = ["-q", "-m", "not slow", "-p", "no:cacheprovider"]
+    python.run("-m", "pytest", *options, *tests, environment={"TEST_EFFORT": "0.1"})
+
+
+@pytest.mark.slow
+def test_w5_replicas_with_different_pythons_agree(python: Environment) -> None:
+    assert python.run("-m", "support.contexts.digests").splitlines() == list(digests())
+
+
+def test_readme_names_the_pythons_that_are_tested() -> None:
+    programs = tool("programs").PROGRAMS
+    oldest, newest = (re.findall(r"3\.\d+", programs[each.name].specs[0]) for each in OTHER_PYTHONS)
+    assert f"Python {oldest[0]} to {newest[0]}" in (ROOT / "README.md").read_text("utf-8")
+
+
+def test_no_pattern_repeats_a_plain_group_possessively() -> None:
+    """Before Python 3.11.5, `(?:…)*+` keeps the text of a repetition that failed halfway
+    (https://github.com/python/cpython/issues/106052). `(?>…)*+` is correct on every release."""
+    found = [
+        f"{file.relative_to(ROOT)}: {line.strip()}"
+        for folder in ("node", "operator", "clients/python")
+        for file in (ROOT / folder).rglob("*.py")
+        for line in file.read_text("utf-8").splitlines()
+        for repeat in POSSESSIVE_GROUP_END.finditer(line)
+        if not _group_before(line, repeat.start()).startswith("(?>")
+    ]
+    assert not found
+
+
+def _group_before(pattern: str, end: int) -> str:
+    """The group whose closing bracket is at `end`, as far as this line has it."""
+    depth = 0
+    for start in range(end, -1, -1):
+        depth += {")": 1, "(": -1}.get(pattern[start], 0)
+        if not depth:
+            return pattern[start : end + 1]
+    return ""
