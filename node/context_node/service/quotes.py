@@ -9,6 +9,7 @@ from context_node import tokens
 from context_node.contexts.shard.context import BodyRow, Config
 from context_node.contexts.window.blocks import CLOSING, OPENING, Quote, quote_line
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES
+from context_node.contexts.window.parts import PROVIDER_SUMMARY, part_kind
 from context_node.formats import pieces
 from context_node.formats.messages import compact
 from context_node.search.excerpts import excerpt
@@ -70,11 +71,11 @@ class Quoter:
 
 
 def plain_text(message: dict[str, Any]) -> str:
-    """What a message says, with its calls and results as text. Reasoning is left out, and a file is
-    only named."""
+    """What a message says, with its calls and results as text. A file is only named. Reasoning is
+    left out, and so is a provider's summary, which has the text of other messages (H8)."""
     said = []
     for piece in pieces.to_pieces(message):
-        if piece.kind == pieces.TEXT:
+        if piece.kind == pieces.TEXT and part_kind(piece.part) != PROVIDER_SUMMARY:
             said.append(piece.text)
         elif piece.kind == pieces.CALL:
             value = piece.value if isinstance(piece.value, str) else compact(piece.value)
