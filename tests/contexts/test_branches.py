@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from context_node.contexts.api.errors import Unprocessable
+from context_node.contexts.apply.basis import window_basis
 from context_node.contexts.apply.restore_checks import parse_record
 from context_node.contexts.shard.branches import Tree, seqs_in
 from context_node.contexts.shard.commands import SwitchBranch
@@ -95,12 +96,18 @@ def test_w2_a_result_never_finds_the_call_of_another_branch() -> None:
 
 def test_a_switch_is_refused_after_a_rewrite_but_not_after_an_append() -> None:
     shard = fill(StoredShard(), user(), assistant(), user())
-    stale = SwitchBranch("c", shard.at_ms, RULES, new_head(shard, "c", 2))
+
+    def prepared() -> SwitchBranch:
+        head, context = new_head(shard, "c", 2), shard.context("c")
+        assert context is not None
+        return SwitchBranch("c", shard.at_ms, RULES, head, basis=window_basis(context))
+
+    stale = prepared()
     shard.pin(1)
-    fresh = replace(stale, head=new_head(shard, "c", 2))
+    fresh = prepared()
     shard.append(assistant())
 
-    assert error(shard.apply(stale)[0], "version_conflict")["switch"]
+    error(shard.apply(stale)[0], "stale")
     shard.apply(fresh)
     assert shard.seqs() == [1, 2]
 

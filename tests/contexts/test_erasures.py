@@ -12,6 +12,7 @@ import pytest
 
 from context_node.contexts.api.errors import VersionGone
 from context_node.contexts.api.results import Put
+from context_node.contexts.apply.basis import window_basis
 from context_node.contexts.apply.evicted_units import find_unit
 from context_node.contexts.shard.commands import (
     BeginRun,
@@ -176,18 +177,19 @@ def test_what_the_leader_read_before_an_erasure_does_not_bring_the_text_back() -
     shard = talk(4, secret_seq=1, token_budget=50)
     shard.flush()
     rows, version = shard.branch_rows(context(shard)), context(shard).meta.version
+    basis = window_basis(context(shard))
     shard.apply(BeginRun("c", shard.at_ms, RULES, (1, 6), shard.at_ms + 1_000, 5))
 
     shard.erase(1)
 
     assert (run := context(shard).meta.run) is not None and not run.until_ms
     late = shard.rewrite(user(note=SECRET), covers=(1, 6), if_version=version)
-    pin = shard.apply(PinMessage("c", shard.at_ms, RULES, 1, True, tuple(find_unit(rows, 1))))[0]
     error(late, "version_conflict")
-    error(pin, "version_conflict")
-    shard.put(token_budget=1_000)
-    shard.apply(RebuildWindow("c", shard.at_ms, RULES, tuple(rows), 8))
-    assert shown(shard) == [2, 3, 4, 5, 6, 7, 8]
+    for command in (
+        PinMessage("c", shard.at_ms, RULES, 1, True, tuple(find_unit(rows, 1)), basis),
+        RebuildWindow("c", shard.at_ms, RULES, tuple(rows), 8, basis=basis),
+    ):
+        error(shard.apply(command)[0], "stale")
 
 
 def test_a_message_goes_from_the_contexts_that_share_it_and_from_no_other() -> None:

@@ -249,7 +249,7 @@ def test_h6_messages_that_forks_share_are_never_trimmed() -> None:
     assert len(shard.history_rows(context, 1, 20)) == 14
     refused = fork(shard, "c", "d", 20)
     assert isinstance(refused, ErrorResult)
-    assert refused.code == "version_conflict"
+    assert refused.code == "stale"
     for first in (0, 3, 3):
         messages = tuple(rows[first : first + 3])
         keep = KeepMessages("c", shard.at_ms, RULES, context.meta.incarnation, messages)

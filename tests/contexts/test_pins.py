@@ -76,12 +76,12 @@ class TestPins:
         shard.append(user(), result("a"))
         error(shard.pin(2))
 
-    def test_pinning_a_message_that_has_just_left_the_window_is_a_conflict(
+    def test_pinning_a_message_that_has_just_left_the_window_is_stale(
         self, shard: StoredShard
     ) -> None:
         shard.put(token_budget=60)
         result, _ = shard.apply(PinMessage("c", shard.at_ms, RULES, 3, True))
-        error(result, "version_conflict")
+        error(result, "stale")
 
     def test_a_message_that_does_not_exist_cannot_be_pinned(self, shard: StoredShard) -> None:
         assert error(shard.pin(11), "message_not_found") == {"seq": 11, "last_seq": 10}

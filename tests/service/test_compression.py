@@ -13,6 +13,7 @@ from context_node.contexts.shard.commands import PutConfig
 from context_node.formats import FORMATS, write_history
 from context_node.service.compression import compressed
 from context_node.service.preparation import _recount
+from context_node.tokens import count_parts
 from formats.replays.chat import Chat, Policy, prepare_messages
 from support.contexts.window_messages import RULES
 from support.disks.forked_shard import fork, switch
@@ -130,8 +131,8 @@ def test_w1_a_compressed_result_is_cut_cleared_and_recounted() -> None:
     context = chat.context("c")
     assert context is not None
     items = context.window.items
-    counts = [_recount(item, json.loads(item.original), "o200k_base", "", False) for item in items]
-    assert sum(counts[2].counts) == before["token_count"] - 4
+    counts = [_recount(item, json.loads(item.original), "cl100k_base", "", False) for item in items]
+    assert sum(counts[2].counts) == sum(count_parts("cl100k_base", before["parts"]))
     chat.put(token_budget=300)
     assert result_in(chat)["parts"][0]["output"] == "[old tool result of message seq 3 cleared]"
 

@@ -7,14 +7,23 @@ a plain history.
 
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise
-from typing import cast
+from typing import TypeVar, cast
 
 from msgspec.structs import replace
 
-from context_node.contexts.api.errors import InvalidRequest, MessageNotFound, VersionGone, accepted
+from context_node.contexts.api.errors import (
+    InvalidRequest,
+    MessageNotFound,
+    Stale,
+    VersionGone,
+    accepted,
+)
 from context_node.contexts.api.requests import Append, NewMessage
-from context_node.contexts.api.results import Appended, CommandResult, ErrorResult
+from context_node.contexts.api.results import Appended
+from context_node.contexts.apply.basis import model_basis, window_basis
 from context_node.contexts.shard.commands import (
     AppendMessages,
     Defaults,
@@ -33,7 +42,7 @@ from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
 from context_node.contexts.window.parts import encode_json
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
-from context_node.service.branches import SWITCH_TRIES, Branches, find_seq, is_stale
+from context_node.service.branches import Branches, find_seq, read_new_head
 from context_node.service.cut_counts import count_open_cuts
 from context_node.service.eviction_orders import eviction_order, may_overflow
 from context_node.service.models import defaults_for
@@ -41,9 +50,17 @@ from context_node.service.preambles import count_policy
 from context_node.service.routing import On, write
 from context_node.service.windows.past_windows import read_past_window
 
-RETURN_TRIES = 3
-"""How often a late result is appended with its call. A compaction may remove the call in
-between."""
+Command = TypeVar("Command", bound=AppendMessages | GrowMessage)
+
+
+@dataclass(slots=True)
+class Retry:
+    """What the next attempt of an append must know of the stale ones."""
+
+    is_needed: bool = False
+    """Whether there was one."""
+    calls: Sequence[str] = ()
+    """Tool calls that the window lacks for the append's results."""
 
 
 class Appends(Branches):
@@ -87,6 +104,12 @@ class Appends(Branches):
 
     async def _append_branch(self, replica: Replica, context_id: str, request: Append) -> Appended:
         """Append messages of which each follows the one before."""
+        attempt = partial(self._try_append, replica, context_id, request, Retry())
+        return await self._proposer.repeat(context_id, attempt)
+
+    async def _try_append(
+        self, replica: Replica, context_id: str, request: Append, retry: Retry
+    ) -> Appended:
         create = (
             defaults_for(request.model, self._parts.defaults, request.model_family)
             if request.create
@@ -116,14 +139,13 @@ class Appends(Branches):
             request.if_seq,
             create,
             _key_use(request, messages),
+            basis=model_basis(config),
         )
         if _may_name_parent(request, context):
-            result = await self._propose_with_parent(replica, command, request)
-        else:
-            if request.recall or recall_for(config.policy, replica.machine.policies):
-                command = await self._parts.recaller.with_candidates(replica, command, request)
-            result = await self._propose_append(replica, command)
-        appended = cast(Appended, accepted(result))
+            command = await self._with_parent(replica, command, request, retry)
+        if request.recall or recall_for(config.policy, replica.machine.policies):
+            command = await self._parts.recaller.with_candidates(replica, command, request)
+        appended = await self._propose_append(replica, command, retry)
         if appended.recall is not None:
             self._parts.recaller.counts.add(appended.recall)
         if create is None:
@@ -153,31 +175,24 @@ class Appends(Branches):
         await count_policy(replica, config.policy.ref, config.tokenizer, self._now_ms())
         return config
 
-    async def _propose_with_parent(
-        self, replica: Replica, command: AppendMessages, request: Append
-    ) -> CommandResult:
-        """Propose the command with the window of the branch on which its messages go."""
-        for tried in range(SWITCH_TRIES):
-            await replica.read_barrier()
-            context = replica.context(command.context_id)
-            head = None
-            if context is None:
-                if request.parent or request.replaces is not None:
-                    raise MessageNotFound("The context has no messages yet; append the first one.")
-                head = None if request.parent is None else NewHead(0)
-            elif (seq := await self._find_parent(replica, context, request)) is not None:
-                first_id = request.messages[0].id
-                # A retry and the next form of the open message switch nothing.
-                if not tried and first_id and id_rows(context, [first_id], replica.store):
-                    head = NewHead(seq, context.meta.incarnation)
-                else:
-                    head = await self._new_head(replica, context, seq)
-            placed = replace(command, parent=head)
-            placed = await self._parts.recaller.with_candidates(replica, placed, request)
-            result = await self._propose_append(replica, placed)
-            if not is_stale(result):
-                break
-        return result
+    async def _with_parent(
+        self, replica: Replica, command: AppendMessages, request: Append, retry: Retry
+    ) -> AppendMessages:
+        """The command with the window of the branch on which its messages go."""
+        await replica.read_barrier()
+        context = replica.context(command.context_id)
+        if context is None:
+            if request.parent or request.replaces is not None:
+                raise MessageNotFound("The context has no messages yet; append the first one.")
+            return replace(command, parent=None if request.parent is None else NewHead(0))
+        command = _with_window_basis(command, context)
+        if (seq := await self._find_parent(replica, context, request)) is None:
+            return command
+        first_id = request.messages[0].id
+        # A client's retry and the next form of the open message switch nothing.
+        if not retry.is_needed and first_id and id_rows(context, [first_id], replica.store):
+            return replace(command, parent=NewHead(seq))
+        return replace(command, parent=await read_new_head(self._loader, replica, context, seq))
 
     async def _find_parent(self, replica: Replica, context: Context, request: Append) -> int | None:
         """The message that the first one of the request follows; None for the head."""
@@ -198,28 +213,25 @@ class Appends(Branches):
         return None
 
     async def _propose_append(
-        self, replica: Replica, command: AppendMessages | GrowMessage
-    ) -> CommandResult:
-        """If the command has late results, propose it again with the calls that the window
-        lacks."""
-        context = replica.machine.contexts.get(command.context_id)
-        if context is not None and (context.plan is None or context.plan.strategy.recent_turns):
-            command = await self._with_eviction_order(replica, context, command)
-        result = await replica.propose(command)
-        for _ in range(RETURN_TRIES):
-            if type(result) is not ErrorResult or "calls" not in result.details:
-                break
-            if (context := replica.context(command.context_id)) is None:
-                break
-            meta = context.meta
+        self, replica: Replica, command: AppendMessages | GrowMessage, retry: Retry
+    ) -> Appended:
+        """Propose the command, with the calls that an earlier attempt lacked. If it raises `Stale`,
+        `retry` is ready for the next attempt."""
+        if retry.calls and (context := replica.context(command.context_id)) is not None:
+            command, meta = _with_window_basis(command, context), context.meta
             parent = command.parent if isinstance(command, AppendMessages) else None
             is_new = parent is not None and parent.extents is not None
             branch = meta.tree.branch(parent.seq if parent and is_new else meta.head_seq)
-            calls = result.details["calls"]
-            found = await self._histories.find_calls(replica, context, branch, calls)
-            command = replace(command, found=(*command.found, *found))
-            result = await replica.propose(command)
-        return result
+            found = await self._loader.calls(replica, context, branch, retry.calls)
+            command = replace(command, found=found)
+        context = replica.machine.contexts.get(command.context_id)
+        if context is not None and (context.plan is None or context.plan.strategy.recent_turns):
+            command = await self._with_eviction_order(replica, context, command)
+        try:
+            return cast(Appended, accepted(await replica.propose(command)))
+        except Stale as stale:
+            retry.is_needed, retry.calls = True, stale.details.get("calls", retry.calls)
+            raise
 
     async def _with_eviction_order(
         self, replica: Replica, context: Context, command: AppendMessages | GrowMessage
@@ -239,6 +251,14 @@ class Appends(Branches):
             return command
         order = await eviction_order(context, plan, messages, self._parts.embeddings)
         return replace(command, eviction_order=order)
+
+
+def _with_window_basis(command: Command, context: Context) -> Command:
+    """The command for which old messages will be read. It keeps the model for which its new
+    messages were counted, and the window of an earlier read."""
+    assert command.basis is not None
+    window = command.basis.window or window_basis(context).window
+    return replace(command, basis=replace(command.basis, window=window))
 
 
 def _branch_starts(messages: Sequence[NewMessage]) -> list[int]:

@@ -4,43 +4,36 @@ The leader finds the new head, reads the window that the context had there, and 
 token counts up to date. docs/design/branches.md has the reasons.
 """
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
 from context_node.contexts.api.errors import MessageNotFound, accepted
 from context_node.contexts.api.requests import ChooseBranch, MessageName
-from context_node.contexts.api.results import CommandResult, ErrorResult
 from context_node.contexts.api.views import ContextView
+from context_node.contexts.apply.basis import window_basis
 from context_node.contexts.apply.checks import check_seq, check_whole
 from context_node.contexts.apply.evicted_units import with_unit
-from context_node.contexts.apply.machine import recounted_items
 from context_node.contexts.apply.switches import pinned_seqs, whole_messages
 from context_node.contexts.shard.commands import NewHead, StoredMessage, SwitchBranch
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.idempotency import key_use
-from context_node.contexts.window.extents import restore_items, to_extents
+from context_node.contexts.window.extents import to_extents
 from context_node.contexts.window.items import (
     LIVE,
-    MARKER,
     Item,
     edited,
     info_encoder,
-    recent_info,
 )
 from context_node.contexts.window.parts import encode_json
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.service.contexts import find_context, find_view
 from context_node.service.cut_counts import count_open_cuts
-from context_node.service.history import HistoryReader
 from context_node.service.operations import Operations
 from context_node.service.routing import On, write
+from context_node.service.window_loader import WindowLoader, items_at
 from context_node.service.windows.past_windows import read_prompt_seq, read_window_at_message
-
-SWITCH_TRIES = 8
-"""How often the window of a branch is read. A rewrite in between makes it useless."""
 
 
 class Branches(Operations):
@@ -50,53 +43,37 @@ class Branches(Operations):
     async def switch_branch(self, context_id: str, request: ChooseBranch) -> ContextView:
         """Make another branch the active one. Raises `MessageNotFound`, `ContextTombstoned`,
         `VersionConflict` for `if_version` and `if_seq`, and `ArchiveUnavailable`."""
-        key = key_use(request.key, encode_json(replace(request, key=None)))
-        for _ in range(SWITCH_TRIES):
-            replica, context = await find_context(self._shards, context_id)
-            check_whole(context)
-            head = await self._new_head(replica, context, _chosen_seq(replica, context, request))
-            if head.extents is not None:
-                preparer = self._parts.preparer
-                await count_open_cuts(replica, context_id, preparer, self._now_ms(), self._rules)
-            command = SwitchBranch(
-                context_id, self._now_ms(), self._rules, head, request.if_version, request.if_seq
-            )
-            result = await replica.propose(replace(command, key=key))
-            if not is_stale(result):
-                break
-        accepted(result)
+        return await self._proposer.repeat(context_id, lambda: self._switch(context_id, request))
+
+    async def _switch(self, context_id: str, request: ChooseBranch) -> ContextView:
+        replica, context = await find_context(self._shards, context_id)
+        check_whole(context)
+        basis, seq = window_basis(context), _chosen_seq(replica, context, request)
+        head = await read_new_head(self._loader, replica, context, seq)
+        if head.extents is not None:
+            preparer = self._parts.preparer
+            await count_open_cuts(replica, context_id, preparer, self._now_ms(), self._rules)
+        command = SwitchBranch(
+            context_id,
+            self._now_ms(),
+            self._rules,
+            head,
+            if_version=request.if_version,
+            if_seq=request.if_seq,
+            key=key_use(request.key, encode_json(replace(request, key=None))),
+            basis=basis,
+        )
+        accepted(await replica.propose(command))
         return find_view(replica, context_id)
-
-    async def _new_head(self, replica: Replica, context: Context, seq: int) -> NewHead:
-        return await read_new_head(
-            self._histories, replica, context, seq, partial(self._recounted, context)
-        )
-
-    async def _recounted(self, context: Context, items: Sequence[Item]) -> list[Item]:
-        """The items of an earlier window, as the context's present model counts them."""
-        config = context.meta.config
-        recounts = await self._parts.preparer.recount(
-            [item for item in items if item.kind != MARKER],
-            config.tokenizer,
-            config.model,
-            keeps_given=True,
-        )
-        return recounted_items(items, recounts)
 
 
 async def read_new_head(
-    histories: HistoryReader,
-    replica: Replica,
-    context: Context,
-    seq: int,
-    recount: Callable[[Sequence[Item]], Awaitable[list[Item]]],
+    loader: WindowLoader, replica: Replica, context: Context, seq: int
 ) -> NewHead:
-    """What a command needs to make message `seq` the head. `recount` gives items the counts of the
-    context's present model."""
-    meta = context.meta
-    head = NewHead(seq, meta.incarnation, context.window.rewritten_version)
+    """What a command needs to make message `seq` the head."""
+    meta, histories = context.meta, loader.histories
     if seq == meta.head_seq:
-        return head
+        return NewHead(seq)
     branch = meta.tree.branch(seq)
     pins = {*meta.tree.pins, *pinned_seqs(context.window_extents())}
     pins = {each for each in pins if each in branch}
@@ -110,25 +87,16 @@ async def read_new_head(
         histories, replica, context, seq, held
     )
     rows = {row.seq: row for row in found}
-    is_counted = not meta.recounted_version or meta.recounted_version <= base_version
-    if pins != pinned_seqs(extents) or not is_counted:
-        messages = {at: (row.body, recent_info(row.info)) for at, row in rows.items()}
-        items = _with_pins(restore_items(extents, messages), pins)
+    if pins != pinned_seqs(extents):
+        items = _with_pins(items_at(extents, rows), pins)
         for pin in sorted(pins - {item.seq for item in items if item.kind == LIVE}):
             await replica.stored()
-            unit = await histories.read_unit(replica, context, branch, pin)
-            rows.update((row.seq, replace(row, skipped=())) for row in unit)
+            unit = await loader.unit(replica, context, branch, pin)
+            rows.update((row.seq, StoredMessage(row.seq, row.body, row.info)) for row in unit)
             items = with_unit(items, unit, pin) or items
-        if not is_counted:
-            items = await recount(items)
         extents = to_extents(items)
-    return replace(
-        head,
-        extents=extents,
-        messages=_without(rows, held),
-        prompt_seq=prompt_seq,
-        base_version=base_version,
-    )
+    extents = await loader.counted_extents(context, extents, rows.values())
+    return NewHead(seq, extents, _without(rows, held), prompt_seq, base_version)
 
 
 def find_seq(replica: Replica, context: Context, name: MessageName, *, lowest: int = 1) -> int:
@@ -140,11 +108,6 @@ def find_seq(replica: Replica, context: Context, name: MessageName, *, lowest: i
     if row is None:
         raise MessageNotFound("No message of this context has this id.", id=name)
     return row.seq
-
-
-def is_stale(result: CommandResult) -> bool:
-    """Whether a command was refused only because its `NewHead` is out of date."""
-    return type(result) is ErrorResult and "switch" in result.details
 
 
 def _chosen_seq(replica: Replica, context: Context, request: ChooseBranch) -> int:

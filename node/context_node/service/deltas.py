@@ -6,14 +6,14 @@ that the stored form lacks. docs/design/formats.md ("Deltas") has the reasons.
 
 from functools import partial
 from hashlib import blake2b
-from typing import cast
 
 import msgspec
 from msgspec.structs import replace
 
-from context_node.contexts.api.errors import ApiError, accepted
+from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.requests import Delta, NewMessage
 from context_node.contexts.api.results import Appended
+from context_node.contexts.apply.basis import model_basis
 from context_node.contexts.apply.deltas import check_base
 from context_node.contexts.shard.commands import GrowMessage
 from context_node.contexts.shard.context import Context, IdRow, messages_budget
@@ -24,7 +24,7 @@ from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.shard.splices import find_splices
 from context_node.replication.command_needs import id_rows, open_message
 from context_node.replication.replica import Replica
-from context_node.service.appends import Appends
+from context_node.service.appends import Appends, Retry
 from context_node.service.open_forms import OpenForm, check_size
 from context_node.service.routing import On, write
 
@@ -39,6 +39,10 @@ class Deltas(Appends):
         Raises `VersionConflict` if the message is sealed or has another form than the delta
         expects, `MessageNotFound`, `Unprocessable` for a wrong path, `TooLarge`, and as `append`.
         """
+        attempt = partial(self._try_delta, context_id, delta, Retry())
+        return await self._proposer.repeat(context_id, attempt)
+
+    async def _try_delta(self, context_id: str, delta: Delta, retry: Retry) -> Appended:
         replica = self._shards.replica_for(context_id)
         asked = msgspec.msgpack.encode([delta.base_version, delta.changes, delta.open])
         digest = blake2b(asked, digest_size=DIGEST_BYTES).digest()
@@ -50,7 +54,7 @@ class Deltas(Appends):
         if isinstance(base, Appended):
             return base
         command = await self._grow_command(replica, *base, delta, digest)
-        return cast(Appended, accepted(await self._propose_append(replica, command)))
+        return await self._propose_append(replica, command, retry)
 
     async def _grow_command(
         self, replica: Replica, context: Context, row: IdRow, delta: Delta, digest: bytes
@@ -88,6 +92,7 @@ class Deltas(Appends):
             find_splices(opened.body, prepared.fields),
             digest,
             has_cut_bounds,
+            basis=model_basis(config),
         )
 
     async def _with_bounds(

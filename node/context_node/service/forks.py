@@ -8,9 +8,10 @@ from itertools import count
 
 from msgspec.structs import replace
 
-from context_node.contexts.api.errors import Unprocessable, VersionConflict, accepted
+from context_node.contexts.api.errors import Unprocessable, accepted
 from context_node.contexts.api.requests import Fork
 from context_node.contexts.api.views import ContextView
+from context_node.contexts.apply.basis import window_basis
 from context_node.contexts.apply.checks import check_whole
 from context_node.contexts.shard.commands import ForkContext, KeepMessages
 from context_node.contexts.shard.context import Context
@@ -22,18 +23,16 @@ from context_node.contexts.window.parts import encode_json
 from context_node.replication.replica import Replica
 from context_node.replication.shards import shard_for
 from context_node.service.contexts import find_context, find_view
-from context_node.service.history import HistoryReader, has_grown, hot_rows
+from context_node.service.history import has_grown, hot_rows
 from context_node.service.operations import Operations
 from context_node.service.routing import On, write
+from context_node.service.window_loader import WindowLoader
 from context_node.service.windows.past_windows import (
     read_prompt_seq,
     read_version_at_message,
     read_window_at_message,
 )
 from context_node.service.writes import derived_id, random_id
-
-FORK_TRIES = 5
-"""Maximum number of attempts to fork at the newest message while others are appended."""
 
 FORKS_IN_A_ROW_MAX = 1_000
 """Maximum number of contexts that a fork shares rows with. Each of them costs a row on disk, and a
@@ -76,17 +75,14 @@ class Forks(Operations):
     @write(On.SHARD_LEADER)
     async def fork_context(self, source_id: str, request: Fork, fork_id: str) -> ContextView:
         """Create the context `fork_id` from the messages of another one up to `request.seq`."""
-        for _ in range(FORK_TRIES - 1):
-            try:
-                return await self._fork(source_id, request, fork_id)
-            except VersionConflict:
-                continue  # a message was appended or trimmed since the source was read
-        return await self._fork(source_id, request, fork_id)
+        return await self._proposer.repeat(
+            source_id, lambda: self._fork(source_id, request, fork_id)
+        )
 
     async def _fork(self, source_id: str, request: Fork, fork_id: str) -> ContextView:
         replica, source = await find_context(self._shards, source_id)
         check_whole(source)
-        meta = source.meta
+        meta, basis = source.meta, window_basis(source)
         seq = request.seq
         if seq is None:
             seq = meta.tree.parent(meta.open_seq) if meta.open_seq else meta.head_seq
@@ -102,11 +98,12 @@ class Forks(Operations):
             None if request.metadata is None else encode_json(request.metadata),
             key=key_use(request.key, content),
             history_bytes=meta.history_bytes,
+            basis=basis,
         )
         if seq < meta.last_seq:
             size = await self._bytes_before(replica, source, seq + 1)
             command = replace(command, history_bytes=size)
-        command = await with_window(self._histories, replica, source, command)
+        command = await with_window(self._loader, replica, source, command)
         _check_depth(source, seq, meta.version if command.version is None else command.version)
         accepted(await replica.propose(command))
         return find_view(replica, fork_id)
@@ -152,13 +149,13 @@ class Forks(Operations):
 
 
 async def with_window(
-    histories: HistoryReader, replica: Replica, source: Context, command: ForkContext
+    loader: WindowLoader, replica: Replica, source: Context, command: ForkContext
 ) -> ForkContext:
     """The command with the fork's window, unless the source's present one begins with that."""
     meta, seq = source.meta, command.seq
     if seq > meta.last_seq or seq == meta.last_seq == meta.head_seq:
         return command
-    version, erasures = meta.version, len(meta.erasures)
+    version, histories = meta.version, loader.histories
     if seq < meta.last_seq:
         if (unchanged := _unchanged_version(replica, source, seq)) is not None:
             return replace(command, version=unchanged)
@@ -167,11 +164,10 @@ async def with_window(
     return replace(
         command,
         version=version,
-        extents=window.extents,
+        extents=await loader.counted_extents(source, window.extents, window.messages),
         messages=window.messages,
         prompt_seq=await read_prompt_seq(histories, replica, source, seq),
         base_version=min(version, window.base_version),
-        erasures=erasures,
     )
 
 

@@ -6,16 +6,13 @@ boundary is a single seq. A read that needs no trimmed message never waits for t
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
 from typing import Protocol
 
 import msgspec
 
 from context_node.admission.scheduler import next_slice
 from context_node.contexts.api.errors import ArchiveUnavailable, Unavailable
-from context_node.contexts.apply.evicted_units import UNIT_REACH, find_unit, newest_callers
-from context_node.contexts.shard.branches import Branch
-from context_node.contexts.shard.commands import FoundCall, StoredMessage
+from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import BodyRow, Context
 from context_node.contexts.shard.erasures import all_left
 from context_node.contexts.window.ranges import Range
@@ -24,14 +21,6 @@ from context_node.replication.replica import Replica
 ROWS_PER_READ = 100
 """Maximum number of messages in one read from a database. The largest messages make this 100 MiB; a
 whole page of 1,000 would be ten times as much."""
-
-ROWS_PER_SEARCH = 50
-CALL_REACH = 1_000
-"""Number of the newest messages in which the call of a late result is searched."""
-
-CALLS_MAX = 16
-"""Maximum number of calls that one append brings back. The results of others stay in the history
-only."""
 
 NO_ARCHIVE = (
     "Messages {first} to {last} of this context are in the archive, but this node has no archive;"
@@ -175,35 +164,6 @@ class HistoryReader:
         for first, last in ranges:
             rows += await self.stored_messages(replica, context, first, last)
         return rows
-
-    async def read_unit(
-        self, replica: Replica, context: Context, branch: Branch, seq: int, call_id: str = ""
-    ) -> tuple[StoredMessage, ...]:
-        """`find_unit` on a branch. The caller awaits `Replica.stored` first."""
-        around = await self.stored_ranges(replica, context, branch.around(seq, UNIT_REACH))
-        return tuple(find_unit(around, seq, call_id))
-
-    async def find_calls(
-        self, replica: Replica, context: Context, branch: Branch, call_ids: Sequence[str]
-    ) -> tuple[FoundCall, ...]:
-        """The units of calls that left the window, for their late results.
-
-        Searches the newest `CALL_REACH` messages of the branch. A call that is not found there, or
-        only in an archive that cannot be read, has an empty unit: an append never fails because of
-        the archive.
-        """
-        await replica.stored()
-        units: dict[str, tuple[StoredMessage, ...]] = dict.fromkeys(call_ids, ())
-        searched = Branch(branch.before(branch.head + 1, CALL_REACH))
-        wanted, end = set(call_ids[:CALLS_MAX]), branch.head + 1
-        with suppress(ArchiveUnavailable):
-            while wanted and (ranges := searched.before(end, ROWS_PER_SEARCH)):
-                rows = await self.stored_ranges(replica, context, ranges)
-                for call_id, seq in newest_callers(rows, wanted).items():
-                    units[call_id] = await self.read_unit(replica, context, branch, seq, call_id)
-                    wanted.remove(call_id)
-                end = ranges[0][0]
-        return tuple(FoundCall(call_id, unit) for call_id, unit in units.items())
 
     async def cold_messages(
         self, replica: Replica, context: Context, first: int, last: int, *, descending: bool = False

@@ -6,43 +6,42 @@ restore they may have rows of their own, also in other shards. Their lineage fin
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from typing import cast
 
 import msgspec
+from msgspec.structs import replace
 
 from context_node.admission.scheduler import next_slice
 from context_node.contexts.api.errors import (
     ArchiveUnavailable,
     ContextNotFound,
     Unprocessable,
-    VersionConflict,
     accepted,
 )
 from context_node.contexts.api.requests import ListContexts
 from context_node.contexts.api.results import Rewritten
+from context_node.contexts.apply.basis import window_basis
 from context_node.contexts.apply.checks import check_seq, check_whole
 from context_node.contexts.apply.erased_windows import (
-    RETURNING_BYTES_MAX,
-    ROWS_PER_READ,
     Loss,
     returning_ranges,
+    window_left,
 )
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
-from context_node.contexts.shard.commands import EraseMessage, StoredMessage
+from context_node.contexts.shard.branches import Branch
+from context_node.contexts.shard.commands import Basis, EraseMessage, Recount, StoredMessage
 from context_node.contexts.shard.context import Context, ContextMeta
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.lineage import ancestor_mark, appender_mark
 from context_node.contexts.shard.list_filter import Family, ListFilter, family_of
 from context_node.contexts.shard.shard_state import not_found
-from context_node.contexts.window.items import stored_tokens
+from context_node.replication.command_needs import found_for
 from context_node.replication.replica import Replica
 from context_node.service.contexts import find_context
 from context_node.service.lists import find_positions, stored_meta
 from context_node.service.operations import Operations
 from context_node.service.routing import On, read, write
-
-ERASE_TRIES = 4
-"""Maximum number of attempts while messages are trimmed. The last one is not refused for that."""
 
 FORKS_PER_SLICE = 100
 """Number of forks that are examined before other requests may run."""
@@ -130,37 +129,32 @@ class MessageErasures(Operations):
     ) -> Rewritten:
         """Erase a message in a context, and in all that share its row."""
         replica, context = await find_context(self._shards, context_id)
-        if context.meta.incarnation != incarnation:
-            raise not_found(context_id)
         check_whole(context)
-        return await self._erase_message(replica, context, seq, actor)
+        attempt = partial(self._erase_message, replica, context_id, incarnation, seq, actor)
+        return await self._proposer.repeat(context_id, attempt)
 
     async def _erase_restored(
         self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor
     ) -> None:
         """Repeat an erasure for a restore, unless the context or the message is gone."""
-        context = replica.context(context_id)
-        if context is not None and context.meta.incarnation == incarnation:
-            await self._erase_message(replica, context, seq, actor)
+        attempt = partial(self._erase_message, replica, context_id, incarnation, seq, actor)
+        with suppress(ContextNotFound):
+            await self._proposer.repeat(context_id, attempt)
 
     async def _erase_message(
-        self, replica: Replica, context: Context, seq: int, actor: Actor
+        self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor
     ) -> Rewritten:
+        await replica.stored()
+        context = replica.context(context_id)
+        if context is None or context.meta.incarnation != incarnation:
+            raise not_found(context_id)
         check_seq(context.meta, seq)
-        for _ in range(ERASE_TRIES - 1):
-            trimmed_seq = context.meta.trimmed_seq
-            with suppress(VersionConflict):
-                return await self._propose_erasure(replica, context, seq, actor, trimmed_seq)
-        return await self._propose_erasure(replica, context, seq, actor, None)
-
-    async def _propose_erasure(
-        self, replica: Replica, context: Context, seq: int, actor: Actor, trimmed_seq: int | None
-    ) -> Rewritten:
-        incarnation = context.meta.incarnation
+        basis = window_basis(context)
         archived = await self._archived_copies(replica, context, Loss.of(context, seq))
         command = EraseMessage(
-            context.id, self._now_ms(), self._rules, incarnation, seq, archived, actor, trimmed_seq
+            context_id, self._now_ms(), self._rules, incarnation, seq, archived, actor, basis
         )
+        command = replace(command, recounts=await self._recounts(replica, command))
         return cast(Rewritten, accepted(await replica.propose(command)))
 
     async def _archived_copies(
@@ -174,22 +168,32 @@ class MessageErasures(Operations):
         if not (ranges := returning_ranges(context, on_branch)):
             return ()
         found: dict[int, StoredMessage] = {}
-        tokens = size = 0
         with suppress(ArchiveUnavailable):
-            for first, last in (*meta.branch.between(1, meta.prompt_seq), *reversed(ranges)):
-                for high in range(min(last, meta.trimmed_seq), first - 1, -ROWS_PER_READ):
-                    if (
-                        tokens > meta.config.token_budget
-                        or size > RETURNING_BYTES_MAX
-                        or len(found) > self._rules.window_items_max
-                    ):
-                        break
-                    low = max(first, high - ROWS_PER_READ + 1)
-                    for row in await self._histories.stored_messages(replica, context, low, high):
-                        found[row.seq] = loss.left(row)
-                        tokens += stored_tokens(row.info)
-                        size += len(row.body)
+            for wanted in (meta.branch.between(1, meta.prompt_seq), ranges):
+                trimmed = Branch(Branch(wanted).between(1, meta.trimmed_seq))
+                for row in await self._loader.newest(replica, context, trimmed):
+                    found[row.seq] = loss.left(row)
         return tuple(found[seq] for seq in sorted(found))
+
+    async def _recounts(
+        self, replica: Replica, command: EraseMessage
+    ) -> dict[str, tuple[Basis, tuple[Recount, ...]]]:
+        """`EraseMessage.recounts`. The state machine reads most returning messages itself, so the
+        leader makes each new window beforehand to count it."""
+        recounts = {}
+        found = found_for(command, replica.context, replica.store)
+        for name in [each.id for each in found.sharing if each.meta.recounted_seq]:
+            await replica.stored()
+            if (context := replica.context(name)) is None:
+                continue
+            basis, items = window_basis(context), []
+            if (loss := Loss.of(context, command.seq).on(context.meta.branch)) is not None:
+                assert found.rows is not None
+                plan = replica.machine.live_plan(context, self._rules.window_items_max)
+                archived = command.archived if name == command.context_id else ()
+                items = window_left(context, loss, plan, found.rows, archived)
+            recounts[name] = basis, await self._loader.recounts(context, items)
+        return recounts
 
 
 def _holders_among(replica: Replica, ids: list[str], original: Original) -> list[Holder]:

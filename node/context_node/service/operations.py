@@ -11,9 +11,11 @@ from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.history import HistoryReader
 from context_node.service.open_forms import OpenForms
 from context_node.service.preparation import MessagePreparer
+from context_node.service.proposals import Proposer
 from context_node.service.recalls import Recaller
 from context_node.service.routing import OperationRouter
 from context_node.service.searcher import Searcher
+from context_node.service.window_loader import WindowLoader
 from context_node.service.windows.cache import WindowCache
 from context_node.storage.worker import Worker
 
@@ -28,6 +30,8 @@ class ServiceParts:
     shards: ShardDirectory
     histories: HistoryReader
     preparer: MessagePreparer
+    loader: WindowLoader
+    proposer: Proposer
     windows: WindowCache
     open_forms: OpenForms
     leases: Leases
@@ -60,6 +64,8 @@ class Operations:
         self._parts = parts
         self._shards = parts.shards
         self._histories = parts.histories
+        self._loader = parts.loader
+        self._proposer = parts.proposer
         self._router = parts.router
         self._rules = parts.rules
         self._now_ms = parts.now_ms

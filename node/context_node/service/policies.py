@@ -40,7 +40,8 @@ from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader
 from context_node.service.operations import Operations
-from context_node.service.preambles import count_preamble, counted_copy, with_counts
+from context_node.service.preambles import count_preamble, counted_copy
+from context_node.service.proposals import Proposer
 from context_node.service.routing import On, read, write
 
 COPY_INTERVAL_S = 0.5
@@ -187,7 +188,7 @@ class PolicyCopier:
                 return  # the shard's next leader copies it
             accepted(await proposal)
 
-        await with_counts(attempt)
+        await Proposer().repeat(record.name, attempt)
 
 
 def _lacks(replica: Replica, record: PolicyRecord) -> bool:

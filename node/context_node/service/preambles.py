@@ -4,36 +4,19 @@ A policy is counted only with the tokenizers of its contexts, because each vocab
 So each shard keeps the sizes of its own copy (`Policy.sizes`).
 """
 
-from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
+from collections.abc import Iterable
 
 import msgspec
 
 from context_node import tokens
 from context_node.admission.scheduler import in_thread
-from context_node.contexts.api.errors import Unavailable, accepted
+from context_node.contexts.api.errors import accepted
 from context_node.contexts.shard.commands import CopyPolicy, PolicyRecord
 from context_node.contexts.shard.context import Context
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleChange, Sizes
 from context_node.formats.tools import definitions
 from context_node.replication.replica import Replica
-
-T = TypeVar("T")
-
-COUNT_TRIES = 5
-"""How often a request counts again because another one has changed what it counted."""
-
-
-async def with_counts(attempt: Callable[[], Awaitable[T]]) -> T:
-    """Run an attempt, which counts and proposes, until its counts are still valid when applied."""
-    for _ in range(COUNT_TRIES - 1):
-        try:
-            return await attempt()
-        except Unavailable as error:
-            if "uncounted" not in error.details:
-                raise
-    return await attempt()
 
 
 async def count_preamble(preamble: Preamble, tokenizer: str) -> Sizes:

@@ -19,7 +19,7 @@ from context_node.contexts.shard.commands import Recount
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
 from context_node.contexts.window.cuts import WHOLE_TOKENS_MAX, all_cuts, cut_texts
 from context_node.contexts.window.identifiers import count_identifiers, count_pair
-from context_node.contexts.window.items import FileRef, Item
+from context_node.contexts.window.items import LIVE, FileRef, Item, recounted
 from context_node.contexts.window.media import without_media
 from context_node.contexts.window.parts import (
     Compressed,
@@ -275,6 +275,8 @@ def _recount(
     counts = tokens.count_parts(tokenizer, parts, model)
     beside = add_sent_beside(counts, message, tokenizer, model)
     cuts = _count_cuts(tokenizer, parts, counts, counts, beside, model)
-    return Recount(
-        item.kind, item.seq, tuple(counts), cuts, count_bare(tokenizer, parts, beside, model)
-    )
+    bare = count_bare(tokenizer, parts, beside, model)
+    is_same = item.kind == LIVE and recounted(item.marks, counts, cuts, bare) == item.marks
+    if is_same and not is_given and item.counts is None:
+        return Recount(item.kind, item.seq, ())  # The record can keep the message in a range.
+    return Recount(item.kind, item.seq, tuple(counts), cuts, bare)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from threading import Event
 
 import msgspec
@@ -75,6 +75,12 @@ class Previews(Writes):
     ) -> WindowChange:
         """What `Writes.compact` would do now; with `has_window` also the new window. Raises what it
         would raise."""
+        attempt = partial(self._preview_compact, context_id, request, has_window)
+        return await self._proposer.repeat(context_id, attempt)
+
+    async def _preview_compact(
+        self, context_id: str, request: Compact, has_window: bool
+    ) -> WindowChange:
         replica, command = await self._rewrite_command(context_id, request)
         context = replica.context(context_id)
         if context is None:

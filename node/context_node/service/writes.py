@@ -12,21 +12,21 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from context_node.admission.scheduler import next_slice
 from context_node.contexts.api.errors import (
     PolicyDeleted,
     Unprocessable,
-    VersionConflict,
     accepted,
 )
 from context_node.contexts.api.requests import Compact, PatchMetadata, PutContext, Usage
 from context_node.contexts.api.results import Put, Rewritten
 from context_node.contexts.api.views import ContextView, StoredContext
+from context_node.contexts.apply.basis import model_basis, version_basis, window_basis
 from context_node.contexts.apply.checks import check_whole, conflict
 from context_node.contexts.apply.pins import check_may_pin
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
-from context_node.contexts.shard.branches import count_in
+from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import (
+    Basis,
     PatchMetadataCommand,
     PinMessage,
     Purge,
@@ -35,7 +35,6 @@ from context_node.contexts.shard.commands import (
     RebuildWindow,
     ReportUsage,
     RewriteWindow,
-    StoredMessage,
     Tombstone,
 )
 from context_node.contexts.shard.configuration import changed_config, changed_metadata, first_config
@@ -49,7 +48,7 @@ from context_node.contexts.shard.context import (
 from context_node.contexts.shard.idempotency import key_use
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import not_found
-from context_node.contexts.window.items import LIVE, MARKER, SYSTEM_ROLES, stored_tokens
+from context_node.contexts.window.items import MARKER, SYSTEM_ROLES
 from context_node.contexts.window.parts import encode_json, shown_part
 from context_node.replication.replica import Replica
 from context_node.service.calibration import may_be_a_sum
@@ -58,23 +57,13 @@ from context_node.service.cut_counts import count_open_cuts
 from context_node.service.models import defaults_for
 from context_node.service.operations import Operations
 from context_node.service.policies import check_numbers, policy_spec
-from context_node.service.preambles import count_policy, preamble_change, with_counts
+from context_node.service.preambles import count_policy, preamble_change
 from context_node.service.routing import On, write
 from context_node.tokens import find_rates
-
-RETURN_TRIES = 3
-"""How often a message is pinned again if a compaction removes it from the window in between."""
 
 USAGE_TOLERANCE_MIN = 50
 """Providers' counts that differ by this many tokens, or by 2 %, from what is known change nothing.
 So most reports cost no write."""
-
-REBUILD_ROWS = 16
-"""Number of messages that a rebuild reads at once."""
-
-REBUILD_BYTES_MAX = 16 << 20
-"""Size of messages at which a rebuild stops reading, regardless of the budget. Its command contains
-them."""
 
 
 class Writes(Operations):
@@ -85,7 +74,9 @@ class Writes(Operations):
     async def put_context(self, context_id: str, request: PutContext) -> StoredContext:
         """Create a context or change its configuration. A PUT that changes nothing writes
         nothing."""
-        return await with_counts(lambda: self._put_context(context_id, request))
+        return await self._proposer.repeat(
+            context_id, lambda: self._put_context(context_id, request)
+        )
 
     async def _put_context(self, context_id: str, request: PutContext) -> StoredContext:
         command = self._put_command(context_id, request)
@@ -112,14 +103,20 @@ class Writes(Operations):
         else:
             config = changed_config(context.meta.config, command, policies)
         tokenizer = config.tokenizer
+        # If another request creates the context first, it has another basis than this empty one.
+        basis, items = Basis("", ""), None
+        if context is not None:
+            basis = model_basis(context.meta.config)
+            if request.recount or _counts_differ(context.meta.config, config):
+                basis = version_basis(context)
+                items = [item for item in context.window.items if item.kind != MARKER]
         await count_policy(replica, config.policy.ref, tokenizer, command.at_ms)
         preamble = await preamble_change(
             context, request.instructions, request.tools, tokenizer, recount=request.recount
         )
-        command = replace(command, preamble=preamble)
-        if context is None or not (request.recount or _counts_differ(context.meta.config, config)):
+        command = replace(command, preamble=preamble, basis=basis)
+        if items is None:
             return command
-        items = [item for item in context.window.items if item.kind != MARKER]
         recounts = await self._parts.preparer.recount(
             items, tokenizer, config.model, keeps_given=not request.recount
         )
@@ -202,10 +199,13 @@ class Writes(Operations):
     async def delete_context(self, context_id: str) -> None:
         """Tombstone a context. Idempotent."""
         replica = self._shards.replica_for(context_id)
-        await count_open_cuts(
-            replica, context_id, self._parts.preparer, self._now_ms(), self._rules
-        )
-        accepted(await replica.propose(Tombstone(context_id, self._now_ms(), self._rules)))
+
+        async def attempt() -> None:
+            preparer = self._parts.preparer
+            await count_open_cuts(replica, context_id, preparer, self._now_ms(), self._rules)
+            accepted(await replica.propose(Tombstone(context_id, self._now_ms(), self._rules)))
+
+        await self._proposer.repeat(context_id, attempt)
 
     @write(On.SHARD_LEADER)
     async def purge_context(self, context_id: str, actor: Actor = NO_ACTOR) -> None:
@@ -227,8 +227,12 @@ class Writes(Operations):
     async def compact(self, context_id: str, request: Compact) -> Rewritten:
         """Replace the window, or a range of it, by the request's messages, or rebuild it from the
         history."""
-        replica, command = await self._rewrite_command(context_id, request)
-        return cast(Rewritten, accepted(await replica.propose(command)))
+
+        async def attempt() -> Rewritten:
+            replica, command = await self._rewrite_command(context_id, request)
+            return cast(Rewritten, accepted(await replica.propose(command)))
+
+        return await self._proposer.repeat(context_id, attempt)
 
     async def _rewrite_command(
         self, context_id: str, request: Compact
@@ -272,6 +276,7 @@ class Writes(Operations):
             request.if_version,
             key,
             request.replace_system,
+            model_basis(config),
         )
         # Last, because the context may be purged while the messages are counted.
         present = replica.context(context_id)
@@ -290,27 +295,11 @@ class Writes(Operations):
         present = replica.context(context.id)
         if present is None:
             raise not_found(context.id)
-        meta = present.meta
-        messages: list[StoredMessage] = []
-        spent = size = 0
         # Fixed here, as more messages may be appended while the archive is read.
         # Without the open message, which may change before the command is applied.
-        through_seq, branch, tree = meta.sealed_seq, meta.branch, meta.tree
-        end = through_seq + 1
-        while (
-            (ranges := branch.before(end, REBUILD_ROWS))
-            and spent <= meta.config.token_budget
-            and len(messages) < self._rules.window_items_max
-            and size < REBUILD_BYTES_MAX
-        ):
-            rows = await self._histories.stored_ranges(replica, present, ranges)
-            if len(rows) < count_in(ranges):
-                raise not_found(context.id)
-            messages[:0] = rows
-            spent += sum(stored_tokens(row.info) for row in rows)
-            size += sum(len(row.body) for row in rows)
-            end = ranges[0][0]
-            await next_slice()
+        basis, through_seq = window_basis(present), present.meta.sealed_seq
+        sealed = Branch(present.meta.branch.between(1, through_seq))
+        messages = await self._loader.newest(replica, present, sealed)
         key = key_use(request.key, encode_json(["rebuild", request.if_version]))
         return RebuildWindow(
             context.id,
@@ -320,20 +309,14 @@ class Writes(Operations):
             through_seq,
             request.if_version,
             key,
-            tree.switched_version,
+            basis,
         )
 
     @write(On.SHARD_LEADER)
     async def pin(self, context_id: str, seq: int, pinned: bool) -> Rewritten:
         """Pin or unpin a message. A pinned message that is no longer in the window returns to it,
         together with its unit."""
-        for _ in range(RETURN_TRIES - 1):
-            try:
-                return await self._pin(context_id, seq, pinned)
-            except VersionConflict:
-                # The message left the window after its unit was read. Read the unit again.
-                continue
-        return await self._pin(context_id, seq, pinned)
+        return await self._proposer.repeat(context_id, lambda: self._pin(context_id, seq, pinned))
 
     async def _pin(self, context_id: str, seq: int, pinned: bool) -> Rewritten:
         replica = self._shards.replica_for(context_id)
@@ -345,12 +328,11 @@ class Writes(Operations):
             raise not_found(context_id)
         check_whole(context)
         check_may_pin(context.meta, seq)
-        restored: tuple[StoredMessage, ...] = ()
-        if pinned and not any(
-            item.kind == LIVE and item.seq == seq for item in context.window.items
-        ):
-            restored = await self._histories.read_unit(replica, context, context.meta.branch, seq)
-        command = PinMessage(context_id, self._now_ms(), self._rules, seq, pinned, restored)
+        command = PinMessage(context_id, self._now_ms(), self._rules, seq, pinned)
+        if pinned and not any(item.is_message(seq) for item in context.window.items):
+            basis = window_basis(context)
+            unit = await self._loader.unit(replica, context, context.meta.branch, seq)
+            command = replace(command, restored=unit, basis=basis)
         return cast(Rewritten, accepted(await replica.propose(command)))
 
 

@@ -1,17 +1,17 @@
 """Forks contexts of a `StoredShard` and switches their branches, with the windows that the service
 reads for that."""
 
-from collections.abc import Coroutine, Sequence
+from collections.abc import Coroutine
 from typing import Any, TypeVar, cast
 
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.shard.commands import ForkContext, NewHead, StoredMessage, SwitchBranch
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.sources import Source, rewrite_ranges
-from context_node.contexts.window.items import Item
 from context_node.service.branches import read_new_head
 from context_node.service.forks import with_window
 from context_node.service.history import HistoryReader
+from context_node.service.window_loader import WindowLoader
 from context_node.storage.state.rows import RewriteRow
 from support.contexts.window_messages import RULES
 from support.disks.stored_shard import StoredShard
@@ -26,6 +26,7 @@ class _Leader(HistoryReader):
         self._shard = shard
         self.store = self
         self.machine = shard.machine
+        self.loader = WindowLoader(self, _keep_counts, RULES.window_items_max)
 
     async def stored(self) -> None:
         self._shard.flush()
@@ -56,6 +57,10 @@ class _Leader(HistoryReader):
         return next(reversed(self.rewrites(ordinal, 0, version, sources)), None)
 
 
+async def _keep_counts(*_: object) -> tuple[()]:
+    return ()
+
+
 def _run(coroutine: Coroutine[Any, Any, T]) -> T:
     """The result of a coroutine that never waits."""
     try:
@@ -73,21 +78,17 @@ def fork(shard: StoredShard, source_id: str, fork_id: str, seq: int) -> CommandR
     if seq < source.meta.last_seq:
         shard.flush()
     command = ForkContext(fork_id, shard.at_ms, RULES, source_id, source.meta.incarnation, seq)
-    return shard.apply(_run(with_window(leader, leader, source, command)))[0]
+    return shard.apply(_run(with_window(leader.loader, leader, source, command)))[0]
 
 
 def new_head(shard: StoredShard, context_id: str, seq: int) -> NewHead:
     """What a command needs to make a message the head. Items keep their counts."""
-
-    async def recount(items: Sequence[Item]) -> list[Item]:
-        return list(items)
-
     context = shard.context(context_id)
     if context is None:
         return NewHead(0)
     leader: Any = _Leader(shard)
     shard.flush()
-    return _run(read_new_head(leader, leader, context, seq, recount))
+    return _run(read_new_head(leader.loader, leader, context, seq))
 
 
 def switch(shard: StoredShard, seq: int, context_id: str = "c") -> CommandResult:

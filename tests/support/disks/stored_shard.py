@@ -334,8 +334,6 @@ class StoredShard:
         rows = self.branch_rows(context) if context is not None else []
         sealed = tuple(row for row in rows if row.seq <= last)
         command = RebuildWindow(context_id, self.at_ms, RULES, sealed, last, **more)
-        if context is not None:
-            command = replace(command, switched_version=context.meta.tree.switched_version)
         return self.apply(command)[0]
 
     def pin(self, seq: int, pinned: bool = True, context_id: str = "c") -> CommandResult:

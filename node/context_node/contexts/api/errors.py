@@ -155,7 +155,15 @@ class OutcomeUnknown(ApiError):
 
 
 BY_CODE: Mapping[str, type[ApiError]] = {kind.code: kind for kind in ApiError.__subclasses__()}
-"""All errors of this module by code."""
+"""The errors that a client can get, by code."""
+
+
+class Stale(ApiError):
+    """The command was prepared for an earlier state of its context, and has changed nothing. The
+    leader prepares it again, so no client gets this error. `details["calls"]` may name tool calls
+    that the command must bring back to the window."""
+
+    code = "stale"
 
 
 def to_result(error: ApiError) -> ErrorResult:
@@ -173,7 +181,8 @@ def drop_tracebacks(error: BaseException | None) -> None:
 def accepted(result: CommandResult) -> CommandResult:
     """Return `result`. If it is an error, raise it as the matching `ApiError` instead."""
     if type(result) is ErrorResult:
-        error = BY_CODE.get(result.code, ApiError)(result.message)
+        kind = Stale if result.code == Stale.code else BY_CODE.get(result.code, ApiError)
+        error = kind(result.message)
         error.details = result.details
         raise error
     return result

@@ -6,10 +6,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from context_node.contexts.api.errors import VersionConflict
+from context_node.contexts.api.errors import Stale
 from context_node.contexts.api.results import Appended, CommandResult
 from context_node.contexts.api.usage import add_usage
 from context_node.contexts.apply.archive_marks import bring_back
+from context_node.contexts.apply.basis import model_basis
 from context_node.contexts.apply.checks import (
     check_active,
     check_floor,
@@ -29,12 +30,10 @@ from context_node.contexts.apply.open_messages import (
 from context_node.contexts.apply.recalls import compact_with_recall, question_position
 from context_node.contexts.apply.switches import carry_out_switch, check_may_branch, prepare_switch
 from context_node.contexts.compaction.plan import compact
-from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import AppendMessages, FoundCall, PutConfig
 from context_node.contexts.shard.configuration import first_config
 from context_node.contexts.shard.context import HISTORY_TOKENS_MAX, Context, ContextMeta, IdRow
-from context_node.contexts.shard.erasures import is_outdated
 from context_node.contexts.shard.idempotency import Found, first_result, known_rows, with_former
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.previews import note_question
@@ -62,14 +61,12 @@ def append(
             PutConfig(command.context_id, command.at_ms, command.rules, command.create),
             state.policies,
         )
+        if command.basis is not None and command.basis != model_basis(config):
+            raise Stale("The messages were counted for another model.")
         state.checked_preamble(config)
         context = state.create(index, command.context_id, config)
     else:
         check_whole(context)
-        if command.found and (erasures := context.meta.erasures):
-            # The leader searches again for a call that was erased since.
-            calls_left = [each for each in command.found if not is_outdated(each.unit, erasures)]
-            command = msgspec.structs.replace(command, found=tuple(calls_left))
         known = None
         if command.key is not None:
             known = state.known_key(context, command.key, command.rules, found)
@@ -90,7 +87,7 @@ def append(
         check_floor(context.window, command, is_beginning=is_beginning)
         missing = missing_calls(context.window, command.messages)
         if missing and context.meta.last_seq:
-            _check_found(context, command, missing, context.meta.branch)
+            _check_found(command, missing)
             return _join(state, context, command, _return_calls(context, command, missing))
     return _join(state, context, command, [])
 
@@ -109,7 +106,7 @@ def _branch_off(
     check_may_branch(meta, parent)
     check_floor(window, command, is_beginning=prompt_seq == parent)
     missing = missing_calls(window, command.messages) if parent else []
-    _check_found(context, command, missing, meta.tree.branch(parent))
+    _check_found(command, missing)
     # Nothing is refused from here on.
     if switch is not None:
         carry_out_switch(state, context, switch, command.rules)
@@ -147,7 +144,7 @@ def _grow(
         window, is_rewritten = without_message(window, seq)
     check_floor(window, command, is_beginning=meta.prompt_seq >= head)
     missing = missing_calls(window, command.messages)
-    _check_found(context, command, missing, meta.branch)
+    _check_found(command, missing)
     # Nothing is refused from here on.
     if growth.former is None:
         return _join(state, context, command, _return_calls(context, command, missing), known)
@@ -165,20 +162,10 @@ def _grow(
     return _join(state, context, command, late, known, former)
 
 
-def _check_found(
-    context: Context, command: AppendMessages, missing: Sequence[str], branch: Branch
-) -> None:
-    """Raises `VersionConflict` if the leader has not searched this branch for one of the calls."""
-    units = {found.call_id: found.unit for found in command.found}
-    searched = {name for name, unit in units.items() if all(each.seq in branch for each in unit)}
-    unknown = [call_id for call_id in missing if call_id not in searched]
-    if unknown:
-        raise VersionConflict(
-            "A tool call has just left the window; retry.",
-            version=context.meta.version,
-            last_seq=context.meta.last_seq,
-            calls=unknown,
-        )
+def _check_found(command: AppendMessages, missing: list[str]) -> None:
+    """Raises `Stale` if the leader has not searched the history for one of the calls."""
+    if not {found.call_id for found in command.found}.issuperset(missing):
+        raise Stale("A tool call has left the window.", calls=missing)
 
 
 def _return_calls(context: Context, command: AppendMessages, missing: list[str]) -> list[int]:

@@ -5,7 +5,7 @@ are never evicted, so they have limits of their own. Without these limits one cl
 later access to its context take seconds.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from context_node.contexts.api.errors import (
     ContextTombstoned,
@@ -15,7 +15,7 @@ from context_node.contexts.api.errors import (
     VersionConflict,
 )
 from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX
-from context_node.contexts.shard.commands import AppendMessages, StoredMessage, SwitchBranch
+from context_node.contexts.shard.commands import AppendMessages, SwitchBranch
 from context_node.contexts.shard.context import ACTIVE, RESTORING, Context, ContextMeta
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.window.items import SYSTEM_ROLES
@@ -61,13 +61,6 @@ def check_seq(meta: ContextMeta, seq: int, lowest: int = 1) -> None:
             seq=seq,
             last_seq=meta.last_seq,
         )
-
-
-def is_on_branch(meta: ContextMeta, messages: Iterable[StoredMessage]) -> bool:
-    """Whether the active branch has all these messages. The leader may have read them before a
-    switch."""
-    branch = meta.branch
-    return all(message.seq in branch for message in messages)
 
 
 def check_guards(command: AppendMessages | SwitchBranch, version: int, last_seq: int) -> None:

@@ -7,7 +7,7 @@ from context_node.contexts.api.errors import VersionConflict
 from context_node.contexts.api.results import Begun, CommandResult, Done, Rewritten
 from context_node.contexts.apply import rewrites
 from context_node.contexts.apply.archive_marks import bring_back
-from context_node.contexts.apply.checks import check_active, check_version, conflict
+from context_node.contexts.apply.checks import check_active, check_version
 from context_node.contexts.compaction.identifier_lists import without_entries, without_lists
 from context_node.contexts.compaction.plan import NOTHING, Outcome, compact, list_identifiers
 from context_node.contexts.compaction.run_state import begun, failed, next_run_ms, rewritten
@@ -19,7 +19,6 @@ from context_node.contexts.shard.commands import (
     RewriteWindow,
 )
 from context_node.contexts.shard.context import Context
-from context_node.contexts.shard.erasures import all_left
 from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.shard_state import Event, ShardState, compaction_event
 
@@ -83,13 +82,10 @@ def rebuild(
         return known, None
     check_active(context)
     check_version(context, command.if_version)
-    if command.switched_version != context.meta.tree.switched_version:
-        raise conflict(context, "Another branch has just become active; retry.")
     plan = state.plan(context, command.rules)
-    messages = all_left(command.messages, context.meta.erasures)
-    window = rewrites.rebuilt(context, messages, command.through_seq, plan)
+    window = rewrites.rebuilt(context, command.messages, command.through_seq, plan)
     context.window.replace_items(window.items)
-    bring_back(state, context, messages)
+    bring_back(state, context, command.messages)
     covers = (1, context.meta.last_seq)
     context.mark_rewritten(context.meta.version + 1, *covers)
     context.meta.run = rewritten(context.meta.run, covers)

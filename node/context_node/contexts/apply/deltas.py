@@ -6,7 +6,7 @@ upper bounds, until `count_cuts`.
 
 from msgspec.structs import replace
 
-from context_node.contexts.api.errors import MessageNotFound
+from context_node.contexts.api.errors import MessageNotFound, Stale
 from context_node.contexts.api.results import Appended, CommandResult, Done
 from context_node.contexts.apply.appends import append
 from context_node.contexts.apply.checks import check_active, check_whole, conflict
@@ -87,7 +87,7 @@ def count_cuts(state: ShardState, command: CountCuts, found: Found) -> CommandRe
         return Done()
     info = info_decoder.decode(opened.info)
     if info.version != command.base_version:
-        return Done()
+        raise Stale("The message has just grown.")
     meta.has_cut_bounds = False
     state.touch(context)
     window.fold_closed(opened.seq)

@@ -18,6 +18,8 @@ from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.erasures import Erasure, left
+from context_node.contexts.shard.past_windows import RewriteRecord, read_rewrite
+from context_node.contexts.shard.sources import rewrites_before
 from context_node.contexts.shard.stored_rows import StoredRows
 from context_node.contexts.window.blocks import without_blocks
 from context_node.contexts.window.extents import (
@@ -47,18 +49,18 @@ class Loss(NamedTuple):
 
     seq: int
     provider_summaries: tuple[int, ...]
-    """The later messages with a provider's summary of it, ascending."""
+    """The messages from `seq` on that have a provider's summary, ascending."""
 
     @classmethod
     def of(cls, context: Context, seq: int) -> "Loss":
         meta = context.meta
-        later = [at for at in meta.provider_summaries if at > seq and seq in meta.tree.branch(at)]
+        later = [at for at in meta.provider_summaries if at >= seq and seq in meta.tree.branch(at)]
         return cls(seq, tuple(later))
 
     @property
     def seqs(self) -> tuple[int, ...]:
         """The messages that change."""
-        return self.seq, *self.provider_summaries
+        return self.seq, *[at for at in self.provider_summaries if at != self.seq]
 
     def on(self, branch: Branch) -> "Loss | None":
         """What the windows of a branch lose; None if it does not have the message."""
@@ -80,14 +82,18 @@ class Loss(NamedTuple):
 def extents_left(extents: Sequence[Extent], loss: Loss) -> list[Extent]:
     """The extents of a window without all that was made from the message. They name its tombstone:
     see `without_tombstones`."""
-    # What stood before a provider's summary has had no cost.
-    is_discounted = _holds_any(extents, loss.provider_summaries)
+    return _without_derived(extents, loss, _holds_any(extents, loss.provider_summaries))
+
+
+def _without_derived(extents: Sequence[Extent], loss: Loss, is_discounted: bool) -> list[Extent]:
+    """`is_discounted`: whether the window loses a provider's summary. What stood before that has
+    had no cost."""
     kept: list[Extent] = []
     for extent in extents:
         match extent:
             case Summary() if loss.is_in(extent) or (is_discounted and not extent.tokens):
                 pass
-            case Recalled() if extent.depends_on(loss.seq):
+            case Recalled() if any(map(extent.depends_on, loss.seqs)):
                 pass
             case Identifiers():
                 kept += extent.of_messages(lambda seq: seq != loss.seq)
@@ -131,21 +137,21 @@ def window_left(
     loss: Loss,
     plan: Plan,
     rows: StoredRows,
-    summaries: Sequence[Summary],
     archived: Sequence[StoredMessage],
 ) -> list[Item]:
-    """The items of the window after the erasure. `summaries` are all that the active branch ever
-    had, `archived` trimmed messages that may return."""
+    """The items of the window after the erasure. `archived` are trimmed messages that may
+    return. Items that return have the counts of their time."""
     history = _History(context, loss, rows, archived)
     old = context.window.items
     items = without_erased(old, loss.seq)
-    extents = extents_left(to_extents(items), loss)
-    if extents != to_extents(items) or _holds_any(extents, loss.provider_summaries):
+    is_discounted = _holds_any(context.window_extents(), loss.provider_summaries)
+    extents = _without_derived(to_extents(items), loss, is_discounted)
+    if extents != to_extents(items) or is_discounted:
         held = history.read(held_ranges(extents))
         messages = {each.seq: (each.body, info_decoder.decode(each.info)) for each in held}
         items = rejoined(restore_items(extents, messages))
     ranges = returning_ranges(context, loss)
-    earlier = _earlier_summaries(context, loss, summaries)
+    earlier = _earlier_summaries(context, loss, rows)
     first: list[Item] = []
     if _has_system_summary(old) and not _has_system_summary([*items, *earlier]):
         prompt = without(
@@ -159,6 +165,24 @@ def window_left(
     if not (first or earlier or newest):
         return items
     return with_returned(items, [*first, *sorted([*earlier, *newest], key=lambda at: at.seq)])
+
+
+def past_records(
+    context: Context, rows: StoredRows
+) -> Iterator[tuple[int, int, int, RewriteRecord]]:
+    """(owner, version, head, record) of a context's past windows, the newest first."""
+    meta, head = context.meta, 0
+    for owner, first, last in rewrites_before(context.ordinal, meta.sources, meta.version):
+        for version, encoded in reversed(rows.rewrites(owner, first, last)):
+            record = read_rewrite(encoded)
+            if record.last_seq >= 0:  # The record of a restore is for the same branch as the next.
+                head = record.head_seq
+            yield owner, version, head, record
+
+
+def own_summaries(record: RewriteRecord) -> list[Summary]:
+    """The summaries whose text is in this record."""
+    return [each for each in record.extents if type(each) is Summary and each.body is not None]
 
 
 class _History:
@@ -193,13 +217,18 @@ class _History:
                     return
 
 
-def _earlier_summaries(context: Context, loss: Loss, summaries: Sequence[Summary]) -> list[Item]:
+def _earlier_summaries(context: Context, loss: Loss, rows: StoredRows) -> list[Item]:
     """Those that the lost summaries had replaced, and that do not cover the message. Of two for the
     same messages it takes the newer."""
     lost = [each for each in context.window_extents() if type(each) is Summary and loss.is_in(each)]
+    if not lost:
+        return []
+    active = context.meta.branch
+    records = (record for _, _, head, record in past_records(context, rows) if head in active)
     possible = [
         each
-        for each in summaries
+        for record in records
+        for each in own_summaries(record)
         if not loss.is_in(each)
         and each.last
         and any(one.first <= each.first and each.last <= one.last for one in lost)

@@ -5,17 +5,26 @@ directly after it, and the command reads the database (`StoredRows`). docs/desig
 reasons.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from context_node.contexts.api.errors import VersionConflict
+from context_node.contexts.api.errors import Stale
 from context_node.contexts.api.results import Appended, CommandResult, Done, Rewritten
 from context_node.contexts.apply.archive_marks import bring_back
+from context_node.contexts.apply.basis import check_basis
 from context_node.contexts.apply.checks import awaits_erasures, check_seq, check_whole
-from context_node.contexts.apply.erased_windows import Loss, extents_left, uncovered, window_left
+from context_node.contexts.apply.erased_windows import (
+    Loss,
+    extents_left,
+    own_summaries,
+    past_records,
+    uncovered,
+    window_left,
+)
 from context_node.contexts.apply.files import drop_files
 from context_node.contexts.apply.patched_metadata import clear_row
+from context_node.contexts.apply.recounts import recounted_items
 from context_node.contexts.compaction.plan import compact
 from context_node.contexts.compaction.run_state import rewritten
 from context_node.contexts.shard import previews
@@ -24,11 +33,10 @@ from context_node.contexts.shard.commands import EraseMessage, StoredMessage
 from context_node.contexts.shard.context import ACTIVE, TOMBSTONED, Context
 from context_node.contexts.shard.erasures import Erasure, all_left, erased_seqs, is_outdated
 from context_node.contexts.shard.idempotency import Found
-from context_node.contexts.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
+from context_node.contexts.shard.past_windows import encode_rewrite
 from context_node.contexts.shard.shard_state import Event, ShardState, compaction_event, not_found
-from context_node.contexts.shard.sources import owner_of, rewrites_before
+from context_node.contexts.shard.sources import owner_of
 from context_node.contexts.shard.stored_rows import StoredRows
-from context_node.contexts.window.extents import Summary
 from context_node.contexts.window.ranges import merged
 
 
@@ -42,12 +50,11 @@ def erase(
     if not awaits_erasures(context.meta):
         check_whole(context)
     check_seq(context.meta, command.seq)
-    if command.trimmed_seq is not None and command.trimmed_seq < context.meta.trimmed_seq:
-        raise VersionConflict(
-            "Messages were just moved to the archive; retry.",
-            version=context.meta.version,
-            last_seq=context.meta.last_seq,
-        )
+    for each in found.sharing:
+        if each.id in command.recounts:
+            check_basis(each, command.recounts[each.id][0])
+        elif each.meta.recounted_seq and command.basis is not None:
+            raise Stale("A fork has just changed its model.")
     assert found.rows is not None
     family = _Family(state, command, found.rows)
     events = [family.erase_in(each) for each in found.sharing if not family.is_done(each)]
@@ -86,11 +93,11 @@ class _Family:
         self._note(context, loss)
         self._erase_messages(context, loss)
         drop_files(self._state, context, loss.seq)
-        summaries, versions = self._erase_past_windows(context, loss)
+        versions = self._erase_past_windows(context, loss)
         patched = self._rows.patched(context.ordinal, loss.seq)
         self._erase_keys(context, loss, versions, was_patched=patched is not None)
         archived = command.archived if context.id == command.context_id else ()
-        self._rewrite_window(context, loss, summaries, all_left(archived, meta.erasures))
+        self._rewrite_window(context, loss, all_left(archived, meta.erasures))
         if patched is not None:
             clear_row(self._state, context, patched)
         self._state.record_erasure(context, command.actor, loss.seq)
@@ -101,14 +108,15 @@ class _Family:
         if loss.seq == meta.open_seq:
             meta.open_revision, meta.has_cut_bounds = None, False
         meta.tree = replace(meta.tree, pins=tuple(at for at in meta.tree.pins if at != loss.seq))
-        previews.forget(meta, loss.seq)
+        for seq in loss.seqs:
+            previews.forget(meta, seq)
         if meta.pending_erasures:
             meta.pending_erasures = tuple(at for at in meta.pending_erasures if at != loss.seq)
             if not meta.pending_erasures:
                 meta.status = ACTIVE if meta.tombstoned_at_ms is None else TOMBSTONED
         revision = meta.revision + 1
         # The open message is in no archive yet, and its next form is the client's to choose.
-        sealed = [seq for seq in loss.provider_summaries if seq != meta.open_seq]
+        sealed = [seq for seq in loss.seqs[1:] if seq != meta.open_seq]
         meta.erasures += (
             Erasure(loss.seq, revision),
             *[Erasure(seq, revision, is_whole=False) for seq in sealed],
@@ -133,35 +141,21 @@ class _Family:
                 changes.messages.append((rowid(owner, seq), new.body, new.info))
         changes.erased_owners.update(source.ordinal for source in meta.sources)
 
-    def _erase_past_windows(self, context: Context, loss: Loss) -> tuple[list[Summary], set[int]]:
-        """Returns all summaries that the active branch ever had, and the versions of the rewrites
-        that gave an erased one."""
-        meta, active = context.meta, context.meta.branch
-        summaries: list[Summary] = []
+    def _erase_past_windows(self, context: Context, loss: Loss) -> set[int]:
+        """Returns the versions of the rewrites that gave an erased summary."""
+        meta = context.meta
         versions: set[int] = set()
-        head = 0
-        for owner, version, old in self._records(context):
-            if old.last_seq >= 0:  # The record of a restore is for the same branch as the next.
-                head = old.head_seq
-            given = [at for at in old.extents if type(at) is Summary and at.body is not None]
-            summaries += given if head in active else ()
+        for owner, version, head, old in past_records(context, self._rows):
             if (lost := loss.on(meta.tree.branch(head))) is None:
                 continue
-            versions.update(each.origin[0] for each in given if lost.is_in(each))
+            versions.update(each.origin[0] for each in own_summaries(old) if lost.is_in(each))
             extents = extents_left(old.extents, lost)
             if extents != old.extents and (owner, version) not in self._rewrites:
                 self._rewrites.add((owner, version))
                 ranges = merged([*old.uncovered, *uncovered(old.extents, lost)])
                 new = replace(old, extents=extents, uncovered=tuple(ranges))
                 self._state.changes.rewrites.append((owner, version, encode_rewrite(new)))
-        return summaries, versions
-
-    def _records(self, context: Context) -> Iterator[tuple[int, int, RewriteRecord]]:
-        """(owner, version, record) of a context's past windows, the newest first."""
-        meta = context.meta
-        for owner, first, last in rewrites_before(context.ordinal, meta.sources, meta.version):
-            for version, record in reversed(self._rows.rewrites(owner, first, last)):
-                yield owner, version, read_rewrite(record)
+        return versions
 
     def _erase_keys(
         self, context: Context, loss: Loss, versions: set[int], *, was_patched: bool
@@ -184,7 +178,6 @@ class _Family:
         self,
         context: Context,
         loss: Loss,
-        summaries: Sequence[Summary],
         archived: Sequence[StoredMessage],
     ) -> None:
         """It is a rewrite also if the window stays as it is: that ends what was prepared for the
@@ -192,7 +185,9 @@ class _Family:
         state, meta, window = self._state, context.meta, context.window
         plan = state.plan(context, self._command.rules)
         if (lost := loss.on(meta.branch)) is not None:
-            window.replace_items(window_left(context, lost, plan, self._rows, summaries, archived))
+            items = window_left(context, lost, plan, self._rows, archived)
+            _, recounts = self._command.recounts.get(context.id, (None, ()))
+            window.replace_items(recounted_items(items, recounts))
             window.is_discount_due = True  # an earlier summary of a provider may count again
         context.recounted = None
         meta.version += 1

@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from context_node.contexts.api.errors import (
     ContextExists,
+    Stale,
     Unprocessable,
-    VersionConflict,
 )
 from context_node.contexts.api.results import CommandResult, Done, Put
 from context_node.contexts.apply.checks import check_seq, check_whole
@@ -55,7 +55,7 @@ def fork(
     meta.history_bytes = old.history_bytes if command.version is None else command.history_bytes
     meta.tree = old.tree.up_to(seq, seq, version, pinned_seqs(source.window_extents()))
     meta.prompt_seq = min(old.prompt_seq, seq) if command.extents is None else command.prompt_seq
-    meta.recounted_version = min(old.recounted_version, meta.version)
+    meta.recounted_seq = min(old.recounted_seq, seq)
     meta.grown_seq = min(old.grown_seq, seq)
     meta.erasures = erasures_upto(old.erasures, seq)
     meta.provider_summaries = tuple(each for each in old.provider_summaries if each <= seq)
@@ -126,24 +126,11 @@ def _check_seq(source: Context, command: ForkContext) -> None:
             field="seq",
             nearest=parent,
         )
-    if (
-        command.extents is None
-        and not seq == meta.last_seq == meta.head_seq
-        and (command.version is None or source.window.rewritten_version > command.version)
-    ):
-        raise VersionConflict(
-            "The window has just changed; retry.", version=meta.version, last_seq=meta.last_seq
-        )
-    if command.extents is not None and command.erasures != len(meta.erasures):
-        raise VersionConflict(
-            "A message was just erased; retry.", version=meta.version, last_seq=meta.last_seq
-        )
+    is_present = command.extents is None and command.version is None
+    if is_present and not seq == meta.last_seq == meta.head_seq:
+        raise Stale("A message was just appended.")
     if meta.kept_seq < min(meta.trimmed_seq, seq):
-        raise VersionConflict(
-            "Messages were just moved to the archive; retry.",
-            version=meta.version,
-            last_seq=meta.last_seq,
-        )
+        raise Stale("Messages were just moved to the archive.")
 
 
 def _beginning(items: Sequence[Item], seq: int) -> Sequence[Item]:

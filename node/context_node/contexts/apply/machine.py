@@ -28,6 +28,7 @@ from context_node.contexts.apply.backup_restores import (
     restore_policies,
     restore_rows,
 )
+from context_node.contexts.apply.basis import check_basis
 from context_node.contexts.apply.checks import check_active, check_whole, conflict
 from context_node.contexts.apply.compaction import (
     begin_run,
@@ -41,6 +42,7 @@ from context_node.contexts.apply.erasures import erase
 from context_node.contexts.apply.files import apply_file_command
 from context_node.contexts.apply.forks import fork, keep
 from context_node.contexts.apply.patched_metadata import patch_message
+from context_node.contexts.apply.recounts import recounted_items
 from context_node.contexts.apply.restores import restore
 from context_node.contexts.apply.switches import switch_branch
 from context_node.contexts.compaction.plan import compact
@@ -71,6 +73,7 @@ from context_node.contexts.shard.commands import (
     PatchMessageMetadata,
     PatchMetadataCommand,
     PinMessage,
+    PreparedCommand,
     Purge,
     PurgeEverywhere,
     PutConfig,
@@ -101,25 +104,13 @@ from context_node.contexts.shard.context import (
     adopt_preamble,
     messages_budget,
 )
-from context_node.contexts.shard.erasures import is_outdated
 from context_node.contexts.shard.file_state import EndUpload, MoveFile, StoreChunk
 from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found
 from context_node.contexts.shard.policies import copy_policy, deleted_policy, numbered_policy
 from context_node.contexts.shard.restore_state import BeginRestore, EndRestore, RestoreRows
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention, watched
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
-from context_node.contexts.window.identifiers import recounted_entries
-from context_node.contexts.window.items import (
-    LIVE,
-    RECALLED,
-    SUMMARY,
-    Item,
-    edited,
-    identifier_list,
-    recounted_summary,
-)
 from context_node.contexts.window.preambles import NO_PREAMBLE, changed_preamble
-from context_node.contexts.window.provider_summaries import discounted
 
 
 class CommandOutcome(NamedTuple):
@@ -141,6 +132,10 @@ class Machine(ShardState):
         try:
             if self.restore.is_running and _needs_open_shard(command):
                 self.check_serves()
+            if isinstance(command, PreparedCommand) and command.basis is not None:
+                read = command.source_id if type(command) is ForkContext else command.context_id
+                if (context := self.contexts.get(read)) is not None:
+                    check_basis(context, command.basis)
             if type(command) is AppendMessages:
                 return CommandOutcome(*append(self, index, command, found))
             return CommandOutcome(*self._apply_other(index, command, found))
@@ -270,9 +265,9 @@ class Machine(ShardState):
         )
         if not is_same:
             before = messages_budget(meta)
-            if config.tokenizer != meta.config.tokenizer or command.recounts:
+            if config.tokenizer != meta.config.tokenizer or command.recounts is not None:
                 meta.extras = (0, 0, 0)  # they belong to the old counts
-                meta.recounted_version = meta.version + 1
+                meta.recounted_seq = meta.last_seq
             old = meta.config
             meta.config, meta.metadata = config, metadata
             meta.status, meta.tombstoned_at_ms = ACTIVE, None
@@ -281,7 +276,7 @@ class Machine(ShardState):
             adopt_preamble(meta, preamble)
             is_bound = _limits(config) != _limits(old) or messages_budget(meta) != before
             context.plan = None
-            is_recounted = self._recount(context, command.recounts)
+            is_recounted = self._recount(context, command.recounts or ())
             event = self.settle(
                 context, command.rules, is_changed=is_recounted, is_bound=is_recounted or is_bound
             )
@@ -377,8 +372,6 @@ class Machine(ShardState):
         check_active(context)
         meta = context.meta
         pins.check_may_pin(meta, command.seq)
-        if is_outdated(command.restored, meta.erasures):
-            raise conflict(context, "A message was just erased; retry.")
         if command.pinned:
             items = pins.pinned_items(context, command.seq, command.restored)
         else:
@@ -426,27 +419,3 @@ def _needs_open_shard(command: Command) -> bool:
 def _limits(config: Config) -> tuple[object, ...]:
     """What affects a window as it is. A new tokenizer or model does so by its `recounts`."""
     return config.token_budget, config.trigger_ratio, config.target_ratio, config.policy
-
-
-def recounted_items(items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:
-    """The items of a window with their new counts."""
-    by_seq: dict[tuple[int, int], list[Recount]] = {}
-    for recount in recounts:
-        by_seq.setdefault((recount.kind, recount.seq), []).append(recount)
-    new = [recounted_item(item, by_seq.get((item.kind, item.seq), [])) for item in items]
-    return discounted(new) or new
-
-
-def recounted_item(item: Item, recounts: list[Recount]) -> Item:
-    """The item with its new counts. Summaries with the same seq take the counts in window order."""
-    if recounts and item.identifiers:
-        return identifier_list(recounted_entries(item.identifiers, recounts[0].counts))
-    if not recounts or item.kind not in (LIVE, SUMMARY, RECALLED):
-        return item
-    counts, cut_tokens = recounts[0].counts, recounts[0].cut_tokens
-    bare_tokens = recounts[0].bare_tokens
-    if len(counts) != len(item.marks) or {len(cut_tokens), len(bare_tokens)} - {0, len(counts)}:
-        return item
-    if item.kind == LIVE:
-        return edited(item, counts=counts, cut_tokens=cut_tokens, bare_tokens=bare_tokens)
-    return recounted_summary(item, recounts.pop(0).counts)

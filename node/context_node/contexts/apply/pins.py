@@ -6,8 +6,8 @@ command. Functions return the new items or raise an `ApiError`; they change noth
 
 from collections.abc import Sequence
 
-from context_node.contexts.api.errors import Unprocessable
-from context_node.contexts.apply.checks import check_seq, conflict, is_on_branch
+from context_node.contexts.api.errors import Stale, Unprocessable
+from context_node.contexts.apply.checks import check_seq
 from context_node.contexts.apply.evicted_units import with_unit
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import Context, ContextMeta
@@ -40,8 +40,8 @@ def pinned_items(
             edited(item, pinned=True) if item.kind == LIVE and item.seq == seq else item
             for item in items
         ]
-    if not any(each.seq == seq for each in restored) or not is_on_branch(context.meta, restored):
-        raise conflict(context, f"Message {seq} has just left the window; retry.")
+    if not any(each.seq == seq for each in restored):
+        raise Stale(f"Message {seq} has just left the window.")
     if all(len(message.skipped) == _count_parts(message) for message in restored):
         raise Unprocessable(
             f"Message {seq} cannot be pinned: it has nothing for a model, or only tool results"

@@ -254,7 +254,7 @@ def _meta_problem(meta: ContextMeta) -> str:
         *(meta.version, meta.revision - 1, meta.policy_generation, meta.used_tokens),
         *(meta.key_number, meta.keys_from, meta.keys_since_ms, meta.config.opening_tokens),
         *(meta.open_revision or 0, meta.grown_seq, run.number, run.count, run.failures),
-        meta.recounted_version,
+        meta.recounted_seq,
         *(meta.patched_bytes, meta.patched_revision, meta.revision - meta.patched_revision),
         *(meta.history_bytes, meta.newest_bytes, meta.history_bytes - meta.newest_bytes),
         *(abs(meta.history_tokens), meta.preview_seq, meta.lineage.seq if meta.lineage else 0),

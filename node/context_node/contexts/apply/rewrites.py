@@ -13,6 +13,7 @@ import msgspec
 
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.apply.checks import check_version, conflict
+from context_node.contexts.apply.recounts import recounted_item
 from context_node.contexts.compaction.fitting import fit
 from context_node.contexts.compaction.identifier_lists import without_lists
 from context_node.contexts.compaction.plan import Plan
@@ -299,7 +300,8 @@ def check_result(context: Context, items: Sequence[Item]) -> None:
 
 def restored_item(restored: StoredMessage, *, pinned: bool = False) -> Item:
     """The item of a message that returns from the history to the window."""
-    return live_item(restored.seq, restored.body, info_decoder.decode(restored.info), pinned)
+    item = live_item(restored.seq, restored.body, info_decoder.decode(restored.info), pinned)
+    return item if restored.recount is None else recounted_item(item, [restored.recount])
 
 
 def rebuilt(

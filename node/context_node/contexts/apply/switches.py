@@ -8,7 +8,7 @@ rewrite, so it is recorded, and it seals the open message.
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from context_node.contexts.api.errors import Unprocessable, VersionConflict
+from context_node.contexts.api.errors import Stale, Unprocessable
 from context_node.contexts.api.results import CommandResult, Rewritten
 from context_node.contexts.apply.archive_marks import bring_back
 from context_node.contexts.apply.checks import check_active, check_guards
@@ -62,19 +62,14 @@ def switch_branch(
 def prepare_switch(
     state: ShardState, context: Context, head: NewHead, rules: Rules
 ) -> Switch | None:
-    """The switch to `head`; None if that is the head already. Changes nothing. Raises
-    `VersionConflict` with the detail `switch` if the leader must read the window again."""
-    meta = context.meta
-    if head.seq and head.incarnation != meta.incarnation:
-        raise stale_read(meta)
-    if head.seq == meta.head_seq:
+    """The switch to `head`; None if that is the head already. Changes nothing. Raises `Stale` if
+    the command lacks the window of that branch."""
+    if head.seq == context.meta.head_seq:
         return None
-    if head.extents is None or head.rewritten_version != context.window.rewritten_version:
-        raise stale_read(meta)
     messages = whole_messages(context.window.items)
     messages.update((each.seq, (each.body, recent_info(each.info))) for each in head.messages)
-    if any(seq not in messages for seq in seqs_in(held_ranges(head.extents))):
-        raise stale_read(meta)
+    if head.extents is None or not messages.keys() >= set(seqs_in(held_ranges(head.extents))):
+        raise Stale("Another message has just become the head.")
     window = Window()
     window.replace_items(restore_items(head.extents, messages))
     window.extents = list(head.extents)
@@ -122,13 +117,3 @@ def whole_messages(items: Iterable[Item]) -> dict[int, BodyWithInfo]:
 def pinned_seqs(extents: Iterable[Extent]) -> set[int]:
     """The pinned messages of a window."""
     return {extent.seq for extent in extents if isinstance(extent, Edited) and extent.pinned}
-
-
-def stale_read(meta: ContextMeta) -> VersionConflict:
-    """The error for a command that the leader has made for another window."""
-    return VersionConflict(
-        "The window has just changed; retry.",
-        version=meta.version,
-        last_seq=meta.last_seq,
-        switch=True,
-    )

@@ -75,6 +75,30 @@ class PolicySpec(msgspec.Struct, frozen=True, array_like=True):
     recall: RecallSettings | None = None
 
 
+class Basis(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """What the leader saw of a context when it prepared a command. The command is stale if the
+    context differs in a field that is not None; see `apply.basis`."""
+
+    tokenizer: str
+    model: str
+    window: tuple[int, int, int] | None = None
+    """The incarnation, the version of the last rewrite, and the last trimmed message."""
+    version: int | None = None
+
+
+class Recount(msgspec.Struct, frozen=True, array_like=True):
+    """New part costs for the window item with this kind and seq, for all its parts, including
+    skipped ones. Recounts of summaries with the same seq apply in window order."""
+
+    kind: int
+    seq: int
+    counts: tuple[int, ...]
+    cut_tokens: tuple[tuple[int, ...], ...] = ()
+    """As in `Mark`, for all parts of a message."""
+    bare_tokens: tuple[int, ...] = ()
+    """The same; empty if none has media."""
+
+
 class StoredMessage(msgspec.Struct, frozen=True, array_like=True):
     """A message of the history, with its JSON body and its encoded `Info`. The leader reads it for
     commands that return a message to the window."""
@@ -84,6 +108,8 @@ class StoredMessage(msgspec.Struct, frozen=True, array_like=True):
     info: bytes
     skipped: tuple[int, ...] = ()
     """Positions of parts that do not return."""
+    recount: Recount | None = None
+    """Its counts for the context's model, if `info` has those of another."""
 
 
 class FoundCall(msgspec.Struct, frozen=True, array_like=True):
@@ -95,12 +121,9 @@ class FoundCall(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NewHead(msgspec.Struct, frozen=True, array_like=True):
-    """The message that becomes the last one of the active branch, with the window of that branch.
-    It is valid for the `incarnation` and `rewritten_version` that the leader saw."""
+    """The message that becomes the last one of the active branch, with that branch's window."""
 
     seq: int
-    incarnation: int = 0
-    rewritten_version: int = 0
     extents: list[Extent] | None = None
     """None if the leader expects that no switch is needed."""
     messages: tuple[StoredMessage, ...] = ()
@@ -139,6 +162,7 @@ class SwitchBranch(msgspec.Struct, frozen=True, array_like=True, tag="branch/1")
     if_version: int | None = None
     if_seq: int | None = None
     key: KeyUse | None = None
+    basis: Basis | None = None
 
 
 class AppendMessages(msgspec.Struct, frozen=True, gc=False, array_like=True, tag="append/1"):
@@ -160,6 +184,7 @@ class AppendMessages(msgspec.Struct, frozen=True, gc=False, array_like=True, tag
     eviction_order: tuple[int, ...] = ()
     """If turns must leave, those with these messages go first, in this order."""
     recall: Candidates | None = None
+    basis: Basis | None = None
 
 
 class GrowMessage(msgspec.Struct, frozen=True, gc=False, array_like=True, tag="grow/1"):
@@ -182,6 +207,7 @@ class GrowMessage(msgspec.Struct, frozen=True, gc=False, array_like=True, tag="g
     found: tuple[FoundCall, ...] = ()
     eviction_order: tuple[int, ...] = ()
     """As in `AppendMessages`."""
+    basis: Basis | None = None
 
 
 class CountCuts(msgspec.Struct, frozen=True, array_like=True, tag="cuts/1"):
@@ -194,19 +220,6 @@ class CountCuts(msgspec.Struct, frozen=True, array_like=True, tag="cuts/1"):
     incarnation: int
     base_version: int
     marks: tuple[Mark, ...]
-
-
-class Recount(msgspec.Struct, frozen=True, array_like=True):
-    """New part costs for the window item with this kind and seq, for all its parts, including
-    skipped ones. Recounts of summaries with the same seq apply in window order."""
-
-    kind: int
-    seq: int
-    counts: tuple[int, ...]
-    cut_tokens: tuple[tuple[int, ...], ...] = ()
-    """As in `Mark`, for all parts of a message."""
-    bare_tokens: tuple[int, ...] = ()
-    """The same; empty if none has media."""
 
 
 class PutConfig(msgspec.Struct, frozen=True, array_like=True, tag="put/1"):
@@ -224,7 +237,7 @@ class PutConfig(msgspec.Struct, frozen=True, array_like=True, tag="put/1"):
     policy: PolicySpec | None = None
     tokenizer: str | None = None
     metadata: bytes | None = None
-    recounts: tuple[Recount, ...] = ()
+    recounts: tuple[Recount, ...] | None = None
     key: KeyUse | None = None
     sets_model: bool = False
     preamble: PreambleChange | None = None
@@ -232,6 +245,7 @@ class PutConfig(msgspec.Struct, frozen=True, array_like=True, tag="put/1"):
     """Fields (a JSON object) that the metadata gets if it lacks them."""
     retention: str | None = None
     """An empty one removes it."""
+    basis: Basis | None = None
 
 
 class PatchMetadataCommand(msgspec.Struct, frozen=True, array_like=True, tag="patch/1"):
@@ -312,9 +326,9 @@ class EraseMessage(msgspec.Struct, frozen=True, array_like=True, tag="erase-mess
     seq: int
     archived: tuple[StoredMessage, ...] = ()
     actor: Actor = Actor()
-    trimmed_seq: int | None = None
-    """That of the context when the leader read `archived`. The command is refused if more messages
-    were trimmed since; None accepts that they do not return."""
+    basis: Basis | None = None
+    recounts: dict[str, tuple[Basis, tuple[Recount, ...]]] = {}
+    """By id, for each sharing context that has changed its model: the counts for its new window."""
 
 
 class Archived(msgspec.Struct, frozen=True, array_like=True):
@@ -356,6 +370,7 @@ class RewriteWindow(msgspec.Struct, frozen=True, array_like=True, tag="rewrite/1
     if_version: int | None = None
     key: KeyUse | None = None
     replace_system: bool = False
+    basis: Basis | None = None
 
 
 class RebuildWindow(msgspec.Struct, frozen=True, array_like=True, tag="rebuild/1"):
@@ -368,8 +383,7 @@ class RebuildWindow(msgspec.Struct, frozen=True, array_like=True, tag="rebuild/1
     through_seq: int
     if_version: int | None = None
     key: KeyUse | None = None
-    switched_version: int = 0
-    """That of the tree whose active branch has `messages`."""
+    basis: Basis | None = None
 
 
 class PinMessage(msgspec.Struct, frozen=True, array_like=True, tag="pin/1"):
@@ -382,6 +396,7 @@ class PinMessage(msgspec.Struct, frozen=True, array_like=True, tag="pin/1"):
     seq: int
     pinned: bool
     restored: tuple[StoredMessage, ...] = ()
+    basis: Basis | None = None
 
 
 class BeginRun(msgspec.Struct, frozen=True, array_like=True, tag="run/1"):
@@ -433,8 +448,8 @@ class ForkContext(msgspec.Struct, frozen=True, array_like=True, tag="fork/1"):
     prompt_seq: int = 0
     base_version: int | None = None
     """Both as in `NewHead`, if there are `extents`."""
-    erasures: int = 0
-    """The number of the source's erasures before `extents` were read."""
+    basis: Basis | None = None
+    """Of the source."""
 
 
 class KeepMessages(msgspec.Struct, frozen=True, array_like=True, tag="keep/1"):
@@ -547,6 +562,18 @@ ContextCommand = (
     | ForkContext
     | KeepMessages
 )
+PreparedCommand = (
+    AppendMessages
+    | GrowMessage
+    | SwitchBranch
+    | PutConfig
+    | EraseMessage
+    | RewriteWindow
+    | RebuildWindow
+    | PinMessage
+    | ForkContext
+)
+"""The commands with a `Basis`."""
 PolicyCommand = PutPolicyCommand | DeletePolicyCommand | CopyPolicy | RestorePolicies
 Command = (
     ContextCommand

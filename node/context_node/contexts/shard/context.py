@@ -104,8 +104,9 @@ class ContextMeta(msgspec.Struct, array_like=True):
     prompt_seq: int = 0
     """The last message of the active branch before the first one that is not a system message.
     Messages without anything for a model do not count."""
-    recounted_version: int = 0
-    """Windows of earlier versions may have the token counts of another model."""
+    recounted_seq: int = 0
+    """The newest message at the last change of the model. Messages up to here have the token counts
+    of another model in the history, and so may past windows."""
     open_revision: int | None = None
     """How often the newest message was replaced, if it is open; None if it is sealed."""
     has_recorded_open: bool = False

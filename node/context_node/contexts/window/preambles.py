@@ -8,7 +8,7 @@ from hashlib import blake2b
 
 import msgspec
 
-from context_node.contexts.api.errors import Unavailable, Unprocessable
+from context_node.contexts.api.errors import Stale, Unprocessable
 
 
 class Sizes(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -77,7 +77,7 @@ class PreambleChange(msgspec.Struct, frozen=True, array_like=True):
 def changed_preamble(
     old: Preamble, old_tokenizer: str, change: PreambleChange | None, tokenizer: str
 ) -> Preamble:
-    """A context's own preamble after a PUT that leaves it with `tokenizer`. Raises `Unavailable` if
+    """A context's own preamble after a PUT that leaves it with `tokenizer`. Raises `Stale` if
     another command has changed what the proposer counted."""
     if change is None:
         if old and tokenizer != old_tokenizer:
@@ -93,13 +93,9 @@ def changed_preamble(
     return new
 
 
-def not_counted() -> Unavailable:
+def not_counted() -> Stale:
     """The error for a command whose token counts are outdated. The proposer counts again."""
-    return Unavailable(
-        "The instructions, the tools or the model changed during the request; retry.",
-        retry_after_s=1,
-        uncounted=True,
-    )
+    return Stale("The instructions, the tools or the model changed during the request.")
 
 
 def check_room(sizes: Sizes, token_budget: int) -> None:

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import msgspec
 
-from context_node.contexts.apply.machine import recounted_item
+from context_node.contexts.apply.recounts import recounted_item
 from context_node.contexts.shard.commands import Defaults
 from context_node.contexts.shard.context import (
     Config,

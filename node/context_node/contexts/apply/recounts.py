@@ -1,0 +1,42 @@
+"""Gives items the token counts of another model, which the leader has sent with a command."""
+
+from collections.abc import Sequence
+
+from context_node.contexts.shard.commands import Recount
+from context_node.contexts.window.identifiers import recounted_entries
+from context_node.contexts.window.items import (
+    LIVE,
+    RECALLED,
+    SUMMARY,
+    Item,
+    edited,
+    identifier_list,
+    recounted_summary,
+)
+from context_node.contexts.window.provider_summaries import discounted
+
+
+def recounted_items(items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:
+    """The items of a window with their new counts."""
+    if not recounts:
+        return list(items)
+    by_seq: dict[tuple[int, int], list[Recount]] = {}
+    for recount in recounts:
+        by_seq.setdefault((recount.kind, recount.seq), []).append(recount)
+    new = [recounted_item(item, by_seq.get((item.kind, item.seq), [])) for item in items]
+    return discounted(new) or new
+
+
+def recounted_item(item: Item, recounts: list[Recount]) -> Item:
+    """The item with its new counts. Summaries with the same seq take the counts in window order."""
+    if recounts and item.identifiers:
+        return identifier_list(recounted_entries(item.identifiers, recounts[0].counts))
+    if not recounts or item.kind not in (LIVE, SUMMARY, RECALLED):
+        return item
+    counts, cut_tokens = recounts[0].counts, recounts[0].cut_tokens
+    bare_tokens = recounts[0].bare_tokens
+    if len(counts) != len(item.marks) or {len(cut_tokens), len(bare_tokens)} - {0, len(counts)}:
+        return item
+    if item.kind == LIVE:
+        return edited(item, counts=counts, cut_tokens=cut_tokens, bare_tokens=bare_tokens)
+    return recounted_summary(item, recounts.pop(0).counts)

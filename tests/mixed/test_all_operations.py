@@ -1,0 +1,89 @@
+"""The promises hold where features meet. `support.nodes.mixed_operations` has the operations."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from random import Random
+from tempfile import TemporaryDirectory
+
+import pytest
+from hypothesis import HealthCheck, Phase, example, given, settings
+from hypothesis import strategies as st
+
+from contextstore import AsyncStore
+from support.archive.postgres import postgres_server
+from support.machine.effort import EFFORT, seeds
+from support.nodes.archived_nodes import archived_node
+from support.nodes.backed_up_nodes import in_memory
+from support.nodes.http_api import http_api
+from support.nodes.mixed_operations import Chats
+from support.nodes.restored_nodes import back_up, restore
+from support.nodes.running_nodes import NodeLife, life, run
+
+pytestmark = pytest.mark.generated
+
+STEPS = 40
+
+
+@asynccontextmanager
+async def served(node: NodeLife, settle: Callable[[], Awaitable[None]]) -> AsyncIterator[Chats]:
+    async with http_api(node.service) as api, AsyncStore(api.server.url) as store:
+        yield Chats(api, store, settle)
+
+
+async def forget(node: NodeLife) -> None:
+    await node.flush_all()
+    node.forget_all()
+
+
+async def take_steps(chats: Chats, random: Random, count: int) -> None:
+    for _ in range(count):
+        await chats.step(random.getrandbits(32))
+    for context_id in chats.ids:
+        await chats.check_erased(context_id)
+
+
+async def live_and_move(folder: Path, seed: int) -> None:
+    """Use a node, restore its backup into one with other shards, and go on there."""
+    random, destination = Random(seed), in_memory()
+    old, new = await life(folder / "old").start(), await life(folder / "new", shards=3).start()
+    async with served(old, lambda: forget(old)) as chats:
+        await chats.begin(seed)
+        await take_steps(chats, random, STEPS * 3 // 4)
+    await restore(new.service, destination, await back_up(old.service, destination))
+    async with served(new, lambda: forget(new)) as moved:
+        chats.api, chats.store, chats.settle = moved.api, moved.store, moved.settle
+        await take_steps(chats, random, STEPS // 4)
+    await asyncio.gather(old.stop(), new.stop())
+
+
+# A seed stands for a whole run, so there is nothing to shrink.
+@settings(
+    max_examples=round(40 * EFFORT),
+    phases=[Phase.explicit, Phase.generate],
+    suppress_health_check=list(HealthCheck),
+)
+@given(seed=st.integers(0, 2**32))
+@example(seed=0)
+def test_w1_w2_w8_h8_hold_after_any_operation_and_after_a_restore(seed: int) -> None:
+    with TemporaryDirectory() as folder:
+        run(live_and_move(Path(folder), seed))
+
+
+@pytest.mark.parametrize("seed", seeds(10))
+def test_w1_w2_w8_h8_hold_when_old_messages_come_from_the_archive(
+    tmp_path: Path, seed: int
+) -> None:
+    async def check(dsn: str) -> None:
+        async with (
+            archived_node(tmp_path, dsn, tail_keep=2) as node,
+            served(node.life, node.archived) as chats,
+        ):
+            await chats.begin(seed)
+            await node.archived()
+            assert node.trimmed_seq("chat")
+            await take_steps(chats, Random(seed), STEPS)
+
+    with postgres_server() as server:
+        run(check(server.dsn))

@@ -1,0 +1,107 @@
+"""A write whose context changes before its command is applied is prepared again."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from context_node.contexts.api.errors import Stale, Unavailable
+from context_node.contexts.api.requests import PutContext, ReadWindow
+from context_node.service.preparation import MessagePreparer
+from context_node.service.proposals import RETRIES_MAX, Proposer
+from context_node.service.service import Service
+from context_node.tokens import count_parts
+from support.nodes.running_nodes import append, life, run
+
+HINDI = "मेरा ऑर्डर अभी तक नहीं आया है।"
+CLAUDE = PutContext(model="claude-opus-4-7")
+
+
+def overtake(
+    monkeypatch: pytest.MonkeyPatch, method: str, other: Callable[[], Awaitable[Any]]
+) -> None:
+    """Run `other` after the next count by this method of the preparer."""
+    count, waiting = getattr(MessagePreparer, method), [other]
+
+    async def overtaken(*arguments: Any, **named: Any) -> Any:
+        counted = await count(*arguments, **named)
+        if waiting:
+            await waiting.pop()()
+        return counted
+
+    monkeypatch.setattr(MessagePreparer, method, overtaken)
+
+
+async def check_counts(service: Service) -> None:
+    view, window = await service.get_context("c"), await service.window("c", ReadWindow())
+    messages = msgspec.json.decode(b"".join(window.pieces))["messages"]
+    assert len(messages) == 2
+    for each in messages:
+        assert each["token_count"] == 4 + sum(
+            count_parts(view.tokenizer, each["parts"], view.model)
+        )
+
+
+@pytest.mark.parametrize("overtaken", ["append", "change of the model"])
+def test_w1_an_append_beside_a_change_of_the_model_has_the_new_counts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, overtaken: str
+) -> None:
+    async def check() -> None:
+        node = await life(tmp_path).start()
+        await append(node.service, "c", HINDI)
+        if overtaken == "append":
+            overtake(monkeypatch, "make", lambda: node.service.put_context("c", CLAUDE))
+            await append(node.service, "c", HINDI)
+        else:
+            overtake(monkeypatch, "recount", lambda: append(node.service, "c", HINDI))
+            await node.service.put_context("c", CLAUDE)
+        await check_counts(node.service)
+        await node.stop()
+
+    run(check())
+
+
+def test_other_writes_to_the_context_wait_while_one_is_repeated() -> None:
+    async def check() -> None:
+        proposer, order = Proposer(), []
+        is_repeated, may_end = asyncio.Event(), asyncio.Event()
+
+        async def slow() -> None:
+            order.append("slow")
+            if len(order) == 1:
+                raise Stale("")
+            is_repeated.set()
+            await may_end.wait()
+
+        async def note(name: str) -> None:
+            order.append(name)
+
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(proposer.repeat("c", slow))
+            await is_repeated.wait()
+            tasks.create_task(proposer.repeat("c", lambda: note("same context")))
+            await tasks.create_task(proposer.repeat("d", lambda: note("other context")))
+            assert order == ["slow", "slow", "other context"]
+            may_end.set()
+        assert order[-1] == "same context"
+
+    run(check())
+
+
+def test_a_write_that_is_always_stale_ends_with_an_error_that_clients_retry() -> None:
+    async def check() -> None:
+        proposer, attempts = Proposer(), []
+
+        async def stale() -> None:
+            attempts.append(None)
+            raise Stale("")
+
+        with pytest.raises(Unavailable):
+            await proposer.repeat("c", stale)
+        assert len(attempts) == 1 + RETRIES_MAX
+        assert await proposer.repeat("c", lambda: asyncio.sleep(0, "free")) == "free"
+
+    run(check())
