@@ -278,6 +278,7 @@ def _check_undisturbed(old: Sequence[Item], new: Sequence[Item]) -> None:
 def check_result(context: Context, items: Sequence[Item]) -> None:
     """Check that a rewrite leaves more than system messages, which providers refuse alone, and fits
     the budget. Raises `Unprocessable`."""
+    _check_provider_summary(context.window.items, items)
     items = without_stale_blocks(items)
     tokens = sum(item.tokens for item in items) + extra_tokens(context.meta)
     budget = context.meta.config.token_budget
@@ -295,6 +296,21 @@ def check_result(context: Context, items: Sequence[Item]) -> None:
             " replacement or cover more.",
             tokens=tokens,
             token_budget=budget,
+        )
+
+
+def _check_provider_summary(before: Sequence[Item], after: Sequence[Item]) -> None:
+    """The messages before a provider's summary cost nothing, so they must leave with it (W1)."""
+    found = find_provider_summary(before)
+    if found is None or find_provider_summary(after) is not None:
+        return
+    staying = set(after)
+    if free := [item.seq for item in before[: found[0]] if not item.tokens and item in staying]:
+        raise Unprocessable(
+            f"Message {before[found[0]].seq} has a provider's summary of the messages before it."
+            f" Replace them too, from message {min(free)} on, and unpin those that are pinned.",
+            field="covers",
+            first_seq=min(free),
         )
 
 
