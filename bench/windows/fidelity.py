@@ -28,7 +28,7 @@ from context_node.contexts.shard.commands import AppendMessages, Defaults
 from context_node.formats import FORMATS
 from context_node.http.handlers.new_messages import new_messages
 from context_node.http.limits import HttpLimits
-from context_node.service.preparation import prepare_all
+from context_node.service.base.preparation import prepare_all
 from recordings import HOW_TO_GET, Exchange, Json, read_exchanges
 from support.contexts.window_messages import RULES
 from support.contexts.written_windows import window_as

@@ -45,17 +45,17 @@ async def archive_and_restore(tmp_path: Path, dsn: str) -> None:
         await attach(old.life, "a", shared)
         await attach(old.life, "a", purged, shared)
         await attach(old.life, "open", draft, id="m", open=True)
-        await old.service.fork_context("a", Fork(1), fork)
+        await old.service.forks.fork_context("a", Fork(1), fork)
         await old.archived()
         assert await asyncio.to_thread(query, dsn, SIZE) == [(len(shared + purged + draft),)]
         assert await readable(old.service, "a", *contents) == [shared, purged]
         await attach(old.life, "open", final, id="m", open=True)
-        await old.service.erase_message("a", 2)
+        await old.service.erasures.erase_message("a", 2)
         await old.archived()
         assert await asyncio.to_thread(query, dsn, SIZE) == [(len(shared + final),)]
         await attach(old.life, "a", purged)
         await old.archived()
-        await old.service.purge_context("a")
+        await old.service.writes.purge_context("a")
         await old.archived()
         assert await asyncio.to_thread(query, dsn, SIZE) == [(len(shared + final),)]
         async with http_api(old.service) as api:
@@ -71,7 +71,7 @@ async def archive_and_restore(tmp_path: Path, dsn: str) -> None:
             code, said = await command(dsn, api.server.url, "restore", "--from-postgres")
             assert code == 0, said
             assert PHOTO.encode() in (await api.get("/v1/contexts/photo/context")).body
-        await new.service.purge_context("photo")
+        await new.service.writes.purge_context("photo")
         assert await stored_bytes(new) == len(shared + final)
         assert await readable(new.service, fork, *contents) == [shared]
         assert await readable(new.service, "open", *contents) == [final]

@@ -16,15 +16,15 @@ def test_h6_a_fork_brings_archived_messages_back_and_outlives_its_source(
             service = node.service
             for number in range(40):
                 one = message(f"Message {number} " * 200, id=f"m{number}")
-                await service.append("talk", Append([one], create=True))
+                await service.appends.append("talk", Append([one], create=True))
             await node.archived()
             assert node.trimmed_seq("talk") > 20
             whole = await history(service, "talk")
 
             async def forked(source_id: str, seq: int) -> str:
                 request = Fork(seq)
-                fork_id: str = service.new_fork_id(source_id, request, "")
-                await service.fork_context(source_id, request, fork_id)
+                fork_id: str = service.forks.new_fork_id(source_id, request, "")
+                await service.forks.fork_context(source_id, request, fork_id)
                 return fork_id
 
             first = await forked("talk", 30)
@@ -33,10 +33,10 @@ def test_h6_a_fork_brings_archived_messages_back_and_outlives_its_source(
             assert node.trimmed_seq(first) > 20
             second = await forked(first, 25)
             for context_id in ("talk", first):
-                await service.purge_context(context_id)
+                await service.writes.purge_context(context_id)
             await node.archived()
             assert await history(service, second) == whole[:25]
             again = message("Message 3 " * 200, id="m3")
-            assert (await service.append(second, Append([again]))).first_seq == 4
+            assert (await service.appends.append(second, Append([again]))).first_seq == 4
 
     run(check())

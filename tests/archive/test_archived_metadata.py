@@ -21,12 +21,12 @@ def test_sql_finds_the_answers_with_a_thumb_down(dsn: str, tmp_path: Path) -> No
 
             async def rate(seq: int, rating: str) -> None:
                 patch = PatchMetadata({"rating": rating})
-                await node.service.patch_message_metadata("talk", seq, patch)
+                await node.service.patches.patch_message_metadata("talk", seq, patch)
                 await node.archived()
 
             for number in range(1, 31):
                 one = message(f"Answer {number} " * 300, "assistant")
-                await node.service.append("talk", Append([one], create=True))
+                await node.service.appends.append("talk", Append([one], create=True))
             await node.archived()
             assert node.trimmed_seq("talk") > 3
             for seq, rating in ((2, "down"), (3, "down"), (2, "up")):
@@ -43,7 +43,7 @@ def test_sql_finds_the_answers_with_a_thumb_down(dsn: str, tmp_path: Path) -> No
             ratings = dict(await query(dsn, ROWS))
             assert ratings == {2: "up", 3: "down", 4: "up"}
 
-            await node.service.purge_context("talk")
+            await node.service.writes.purge_context("talk")
             await node.archived()
             assert await query(dsn, ROWS) == []
 

@@ -29,7 +29,9 @@ def test_appends_do_not_write_them_again_unless_the_archive_has_lost_them(
     async def check() -> None:
         async with archived_node(tmp_path, dsn, tail_keep=None) as node:
             await append(node.service, "talk", "first", create=True)
-            await node.service.put_context("talk", PutContext(token_budget=50_000, tools=TOOLS))
+            await node.service.writes.put_context(
+                "talk", PutContext(token_budget=50_000, tools=TOOLS)
+            )
             await node.archived()
             replica = node.life.node.shards.replica_for("talk")
             await replica.stored()

@@ -32,9 +32,9 @@ def test_h6_restored_contexts_go_to_the_new_archive_before_they_are_trimmed(
     async def check() -> None:
         destination = folder(tmp_path / "backups")
         async with archived_node(tmp_path / "old", dsn, tail_keep=2) as old:
-            await old.service.put_context("chat", PutContext(token_budget=40))
+            await old.service.writes.put_context("chat", PutContext(token_budget=40))
             await append(old.service, "chat", *TEXTS)
-            await old.service.fork_context("chat", Fork(seq=5), "chat~4")
+            await old.service.forks.fork_context("chat", Fork(seq=5), "chat~4")
             for step in range(40):
                 await random_step(old.service, step, (4,))
             await old.archived()
@@ -67,7 +67,7 @@ def test_an_offline_backup_takes_trimmed_messages_from_the_archive_or_names_them
 
     async def check() -> None:
         async with archived_node(tmp_path / "old", dsn, tail_keep=2) as old:
-            await old.service.put_context("chat", PutContext(token_budget=40))
+            await old.service.writes.put_context("chat", PutContext(token_budget=40))
             await append(old.service, "chat", *TEXTS)
             await old.archived()
 

@@ -61,10 +61,10 @@ async def read_everything(service: Any, rng: Random, context_id: str) -> list[An
             rng.randint(0, 70),
             rng.random() < 0.5,
         )
-        seen.append(await service.page(context_id, start, limit, is_descending))
-        seen.append(await service.tail(context_id, offset, limit))
-    seen.append((await service.window(context_id, ReadWindow())).body)
-    seen.append(b"".join([chunk async for chunk in service.export(context_id)]))
+        seen.append(await service.reads.page(context_id, start, limit, is_descending))
+        seen.append(await service.reads.tail(context_id, offset, limit))
+    seen.append((await service.windows.window(context_id, ReadWindow())).body)
+    seen.append(b"".join([chunk async for chunk in service.reads.export(context_id)]))
     seen.append(await replay(service, context_id, rng.randint(0, 90)))
     return seen
 
@@ -72,7 +72,7 @@ async def read_everything(service: Any, rng: Random, context_id: str) -> list[An
 async def replay(service: Any, context_id: str, cursor: int) -> Any:
     """The messages of a stream from a cursor to the present, or the code of its error."""
     try:
-        subscription = await service.subscribe(context_id, cursor)
+        subscription = await service.streams.subscribe(context_id, cursor)
     except ApiError as error:
         return error.code
     frames = []
@@ -104,24 +104,24 @@ async def _changed(rng: Random, service: Any, context_id: str, kind: float) -> A
         messages = [
             message(f"{rng.getrandbits(40)} " * rng.choice((1, 3, 60)), id=each) for each in ids
         ]
-        return await service.append(context_id, Append(messages, create=True, batch=True))
+        return await service.appends.append(context_id, Append(messages, create=True, batch=True))
     if kind < 0.7:
         spec = PolicyChoice("last_n", {"limit": rng.randint(1, 12)})
-        is_created, view = await service.put_context(
+        is_created, view = await service.writes.put_context(
             context_id, PutContext(policy=spec, token_budget=rng.randint(500, 3000))
         )
         return is_created, view.version, view.revision
     if kind < 0.8:
-        return await service.pin(context_id, rng.randint(1, 60), rng.random() < 0.7)
+        return await service.writes.pin(context_id, rng.randint(1, 60), rng.random() < 0.7)
     if kind < 0.9:
-        return await service.compact(context_id, Compact(rebuild=True))
+        return await service.writes.compact(context_id, Compact(rebuild=True))
     if kind < 0.98:
         first = rng.randint(1, 60)
-        return await service.compact(
+        return await service.writes.compact(
             context_id,
             Compact([message("in short", "assistant")], covers=(first, first + rng.randint(0, 9))),
         )
-    return await service.purge_context(context_id)
+    return await service.writes.purge_context(context_id)
 
 
 @pytest.mark.slow
@@ -178,7 +178,9 @@ async def _forget(rng: Random, one: NodeLife) -> None:
 
 async def filled(node: ArchivedNode, count: int = 30) -> None:
     """Create a context of `count` messages. All are archived; the node keeps only the newest."""
-    await node.service.put_context("talk", PutContext(policy=PolicyChoice("last_n", {"limit": 2})))
+    await node.service.writes.put_context(
+        "talk", PutContext(policy=PolicyChoice("last_n", {"limit": 2}))
+    )
     for number in range(1, count + 1):
         await append(node.service, "talk", f"message {number}")
     await node.archived()
@@ -199,9 +201,9 @@ def test_without_postgres_only_reads_of_trimmed_messages_are_refused(
             await filled(node)
             own.stop()
             for cold in (
-                node.service.page("talk", 1, 10, False),
-                node.service.tail("talk", 0, 10),
-                node.service.page("talk", 26, 9, True),
+                node.service.reads.page("talk", 1, 10, False),
+                node.service.reads.tail("talk", 0, 10),
+                node.service.reads.page("talk", 26, 9, True),
             ):
                 with pytest.raises(
                     ArchiveUnavailable, match="in the archive, which cannot be read now"
@@ -209,14 +211,14 @@ def test_without_postgres_only_reads_of_trimmed_messages_are_refused(
                     await cold
                 assert error.value.details["first_seq"] <= 25
                 assert own.dsn not in error.value.message
-            assert len((await node.service.page("talk", 26, 10, False)).messages) == 5
-            assert (await node.service.window("talk", ReadWindow())).body
+            assert len((await node.service.reads.page("talk", 26, 10, False)).messages) == 5
+            assert (await node.service.windows.window("talk", ReadWindow())).body
             assert (await append(node.service, "talk", "more")).first_seq == 31
             with pytest.raises(ArchiveUnavailable):
-                await node.service.pin("talk", 3, True)
+                await node.service.writes.pin("talk", 3, True)
             # The window already holds this message, so the archive is not needed.
-            await node.service.pin("talk", 30, True)
-            subscription = await node.service.subscribe("talk", 0)
+            await node.service.writes.pin("talk", 30, True)
+            subscription = await node.service.streams.subscribe("talk", 0)
             with pytest.raises(ArchiveUnavailable):
                 await subscription.next(20.0)
             subscription.close()
@@ -224,7 +226,7 @@ def test_without_postgres_only_reads_of_trimmed_messages_are_refused(
             async with asyncio.timeout(30):
                 while True:
                     try:
-                        page = await node.service.page("talk", 1, 100, False)
+                        page = await node.service.reads.page("talk", 1, 100, False)
                         break
                     except ArchiveUnavailable:
                         await asyncio.sleep(0.1)
@@ -240,10 +242,10 @@ def test_a_missing_message_is_an_error_never_a_shorter_history(dsn: str, tmp_pat
             await filled(node)
             await execute(dsn, "DELETE FROM contextstore.messages WHERE seq = 12")
             with pytest.raises(ArchiveUnavailable, match="hole"):
-                await node.service.page("talk", 1, 30, False)
+                await node.service.reads.page("talk", 1, 30, False)
             with pytest.raises(ArchiveUnavailable, match="hole"):
-                [chunk async for chunk in node.service.export("talk")]
-            assert len((await node.service.page("talk", 1, 11, False)).messages) == 11
+                [chunk async for chunk in node.service.reads.export("talk")]
+            assert len((await node.service.reads.page("talk", 1, 11, False)).messages) == 11
 
     run(check())
 
@@ -255,8 +257,8 @@ def test_a_node_without_archive_settings_names_them(dsn: str, tmp_path: Path) ->
         bare = life(tmp_path)
         await bare.start()
         with pytest.raises(ArchiveUnavailable, match="start it with the archive's settings"):
-            await bare.service.page("talk", 1, 30, False)
-        assert len((await bare.service.page("talk", 26, 10, False)).messages) == 5
+            await bare.service.reads.page("talk", 1, 30, False)
+        assert len((await bare.service.reads.page("talk", 26, 10, False)).messages) == 5
         await bare.stop()
 
     run(check())
@@ -266,15 +268,17 @@ def test_archived_messages_are_cached_until_a_purge(dsn: str, tmp_path: Path) ->
     async def check() -> None:
         async with archived_node(tmp_path, dsn, tail_keep=5) as node:
             await filled(node)
-            first = await node.service.page("talk", 1, 20, False)
+            first = await node.service.reads.page("talk", 1, 20, False)
             reads = node.cold.reads
-            assert await node.service.page("talk", 1, 20, False) == first
-            assert (await node.service.page("talk", 20, 20, True)).messages == first.messages[::-1]
+            assert await node.service.reads.page("talk", 1, 20, False) == first
+            assert (await node.service.reads.page("talk", 20, 20, True)).messages == first.messages[
+                ::-1
+            ]
             assert node.cold.reads == reads
-            await node.service.purge_context("talk")
+            await node.service.writes.purge_context("talk")
             assert node.cold._cache.bytes == 0
             await filled(node)
-            assert (await node.service.page("talk", 1, 20, False)).messages != first.messages
+            assert (await node.service.reads.page("talk", 1, 20, False)).messages != first.messages
 
     run(check())
 
@@ -292,7 +296,7 @@ def test_a_lower_limit_trims_messages_that_were_archived_before(dsn: str, tmp_pa
             context = stored.context("talk")
             assert context is not None
             assert len(stored.store.page(context.ordinal, 1, 30, 30)) == 5
-            assert len((await node.service.page("talk", 1, 30, False)).messages) == 30
+            assert len((await node.service.reads.page("talk", 1, 30, False)).messages) == 30
 
     run(check())
 
@@ -363,9 +367,9 @@ def test_a_shard_that_leaves_the_node_during_a_read_is_unavailable(
 
             monkeypatch.setattr(node.cold, "read", leave)
             with pytest.raises(Unavailable, match="This shard moves"):
-                await node.service.page("talk", 1, 30, False)
+                await node.service.reads.page("talk", 1, 30, False)
             with pytest.raises(Unavailable, match="This shard moves"):
-                [chunk async for chunk in node.service.export("talk")]
+                [chunk async for chunk in node.service.reads.export("talk")]
 
     run(check())
 
@@ -375,13 +379,13 @@ def test_h6_a_branch_returns_from_the_archive(dsn: str, tmp_path: Path) -> None:
         async with archived_node(tmp_path, dsn, tail_keep=5) as node:
             service = node.service
             await append(service, "talk", "question", "answer")
-            await service.append("talk", Append([message("edited")], parent=0))
+            await service.appends.append("talk", Append([message("edited")], parent=0))
             await filled(node)
 
-            await service.switch_branch("talk", ChooseBranch("through", 1))
+            await service.branches.switch_branch("talk", ChooseBranch("through", 1))
 
-            window = await service.window("talk", ReadWindow())
+            window = await service.windows.window("talk", ReadWindow())
             assert b"answer" in (window.body or b"") and b"edited" not in (window.body or b"")
-            assert (await service.page("talk", 1, 9, False)).siblings == {1: [1, 3]}
+            assert (await service.reads.page("talk", 1, 9, False)).siblings == {1: [1, 3]}
 
     run(check())

@@ -31,7 +31,9 @@ async def execute(dsn: str, statement: str) -> Any:
 
 
 async def filled(node: ArchivedNode, count: int = 30) -> None:
-    await node.service.put_context("talk", PutContext(policy=PolicyChoice("last_n", {"limit": 2})))
+    await node.service.writes.put_context(
+        "talk", PutContext(policy=PolicyChoice("last_n", {"limit": 2}))
+    )
     for number in range(count):
         await append(node.service, "talk", f"message {number}")
     await node.archived()
@@ -70,13 +72,13 @@ def test_s1_a_damaged_row_is_refused_and_stops_no_shard(
             await filled(node)
             await execute(dsn, f"UPDATE contextstore.messages SET {damage} WHERE seq = 3")
             for question in (
-                node.service.page("talk", 1, 10, False),
-                node.service.pin("talk", 3, True),
-                node.service.compact("talk", Compact(rebuild=True)),
+                node.service.reads.page("talk", 1, 10, False),
+                node.service.writes.pin("talk", 3, True),
+                node.service.writes.compact("talk", Compact(rebuild=True)),
             ):
                 with pytest.raises(ArchiveUnavailable, match="damaged"):
                     await question
-            assert len((await node.service.page("talk", 20, 10, False)).messages) == 10
+            assert len((await node.service.reads.page("talk", 20, 10, False)).messages) == 10
             await append(node.service, "talk", "still works")
             assert all(replica.failure is None for replica in node.life.replicas)
 
@@ -116,7 +118,7 @@ def test_h1_an_archived_message_never_replaces_a_different_acknowledged_one(
             assert not node.archiver.health().is_healthy
             assert "different messages 8" in node.archiver.health().reason
             assert node.trimmed_seq("talk") <= max(trimmed, 7)
-            page = await node.service.page("talk", 7, 10, False)
+            page = await node.service.reads.page("talk", 7, 10, False)
             assert [
                 b"message %d" % (number - 1) in body for number, body in enumerate(page.messages, 7)
             ] == [True] * 6
@@ -238,7 +240,7 @@ def test_a_context_purged_during_a_read_of_the_archive_is_not_found(
             ask = node.cold._archive.read
 
             async def purge_first(*arguments: Any, **named: Any) -> Any:
-                await node.service.purge_context("talk")
+                await node.service.writes.purge_context("talk")
                 await until(
                     lambda: node.archiver.counters.erased == 1, "the purge to reach the archive"
                 )
@@ -246,9 +248,9 @@ def test_a_context_purged_during_a_read_of_the_archive_is_not_found(
 
             monkeypatch.setattr(node.cold._archive, "read", purge_first)
             with pytest.raises(ContextNotFound):
-                await node.service.page("talk", 1, 10, False)
+                await node.service.reads.page("talk", 1, 10, False)
             with pytest.raises(ContextNotFound):
-                await node.service.page("talk", 1, 10, False)
+                await node.service.reads.page("talk", 1, 10, False)
 
     run(check())
 
@@ -267,8 +269,8 @@ def test_no_data_of_a_purged_context_reaches_the_next_with_its_id(
             async def read_and_replace(*arguments: Any, **named: Any) -> Any:
                 found = await ask(*arguments, **named)
                 monkeypatch.undo()
-                await service.purge_context("talk")
-                await service.put_context(
+                await service.writes.purge_context("talk")
+                await service.writes.put_context(
                     "talk", PutContext(policy=PolicyChoice("last_n", {"limit": 2}))
                 )
                 for number in range(30):
@@ -277,19 +279,21 @@ def test_no_data_of_a_purged_context_reaches_the_next_with_its_id(
 
             monkeypatch.setattr(node.cold._archive, "read", read_and_replace)
             if kind == "pin":
-                await service.pin("talk", 3, True)
+                await service.writes.pin("talk", 3, True)
             elif kind == "rebuild":
                 with pytest.raises(ContextNotFound):
-                    await service.compact("talk", Compact(rebuild=True))
+                    await service.writes.compact("talk", Compact(rebuild=True))
             elif kind == "export":
-                assert b"message" not in b"".join([chunk async for chunk in service.export("talk")])
+                assert b"message" not in b"".join(
+                    [chunk async for chunk in service.reads.export("talk")]
+                )
             else:
-                subscription = await service.subscribe("talk", 0)
+                subscription = await service.streams.subscribe("talk", 0)
                 frame = await subscription.next(20.0)
                 assert frame is not None
                 assert frame.event in ("purged", "compaction", "context")
                 subscription.close()
-            response = await service.window("talk", ReadWindow())
+            response = await service.windows.window("talk", ReadWindow())
             assert b"message " not in response.body
 
     run(check())
@@ -315,12 +319,14 @@ def test_purged_text_leaves_the_files_of_postgres_with_vacuum_full(
             await append(node.service, "stays", "other text")
             await node.archived()
             for name in ("one", "two"):
-                await node.service.put_context(name, PutContext(metadata={"title": "purged text"}))
+                await node.service.writes.put_context(
+                    name, PutContext(metadata={"title": "purged text"})
+                )
                 await append(node.service, name, "purged text")
             await node.archived()
             await execute(dsn, "ANALYZE")
             for name in ("one", "two"):
-                await node.service.purge_context(name)
+                await node.service.writes.purge_context(name)
             await until(lambda: node.archiver.counters.erased == 2, "the purges to be archived")
             assert await has_text("VACUUM")
             assert not await has_text("VACUUM FULL")

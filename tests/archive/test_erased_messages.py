@@ -18,7 +18,7 @@ from context_node import formats
 from context_node.backup.destination import open_destination
 from context_node.http.routes import all_routes
 from context_node.replication.maintenance.loop import MaintenanceLimits
-from context_node.service import backups
+from context_node.service.transfer import backups
 from support.archive.archive_calls import rows_with
 from support.archive.postgres import PostgresServer
 from support.disks.stored_text import files_with
@@ -296,17 +296,17 @@ def test_messages_that_are_trimmed_during_an_erasure_return_too(
         async with archived_node(tmp_path, dsn, tail_keep=0) as node, http_api(node.service) as api:
             await ask(api, "PUT", "chat", {})
             await say(api, "chat", "one", MARKER)
-            read = node.service._archived_copies
+            read = node.service.erasures._archived_copies
 
             async def overtaken(*arguments: Any) -> Any:
-                monkeypatch.setattr(node.service, "_archived_copies", read)
+                monkeypatch.setattr(node.service.erasures, "_archived_copies", read)
                 found = await read(*arguments)
                 await say(api, "chat", "three", "four", "five")
                 await summarize(api, "chat", 4)
                 await node.archived()
                 return found
 
-            monkeypatch.setattr(node.service, "_archived_copies", overtaken)
+            monkeypatch.setattr(node.service.erasures, "_archived_copies", overtaken)
             await ask(api, "DELETE", "chat/messages/2")
 
             window = await ask(api, "GET", "chat/context")

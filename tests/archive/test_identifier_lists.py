@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from context_node.service import backups
+from context_node.service.transfer import backups
 from support.archive.archive_calls import rows_with
 from support.nodes.archived_nodes import archived_node
 from support.nodes.clusters import until

@@ -44,7 +44,7 @@ def healthy_metric(node: ArchivedNode) -> float:
 
 
 async def whole_history(node: ArchivedNode, context_id: str = "talk") -> int:
-    return len((await node.service.page(context_id, 1, 1000, False)).messages)
+    return len((await node.service.reads.page(context_id, 1, 1000, False)).messages)
 
 
 @pytest.fixture
@@ -87,7 +87,7 @@ def test_everything_is_copied_again_into_an_empty_archive(
         async with archived_node(tmp_path, other, tail_keep=None) as node:
             await node.archived()
             assert await archived_seqs(other) == list(range(1, COUNT + 1))
-            assert (await node.service.get_context("talk")).archived_seq == COUNT
+            assert (await node.service.reads.get_context("talk")).archived_seq == COUNT
         async with archived_node(tmp_path, other, tail_keep=5) as node:
             await node.archived()
             assert node.trimmed_seq("talk") > 0
@@ -185,7 +185,7 @@ def test_h6_a_context_with_lost_messages_is_not_trimmed_and_others_continue(
             assert await archived_seqs(dsn) == [1, 2, 3]
             assert await archived_seqs(dsn, "other") == list(range(1, COUNT + 11))
             assert (
-                len((await node.service.page("talk", trimmed + 1, 1000, False)).messages)
+                len((await node.service.reads.page("talk", trimmed + 1, 1000, False)).messages)
                 == COUNT + 10 - trimmed
             )
 
@@ -217,7 +217,7 @@ def test_h6_a_context_is_archived_again_once_its_lost_rows_are_restored(
             assert not node.archiver.health().is_healthy
             assert node.archiver.health().cause == "hole"
             assert healthy_metric(node) == 0
-            await node.service.purge_context("other")
+            await node.service.writes.purge_context("other")
             await append(node.service, "other", "a new context")
             shards = node.life.node.shards
 

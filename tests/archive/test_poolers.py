@@ -59,16 +59,18 @@ def test_h6_writers_and_readers_of_trimmed_messages_share_a_few_sessions(
         async with archived_node(tmp_path, pooled, tail_keep=2, cache_bytes=0) as node:
 
             async def write(name: str) -> None:
-                await node.service.put_context(name, newest_two)
+                await node.service.writes.put_context(name, newest_two)
                 for number in range(count):
                     await append(node.service, name, f"message {number}")
                     if number == count // 2:  # Fast writers would end before the first trim.
                         await until(lambda: node.cold.reads, "a read from the archive")
 
             async def read(name: str) -> None:
-                while (last := (await node.service.get_context(name)).last_seq) < count:
+                while (last := (await node.service.reads.get_context(name)).last_seq) < count:
                     await node.life.flush_all()  # until then, trimmed messages are still in memory
-                    assert len((await node.service.page(name, 1, 100, False)).messages) >= last
+                    assert (
+                        len((await node.service.reads.page(name, 1, 100, False)).messages) >= last
+                    )
                     await asyncio.sleep(0)  # reading from memory does not yield to writers
 
             for name in names:
@@ -77,11 +79,13 @@ def test_h6_writers_and_readers_of_trimmed_messages_share_a_few_sessions(
             await node.archived()
             await node.life.flush_all()
             for name in names:
-                assert len((await node.service.page(name, 1, 100, False)).messages) == count + 1
+                assert (
+                    len((await node.service.reads.page(name, 1, 100, False)).messages) == count + 1
+                )
                 assert node.trimmed_seq(name) == count - 1
             assert node.cold.reads > len(names)
             assert node.cold.failures == node.archiver.counters.failures == {}
-            await node.service.purge_context(names[0])
+            await node.service.writes.purge_context(names[0])
             await node.archived()
         assert await kept_by_sessions(pooled) == set()
 

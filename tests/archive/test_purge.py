@@ -23,19 +23,19 @@ async def fill(node: ArchivedNode) -> None:
     and another context that stays."""
     service, name = node.service, f"talk-{SECRET}"
     policy = PolicyChoice("last_n", {"limit": 3})
-    await service.put_context(
+    await service.writes.put_context(
         name, PutContext(policy=policy, metadata={"owner": SECRET}, key=f"put {SECRET}")
     )
     for number in range(40):
         one = message(
             f"{SECRET} says {number} " * 5, id=f"{SECRET}-{number}", metadata={"by": SECRET}
         )
-        await service.append(name, Append([one], key=f"{SECRET} {number}"))
-    await service.patch_metadata(name, PatchMetadata({"more": SECRET}))
+        await service.appends.append(name, Append([one], key=f"{SECRET} {number}"))
+    await service.writes.patch_metadata(name, PatchMetadata({"more": SECRET}))
     await append(service, "other", "this stays")
     await node.archived()
     assert node.trimmed_seq(name)
-    assert (await service.page(name, 1, 20, False)).messages
+    assert (await service.reads.page(name, 1, 20, False)).messages
 
 
 @pytest.mark.parametrize("is_unreachable", [False, True], ids=["at once", "postgres is down"])
@@ -53,7 +53,7 @@ def test_a_purge_leaves_no_byte_of_the_context(
             assert set(await rows_with(own.dsn, SECRET)) == {"contexts", "messages"}
             if is_unreachable:
                 own.stop()
-            await node.service.purge_context(name)
+            await node.service.writes.purge_context(name)
             if is_unreachable:
                 await node.life.vacuum()
                 assert files_with(tmp_path, SECRET.encode()), "the erasure must be remembered"
@@ -70,7 +70,7 @@ def test_a_purge_leaves_no_byte_of_the_context(
             registry.register(ArchiveMetrics(node.archiver, node.cold))
             assert SECRET not in generate_latest(registry).decode()
             assert node.cold._cache.bytes == 0
-            assert (await node.service.page("other", 1, 10, False)).messages
+            assert (await node.service.reads.page("other", 1, 10, False)).messages
         assert SECRET not in caplog.text
 
     run(check())

@@ -38,7 +38,7 @@ async def search_in_two_lives(tmp_path: Path, dsn: str) -> list[Any]:
                 assert node.trimmed_seq("c") == 3
 
                 async def complete() -> Any:
-                    hits = await node.service.search("c", "puppy", 5)
+                    hits = await node.service.searches.search("c", "puppy", 5)
                     return hits.embeddings == "complete" and hits
 
                 found.append(await until(complete))

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from context_node.backup import pages
-from context_node.service import backups
+from context_node.service.transfer import backups
 from support.nodes.node_tests import call_with_node
 from support.nodes.running_nodes import NodeLife, life
 

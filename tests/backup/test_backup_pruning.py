@@ -122,7 +122,7 @@ async def test_a_purged_context_leaves_with_the_backups_that_had_it(node: NodeLi
     for name in "ab":
         await append(node.service, "secret")
         await next_backup(node, destination, name)
-    await node.service.purge_context("secret")
+    await node.service.writes.purge_context("secret")
     last = await next_backup(node, destination, "c")
 
     await prune(destination, LAST, node.clock())

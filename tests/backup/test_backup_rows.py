@@ -52,11 +52,11 @@ async def any_write(node: NodeLife, rng: random.Random) -> None:
     named = [message(id=f"n{rng.random()}") for _ in range(rng.randint(2, 12))]
     moves = [
         *[lambda: random_write(service, rng)] * 6,
-        *[lambda: service.append(one, Append([grown]))] * 3,
-        lambda: service.append(one, Append(named, batch=True, key=f"k{rng.random()}")),
-        lambda: service.fork_context(one, Fork(), other),
-        lambda: service.fork_context(one, Fork(rng.randint(0, 5)), other),
-        lambda: service.purge_context(one),
+        *[lambda: service.appends.append(one, Append([grown]))] * 3,
+        lambda: service.appends.append(one, Append(named, batch=True, key=f"k{rng.random()}")),
+        lambda: service.forks.fork_context(one, Fork(), other),
+        lambda: service.forks.fork_context(one, Fork(rng.randint(0, 5)), other),
+        lambda: service.writes.purge_context(one),
     ]
     with suppress(ApiError):
         await rng.choice(moves)()
@@ -148,14 +148,14 @@ async def test_b1_under_writes_each_context_is_that_of_one_moment(
 async def test_an_unchanged_fork_is_not_kept_without_its_source(node: NodeLife) -> None:
     destination = in_memory()
     await append(node.service, "source", "one", "two")
-    await node.service.fork_context("source", Fork(), "fork")
+    await node.service.forks.fork_context("source", Fork(), "fork")
     await back_up(node, destination)
     await append(node.service, "source")
 
     async def purge_both(query: Query) -> None:
         if isinstance(query, RowsQuery) and await node_rows(node):
-            await node.service.purge_context("fork")
-            await node.service.purge_context("source")
+            await node.service.writes.purge_context("fork")
+            await node.service.writes.purge_context("source")
             await node.flush_all()
 
     manifest = await back_up(node, destination, purge_both)
@@ -169,11 +169,11 @@ async def test_a_source_that_is_purged_during_its_read_keeps_the_shared_rows(
 ) -> None:
     destination = in_memory()
     await append(node.service, "source", *(noise(400) for _ in range(20)))
-    await node.service.fork_context("source", Fork(3), "fork")
+    await node.service.forks.fork_context("source", Fork(3), "fork")
 
     async def purge(query: Query) -> None:
         if isinstance(query, RowsQuery) and (cursor := query.wants[0].cursor) and cursor.seq > 10:
-            await node.service.purge_context("source")
+            await node.service.writes.purge_context("source")
             await node.flush_all()
 
     manifest = await back_up(node, destination, purge, object_bytes=1500)
@@ -193,7 +193,7 @@ async def test_only_new_rows_are_read_and_sent(node: NodeLife) -> None:
         await append(node.service, f"c{number}", noise(1000))
 
     source = NodeSource(node)
-    second = await Creation(destination, source, await node.service.backup_origin()).run()
+    second = await Creation(destination, source, await node.service.backups.backup_origin()).run()
 
     assert first.sent_bytes > 500_000
     assert second.sent_bytes < 5 * 1000 and source.read_bytes < 10_000
@@ -257,8 +257,8 @@ async def test_a_directory_from_a_volume_snapshot_is_not_taken_for_unchanged(
 
 async def test_a_backup_has_the_named_policies(tmp_path: Path) -> None:
     node, destination = await life(tmp_path, shards=4).start(), in_memory()
-    await node.service.put_policy("short", PutPolicy("last_n", {"limit": 3}))
-    await node.service.put_context("c", PutContext())
+    await node.service.policies.put_policy("short", PutPolicy("last_n", {"limit": 3}))
+    await node.service.writes.put_context("c", PutContext())
 
     policies = await read_policies(destination, await back_up(node, destination))
 
@@ -276,8 +276,8 @@ async def test_b1_trimmed_messages_come_from_the_archive_and_only_once(tmp_path:
 
     with postgres_server() as server:
         async with archived_node(tmp_path, server.dsn, tail_keep=3) as node:
-            await node.service.put_context("c", PutContext(token_budget=200))
-            await node.service.append("c", Append([message("rules", "system")]))
+            await node.service.writes.put_context("c", PutContext(token_budget=200))
+            await node.service.appends.append("c", Append([message("rules", "system")]))
             await append(node.service, "c", *(f"text {number}" for number in range(250)))
             await node.archived()
             assert len((await node_rows(node.life)).popitem()[1].messages) < 100
@@ -286,7 +286,7 @@ async def test_b1_trimmed_messages_come_from_the_archive_and_only_once(tmp_path:
 
             manifest = await back_up(node.life, destination, note)
 
-            bodies = (await node.service.page("c", 1, 1000, False)).messages
+            bodies = (await node.service.reads.page("c", 1, 1000, False)).messages
     (rows,) = (await backup_rows(destination, manifest)).values()
     assert [unpack(packed)[0] for packed in rows.messages.values()] == list(map(bytes, bodies))
     assert len(bodies) == 252

@@ -124,7 +124,10 @@ def test_the_newest_replica_counts_also_with_entries_that_are_not_committed(tmp_
 
         new, warnings = await rescued(tmp_path / "two", old, newest)
         assert message_texts(await history(new.service, "chat")) == ["on three", "on two"]
-        assert ((await new.service.get_context("chat")).metadata, warnings) == ({"on": "one"}, [])
+        assert ((await new.service.reads.get_context("chat")).metadata, warnings) == (
+            {"on": "one"},
+            [],
+        )
         await new.stop()
 
     run(check())
@@ -151,12 +154,12 @@ def test_a_shard_without_a_replica_is_named_and_the_others_are_restored(tmp_path
 async def test_the_repair_of_an_intact_state_keeps_all_that_a_backup_has(tmp_path: Path) -> None:
     """A new table fails here until the test fills it and the repair copies it."""
     node = await life(tmp_path / "old", shards=1).start()
-    await node.service.put_policy("short", PutPolicy("last_n"))
-    await node.service.put_context("chat", PutContext(instructions=b'"Be brief."'))
-    await node.service.append("chat", Append([message(id="m")], key="k"))
+    await node.service.policies.put_policy("short", PutPolicy("last_n"))
+    await node.service.writes.put_context("chat", PutContext(instructions=b'"Be brief."'))
+    await node.service.appends.append("chat", Append([message(id="m")], key="k"))
     await attach(node, "chat", content(0.5))
-    await node.service.patch_message_metadata("chat", 1, PatchMetadata({"rating": "up"}))
-    await node.service.fork_context("chat", Fork(), "fork")
+    await node.service.patches.patch_message_metadata("chat", 1, PatchMetadata({"rating": "up"}))
+    await node.service.forks.fork_context("chat", Fork(), "fork")
     path = node.engine.replicas[0].store.path
     await node.stop()
 
@@ -178,7 +181,7 @@ async def test_h8_an_archive_that_is_behind_brings_back_no_erased_message(tmp_pa
     old = node.engine.replicas[0].store
     archived = [StoredMessage(*row) for row in old.messages(1, [(1, 1), (3, 3)])]
     for seq in (1, 2):
-        await node.service.erase_message("chat", seq)
+        await node.service.erasures.erase_message("chat", seq)
     await node.stop()
     with closing(connect(old.path, REAL_DISK)) as database:
         database.execute("DELETE FROM messages")
@@ -204,9 +207,9 @@ def test_h7_a_damaged_message_gets_a_placeholder_and_earlier_forks_are_whole(
         data, long = tmp_path / "old", " ".join(str(number**3) for number in range(5_000))
         old = await life(data, shards=1, maintenance=BY_HAND).start()
         await append(old.service, "chat", "before", long, "after")
-        await old.service.patch_message_metadata("chat", 3, PatchMetadata({"rating": "up"}))
-        await old.service.fork_context("chat", Fork(seq=1), "early")
-        await old.service.fork_context("chat", Fork(), "late")
+        await old.service.patches.patch_message_metadata("chat", 3, PatchMetadata({"rating": "up"}))
+        await old.service.forks.fork_context("chat", Fork(seq=1), "early")
+        await old.service.forks.fork_context("chat", Fork(), "late")
         await old.restart()
         await append(old.service, "chat", "only in the log")
         await old.kill()
@@ -236,14 +239,14 @@ async def test_h8_an_erasure_in_the_log_reaches_forks_that_the_repair_has_separa
     data = tmp_path / "old"
     old = await life(data, shards=1, maintenance=BY_HAND).start()
     await append(old.service, "chat", "a secret", "trimmed")
-    await old.service.fork_context("chat", Fork(seq=1), "early")
-    await old.service.fork_context("chat", Fork(), "late")
+    await old.service.forks.fork_context("chat", Fork(seq=1), "early")
+    await old.service.forks.fork_context("chat", Fork(), "late")
     replica = old.engine.replicas[0]
     replica.machine.has_trimmed = True
     await old.flush_all()
     behind = str(tmp_path / "behind.db")
     replica.store.backup(behind)
-    await old.service.erase_message("chat", 1)
+    await old.service.erasures.erase_message("chat", 1)
     await old.kill()
     with closing(connect(behind, REAL_DISK)) as database:
         database.execute("DELETE FROM messages WHERE row_id=?", (rowid(1, 2),))
@@ -268,7 +271,7 @@ async def test_a_lost_file_becomes_a_note_and_its_contexts_stay_readable(tmp_pat
         await old.chat("chat", "before")
         asked = {"role": "user", "content": [text, lost_part, kept_part]}
         await old.ask("POST", "/contexts/chat/messages", {"message": asked})
-        await old.node.service.fork_context("chat", Fork(), "fork")
+        await old.node.service.forks.fork_context("chat", Fork(), "fork")
         path = old.node.engine.replicas[0].store.path
     gone = digest(b64decode(lost))
     with closing(connect(path, REAL_DISK)) as database:

@@ -85,23 +85,23 @@ async def use_and_purge(node: NodeLife) -> None:
     service = node.service
     for name in await list_ids(service, status="any"):
         for write in (
-            service.put_context(name, PutContext()),
-            service.append(name, Append([message("more", "assistant", id="m1")], key="k1")),
-            service.fork_context(name, Fork(seq=2), f"{name}~early"),
-            service.fork_context(name, Fork(), f"{name}~late"),
-            service.pin(name, 1, True),
-            service.report_usage(name, Usage(50)),
-            service.compact(name, Compact([message("short")], covers=(1, 2))),
-            service.put_context(name, PutContext(token_budget=30)),
+            service.writes.put_context(name, PutContext()),
+            service.appends.append(name, Append([message("more", "assistant", id="m1")], key="k1")),
+            service.forks.fork_context(name, Fork(seq=2), f"{name}~early"),
+            service.forks.fork_context(name, Fork(), f"{name}~late"),
+            service.writes.pin(name, 1, True),
+            service.writes.report_usage(name, Usage(50)),
+            service.writes.compact(name, Compact([message("short")], covers=(1, 2))),
+            service.writes.put_context(name, PutContext(token_budget=30)),
             append(service, name, "one", "two"),
-            service.compact(name, Compact(rebuild=True)),
+            service.writes.compact(name, Compact(rebuild=True)),
         ):
             try:
                 await write
             except Exception:
                 assert all(replica.failure is None for replica in node.replicas)
     for name in await list_ids(service, status="any"):
-        await service.purge_context(name)
+        await service.writes.purge_context(name)
 
 
 @pytest.mark.slow
@@ -118,16 +118,16 @@ def test_s1_no_changed_row_stops_a_shard(tmp_path: Path) -> None:
         refused, count = 0, round(500 * EFFORT)
         for seed in range(count):
             backup = f"backup {seed}"
-            await new.service.begin_restore(backup, plan.policies)
+            await new.service.backup_restores.begin_restore(backup, plan.policies)
             try:
-                await new.service.restore_part(
+                await new.service.backup_restores.restore_part(
                     0, damaged(replace(rows, backup=backup), Random(seed))
                 )
             except ApiError:
                 refused += 1
-                await new.service.reopen_shard(0, backup)
+                await new.service.backup_restores.reopen_shard(0, backup)
                 continue
-            await new.service.restore_part(0, replace(last, backup=backup))
+            await new.service.backup_restores.restore_part(0, replace(last, backup=backup))
             await use_and_purge(new)
         assert 0 < refused < count
         await old.stop()

@@ -119,16 +119,16 @@ def test_forks_in_one_shard_share_rows_until_the_last_is_purged(tmp_path: Path) 
             far = [name for name in names if shard_for(name, 2) != home][:2]
             await append(old, "source", "a", "b", "c", "d")
             for name, seq in zip((*near, *far), (4, 2, 3, 1), strict=True):
-                await old.fork_context("source", Fork(seq=seq), name)
+                await old.forks.fork_context("source", Fork(seq=seq), name)
 
             await both.move()
             assert sorted(await rows(both.new)) == [3, 4]
-            await new.purge_context("source")
-            await new.purge_context(far[0])
+            await new.writes.purge_context("source")
+            await new.writes.purge_context(far[0])
             assert sorted(await rows(both.new)) == [1, 4]
             assert message_texts(await history(new, far[1])) == ["a"]
             for name in (*near, far[1]):
-                await new.purge_context(name)
+                await new.writes.purge_context(name)
             assert await rows(both.new) == [0, 0]
 
     run(check())
@@ -141,24 +141,26 @@ def test_b3_no_client_is_served_until_the_restore_is_complete(tmp_path: Path) ->
                 await append(both.old.service, name, *(f"text {at}" for at in range(50)))
             manifest = await both.back_up()
             plan = await plan_restore(both.destination, manifest, 1)
-            await both.new.service.begin_restore(restore_id(manifest), plan.policies)
+            await both.new.service.backup_restores.begin_restore(
+                restore_id(manifest), plan.policies
+            )
             *parts, last = [part async for _, part in plan.parts(1)]
             for part in parts:
-                await both.new.service.restore_part(0, part)
+                await both.new.service.backup_restores.restore_part(0, part)
                 await both.new.restart(hard=True)
                 new = both.new.service
                 calls = (
-                    new.get_context("first"),
-                    new.window("second", ReadWindow()),
+                    new.reads.get_context("first"),
+                    new.windows.window("second", ReadWindow()),
                     append(new, "second", create=False),
                     append(new, "third"),
-                    new.purge_context("first"),
+                    new.writes.purge_context("first"),
                     list_ids(new),
                     back_up(new, both.destination),
                 )
                 for result in await asyncio.gather(*calls, return_exceptions=True):
                     assert isinstance(result, Unavailable), result
-            await both.new.service.restore_part(0, last)
+            await both.new.service.backup_restores.restore_part(0, last)
             assert await visible(both.new.service) == await visible(both.old.service)
 
     run(check())
@@ -170,9 +172,9 @@ def test_a_replica_stores_the_restored_rows_before_it_applies_a_write(tmp_path: 
             await append(both.old.service, "chat", "a")
             manifest, new = await both.back_up(), both.new.service
             plan = await plan_restore(both.destination, manifest, 1)
-            await new.begin_restore(restore_id(manifest), [])
+            await new.backup_restores.begin_restore(restore_id(manifest), [])
             rows, _ = [part async for _, part in plan.parts()]
-            await new.restore_part(0, rows)
+            await new.backup_restores.restore_part(0, rows)
 
             # As a follower whose checkpoint runs when the last entry arrives.
             replica = both.new.engine.replicas[0]
@@ -190,19 +192,19 @@ def test_b3_a_repeat_changes_nothing_and_other_data_is_refused(tmp_path: Path) -
     async def check() -> None:
         async with pair(tmp_path) as both:
             old, new = both.old.service, both.new.service
-            await old.put_policy("p", PutPolicy("last_n"))
+            await old.policies.put_policy("p", PutPolicy("last_n"))
             for name in ("kept", "purged"):
                 await append(old, name, "a")
             await append(new, "other")
             with pytest.raises(Unprocessable, match="has other contexts"):
                 await both.move()
-            assert (await list_ids(new), await new.list_policies()) == (["other"], [])
+            assert (await list_ids(new), await new.policies.list_policies()) == (["other"], [])
 
-            await new.purge_context("other")
+            await new.writes.purge_context("other")
             manifest = await both.move()
             await append(new, "kept", "b")
-            await new.purge_context("purged")
-            await new.delete_policy("p")
+            await new.writes.purge_context("purged")
+            await new.policies.delete_policy("p")
             before = await visible(new)
             await restore(new, both.destination, manifest)
             with pytest.raises(Unprocessable, match="has other contexts"):
@@ -221,19 +223,19 @@ def test_policies_of_the_empty_cluster_stay_and_contexts_follow_them(tmp_path: P
             old, new = both.old.service, both.new.service
             for name in ("same", "differs", "deleted"):
                 for text in (b"First.", b"Second."):
-                    await old.put_policy(name, policy(text))
-                await old.put_context(name, PutContext(policy=PolicyChoice(ref=name)))
+                    await old.policies.put_policy(name, policy(text))
+                await old.writes.put_context(name, PutContext(policy=PolicyChoice(ref=name)))
                 await append(old, name, "a")
             for name, text in (("same", b"Second."), ("differs", b"Own."), ("deleted", b"Own.")):
-                await new.put_policy(name, policy(text))
-            await new.delete_policy("deleted")
+                await new.policies.put_policy(name, policy(text))
+            await new.policies.delete_policy("deleted")
 
             await both.move()
 
-            assert await new.get_policy("same") == await old.get_policy("same")
+            assert await new.policies.get_policy("same") == await old.policies.get_policy("same")
             for name, text in (("same", b"Second."), ("differs", b"Own."), ("deleted", b"Second.")):
                 await append(new, name, "b")
-                window = await new.window(name, ReadWindow(format="openai"))
+                window = await new.windows.window(name, ReadWindow(format="openai"))
                 assert text in b"".join(window.pieces), name
 
     run(check())
@@ -244,18 +246,18 @@ def test_times_and_incarnations_never_go_back(tmp_path: Path) -> None:
         async with pair(tmp_path, new=1) as both:
             old, new = both.old.service, both.new.service
             await append(old, "chat", "a")
-            before = await old.get_context("chat")
+            before = await old.reads.get_context("chat")
             manifest = await both.back_up()
             both.clock.now_ms -= 3_600_000
 
             await restore(new, both.destination, manifest)
 
             await append(new, "chat", "b")
-            restored = await new.get_context("chat")
+            restored = await new.reads.get_context("chat")
             assert restored.updated_at_ms >= before.updated_at_ms
-            await new.purge_context("chat")
+            await new.writes.purge_context("chat")
             await append(new, "chat", "c")
-            views = before, restored, await new.get_context("chat")
+            views = before, restored, await new.reads.get_context("chat")
             incarnations = [int(view.incarnation) for view in views]
             assert incarnations == sorted(set(incarnations))
 

@@ -17,7 +17,9 @@ def test_h5_every_node_shows_a_write_that_another_node_acknowledged(tmp_path: Pa
         for number in range(60):
             writer, reader = cluster.nodes[number % 3], cluster.nodes[(number + 1) % 3]
             result = await append(writer.service, f"c{number % 7}", f"text {number}")
-            assert (await reader.service.get_context(f"c{number % 7}")).last_seq == result.last_seq
+            assert (
+                await reader.service.reads.get_context(f"c{number % 7}")
+            ).last_seq == result.last_seq
         seen = [await everything(node.service) for node in cluster.nodes]
         assert seen[0] == seen[1] == seen[2]
         assert set(await list_ids(cluster.nodes[2].service)) == {
@@ -48,7 +50,7 @@ def test_h5_a_follower_that_is_slightly_behind_waits_instead_of_refusing(tmp_pat
         async def read(node: NodeLife) -> None:
             for _ in range(200):
                 before = acknowledged
-                assert (await node.service.get_context("c")).last_seq >= before
+                assert (await node.service.reads.get_context("c")).last_seq >= before
 
         await append(leader.service, "c", "first")
         writes = [asyncio.create_task(write()) for _ in range(8)]
@@ -84,7 +86,9 @@ def test_a_policy_reaches_the_shards_of_every_leader(tmp_path: Path) -> None:
             await cluster_admin(cluster.nodes[0]).transfer_leader(
                 shard, cluster_parts(cluster.nodes[shard % 3]).members.number
             )
-        await cluster.nodes[2].service.put_policy("short", PutPolicy("last_n", {"limit": 3}))
+        await cluster.nodes[2].service.policies.put_policy(
+            "short", PutPolicy("last_n", {"limit": 3})
+        )
 
         async def is_everywhere() -> bool:
             return all(
@@ -95,7 +99,7 @@ def test_a_policy_reaches_the_shards_of_every_leader(tmp_path: Path) -> None:
 
         await until(is_everywhere)
         for number in range(8):
-            await cluster.nodes[number % 3].service.put_context(
+            await cluster.nodes[number % 3].service.writes.put_context(
                 f"c{number}", PutContext(policy=PolicyChoice(ref="short"))
             )
         await cluster.stop()
@@ -113,7 +117,7 @@ def test_a_purge_removes_the_bytes_from_the_files_of_every_node(tmp_path: Path) 
         for node in cluster.nodes:
             await node.vacuum()
             assert files_with(Path(node.options.data_dir), phrase.encode())
-        await cluster.nodes[1].service.purge_context("c")
+        await cluster.nodes[1].service.writes.purge_context("c")
         await until(cluster.is_quiet)
         for node in cluster.nodes:
             assert node.maintenance.vacuum.is_due

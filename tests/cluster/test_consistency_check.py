@@ -32,7 +32,7 @@ def test_w5_replicas_agree_after_any_entry_under_load(tmp_path: Path) -> None:
                     return
                 text = f"{context_id} {number}"
                 with suppress(ApiError):
-                    await cluster.nodes[number % 3].service.append(
+                    await cluster.nodes[number % 3].service.appends.append(
                         context_id, Append([message(text, id=text)], create=True)
                     )
 

@@ -159,14 +159,14 @@ def test_a_policy_is_stored_once_even_if_a_shard_refuses_its_copy(tmp_path: Path
 
         replica.propose = refuse
         assert (
-            await leader.service.put_policy("p", PutPolicy("last_n", {"limit": 3}))
+            await leader.service.policies.put_policy("p", PutPolicy("last_n", {"limit": 3}))
         ).generation == 1
         replica.propose = propose
         replica.write_error = "The disk is full."
         with pytest.raises(OutcomeUnknown, match=r"was stored.*disk is full"):
-            await leader.service.put_policy("p", PutPolicy("last_n", {"limit": 4}))
+            await leader.service.policies.put_policy("p", PutPolicy("last_n", {"limit": 4}))
         replica.write_error = None
-        assert (await leader.service.get_policy("p")).generation == 2
+        assert (await leader.service.policies.get_policy("p")).generation == 2
         await cluster.stop()
 
     run(check())

@@ -45,7 +45,7 @@ def test_s3_the_death_of_any_node_costs_no_data_and_no_availability(tmp_path: Pa
                 node = cluster.alive[number % len(cluster.alive)]
                 text = f"{context_id} {number}"
                 try:
-                    await node.service.append(
+                    await node.service.appends.append(
                         context_id, Append([message(text, id=text)], create=True)
                     )
                 except ApiError:
@@ -93,7 +93,7 @@ def test_after_a_lost_quorum_reads_and_writes_are_refused(tmp_path: Path) -> Non
 
         assert await is_refused()
         with pytest.raises(Unavailable):
-            await last.get_context("c")
+            await last.reads.get_context("c")
         for victim in cluster.nodes[1:]:
             await cluster.restart(victim)
         await cluster.all_led()
@@ -340,7 +340,7 @@ def test_a_node_with_an_empty_disk_gets_a_new_number_and_new_replica_ids(tmp_pat
         await victim.start()
         assert cluster_parts(victim).members.number > old_number
         assert victim.replicas == []
-        assert (await victim.service.get_context("c")).last_seq == 1
+        assert (await victim.service.reads.get_context("c")).last_seq == 1
         await replace_node(cluster, old_number, cluster_parts(victim).members.number)
         await until(cluster.is_quiet)
         assert old_ids.isdisjoint(

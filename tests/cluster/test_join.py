@@ -171,7 +171,7 @@ def test_a_running_node_that_may_renew_exits_when_it_is_removed(tmp_path: Path) 
 def test_every_node_reports_its_policies(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)
-        await cluster.nodes[1].service.put_policy(
+        await cluster.nodes[1].service.policies.put_policy(
             "p", PutPolicy(strategy="last_n", config={"limit": 5})
         )
 

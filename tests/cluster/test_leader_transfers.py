@@ -49,7 +49,7 @@ class SlowDisks:
 
 
 async def append_to(node: NodeLife, text: str) -> None:
-    await node.service.append("c", Append([message(text)], create=True))
+    await node.service.appends.append("c", Append([message(text)], create=True))
 
 
 async def transfer(cluster: TestCluster, shard: int, to: NodeLife) -> None:

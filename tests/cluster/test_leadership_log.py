@@ -146,7 +146,7 @@ class Writers:
         while not self._is_over:
             number += 1
             try:
-                await self._node.service.append(
+                await self._node.service.appends.append(
                     self._context_id, Append([message(f"{writer} {number}")], create=True)
                 )
                 self.written += 1

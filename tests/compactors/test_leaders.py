@@ -30,8 +30,8 @@ def now_ms() -> int:
 def compacting(node: NodeLife) -> "asyncio.Task[None]":
     compactors = Compactors(
         node.node.runs,
-        node.service.compact,
-        node.service.with_files,
+        node.service.writes.compact,
+        node.service.inlining.with_files,
         CompactorOptions(backoff_s=0.02),
         now_ms=node.clock,
         jitter=lambda: 0.5,
@@ -40,13 +40,13 @@ def compacting(node: NodeLife) -> "asyncio.Task[None]":
 
 
 async def summaries(node: NodeLife, context_id: str) -> list[Any]:
-    body = (await node.service.window(context_id, ReadWindow())).body
+    body = (await node.service.windows.window(context_id, ReadWindow())).body
     assert body is not None
     return [one for one in msgspec.json.decode(body)["messages"] if "covers" in one]
 
 
 async def fill(node: NodeLife, context_id: str) -> None:
-    await node.service.put_context(
+    await node.service.writes.put_context(
         context_id, PutContext(token_budget=1000, policy=PolicyChoice(ref="p"))
     )
     for _ in range(16):
@@ -67,7 +67,7 @@ def test_a_new_leader_waits_for_the_deadline_of_a_run(tmp_path: Path) -> None:
             leader = await cluster.leader(shard_for("c", SHARDS))
             tasks = {id(node): compacting(node) for node in cluster.nodes}
             config = {"url": hook.url, "timeout_s": 1.0}
-            await leader.service.put_policy("p", PutPolicy("webhook", config))
+            await leader.service.policies.put_policy("p", PutPolicy("webhook", config))
             await fill(leader, "c")
             await until(lambda: _true(len(hook.asked) == 1))
             tasks[id(leader)].cancel()
@@ -104,7 +104,7 @@ def test_a_result_reaches_the_new_leader_after_a_transfer(tmp_path: Path) -> Non
             shard = shard_for("c", SHARDS)
             leader = await cluster.leader(shard)
             tasks = [compacting(node) for node in cluster.nodes]
-            await leader.service.put_policy("p", PutPolicy("webhook", {"url": hook.url}))
+            await leader.service.policies.put_policy("p", PutPolicy("webhook", {"url": hook.url}))
             await fill(leader, "c")
             await until(lambda: _true(len(hook.asked) == 1))
             other = next(node for node in cluster.nodes if node is not leader)
@@ -125,14 +125,16 @@ def test_a_result_reaches_the_new_leader_after_a_transfer(tmp_path: Path) -> Non
 def test_any_node_gives_workers_the_ranges_of_all_shards(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path, clock=now_ms).start(3)
-        await cluster.nodes[0].service.put_policy("p", PutPolicy("worker", {}))
+        await cluster.nodes[0].service.policies.put_policy("p", PutPolicy("worker", {}))
         names = {f"c{number}" for number in range(6)}
         for name in names:
             await fill(cluster.nodes[0], name)
         taken: list[str] = []
 
         async def is_complete() -> bool:
-            found = await cluster.nodes[1].service.take_ranges(TakeRanges(limit=2, wait_s=1.0))
+            found = await cluster.nodes[1].service.workers.take_ranges(
+                TakeRanges(limit=2, wait_s=1.0)
+            )
             taken.extend(one.context_id for one in found)
             return len(taken) >= len(names)
 
@@ -154,7 +156,7 @@ def test_the_cluster_reports_why_the_runs_of_a_policy_fail(tmp_path: Path) -> No
             return one.errors
 
         async with endpoint(json_responder({}, 500)) as hook:
-            await node.service.put_policy("p", PutPolicy("webhook", {"url": hook.url}))
+            await node.service.policies.put_policy("p", PutPolicy("webhook", {"url": hook.url}))
             await fill(node, "c")
             assert await until(errors) == {"p": "The endpoint responded with status 500."}
             hook.respond = json_responder({"replacement": [{"role": "user", "content": "Before."}]})
@@ -165,7 +167,9 @@ def test_the_cluster_reports_why_the_runs_of_a_policy_fail(tmp_path: Path) -> No
             await until(errors)
             hook.respond = silence
             assert await errors()
-            await node.service.put_policy("p", PutPolicy("webhook", {"url": f"{hook.url}/right"}))
+            await node.service.policies.put_policy(
+                "p", PutPolicy("webhook", {"url": f"{hook.url}/right"})
+            )
             assert not await errors(), "the failure was one of the old address"
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)

@@ -61,9 +61,11 @@ async def write(node: CompactingNode, context_id: str, count: int, seed: int) ->
     rng = Random(seed)
     for number in range(1, count + 1):
         sent = message(f"{number}" + " word" * rng.randrange(40), rng.choice(("user", "assistant")))
-        assert (await node.node.service.append(context_id, Append([sent]))).last_seq == number
+        assert (
+            await node.node.service.appends.append(context_id, Append([sent]))
+        ).last_seq == number
         if number % 10 == 0:
-            body = (await node.node.service.window(context_id, ReadWindow())).body
+            body = (await node.node.service.windows.window(context_id, ReadWindow())).body
             window = msgspec.json.decode(body or b"")
             assert window["used_tokens"] <= BUDGET or window["over_budget"]
 
@@ -83,7 +85,7 @@ async def test_w1_w6_h1_nothing_is_lost_and_no_range_is_begun_twice(tmp_path: Pa
             for seed, name in enumerate(names):
                 group.create_task(write(node, name, each, seed))
         for name in names:
-            lines = [line async for line in node.node.service.export(name)]
+            lines = [line async for line in node.node.service.reads.export(name)]
             texts = [
                 msgspec.json.decode(line)["parts"][0]["text"]
                 for line in b"".join(lines).splitlines()

@@ -189,7 +189,9 @@ async def test_every_replica_gives_the_same_results(tmp_path: Path) -> None:
             await until_true(lambda: model.texts.count(SOUP) == 2, "both nodes to embed")
 
             async def results() -> Any:
-                found = [await each.service.search("c", "puppy", 5) for each in cluster.nodes]
+                found = [
+                    await each.service.searches.search("c", "puppy", 5) for each in cluster.nodes
+                ]
                 return all(each.embeddings == "complete" for each in found) and found
 
             first, second = await until(results)

@@ -39,7 +39,7 @@ async def test_backups_add_only_new_files_and_restore_into_other_shards(
     await append(node.service, "a")
     await attach(node, "a", second)
     await attach(node, "open", final, id="m", open=True)
-    await node.service.purge_context("gone")
+    await node.service.writes.purge_context("gone")
     asked: list[object] = []
 
     async def note(query: object) -> None:
@@ -47,7 +47,7 @@ async def test_backups_add_only_new_files_and_restore_into_other_shards(
 
     await back_up(node, destination, note)
     assert set(asked) == {None, digest(second), digest(final)}
-    await node.service.fork_context("a", Fork(1), "fork")
+    await node.service.forks.fork_context("a", Fork(1), "fork")
     manifest = await back_up(node, destination)
     assert await digests_in(destination, manifest) == set(map(digest, (first, second, final)))
 
@@ -56,7 +56,7 @@ async def test_backups_add_only_new_files_and_restore_into_other_shards(
     await stored_bytes(other)
     for name, files in {"a": [first, second], "fork": [first], "open": [final]}.items():
         assert await readable(other.service, name, *contents) == files
-        await other.service.purge_context(name)
+        await other.service.writes.purge_context(name)
     assert await stored_bytes(other) == 0
     await other.stop()
 
@@ -67,9 +67,9 @@ async def test_the_file_of_an_erased_message_leaves_forks_and_the_next_backup(
     destination, erased, kept = in_memory(), content(0.5), content(0.5)
     await attach(node, "a", erased, kept)
     await attach(node, "a", kept)
-    await node.service.fork_context("a", Fork(), "fork")
+    await node.service.forks.fork_context("a", Fork(), "fork")
     await back_up(node, destination)
-    await node.service.erase_message("a", 1)
+    await node.service.erasures.erase_message("a", 1)
 
     assert await readable(node.service, "fork", erased, kept) == [kept]
     assert await stored_bytes(node) == len(kept)
@@ -85,13 +85,13 @@ async def test_a_restore_refuses_a_file_that_does_not_match_its_hash(
     await attach(node, "a", photo)
     manifest = await back_up(node, destination)
     other = await life(tmp_path / "other", shards=1).start()
-    await other.service.begin_restore(restore_id(manifest), [])
+    await other.service.backup_restores.begin_restore(restore_id(manifest), [])
     (_, part), _ = [one async for one in (await plan_restore(destination, manifest, 1)).parts()]
     forged = [(digest(photo), 0, bytes(len(photo)))]
     pieces = [replace(one, chunks=forged) if one.chunks else one for one in part.pieces]
 
     with pytest.raises(Unprocessable, match="invalid rows of a"):
-        await other.service.restore_part(0, replace(part, pieces=pieces))
+        await other.service.backup_restores.restore_part(0, replace(part, pieces=pieces))
     await other.stop()
 
 

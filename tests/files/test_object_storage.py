@@ -8,8 +8,8 @@ import pytest
 
 from context_node.backup.destination import Destination, open_destination
 from context_node.contexts.api.errors import Unavailable
-from context_node.service import file_bucket
-from context_node.service.file_bucket import object_name
+from context_node.service.files import bucket as file_bucket
+from context_node.service.files.bucket import object_name
 from support.machine.minio import BUCKET, Minio, running_minio
 from support.nodes.backed_up_nodes import back_up, in_memory
 from support.nodes.restored_nodes import restore
@@ -54,14 +54,14 @@ async def test_the_life_of_files_in_a_bucket(
     assert await stored_bytes(node) == 0
     await node.restart(hard=True)
     assert await readable(node.service, "a", early, photo) == [early, photo]
-    assert await node.service.read_file("b", digest(photo), 5, 9) == photo[5:9]
+    assert await node.service.files.read_file("b", digest(photo), 5, 9) == photo[5:9]
 
     destination, other = in_memory(), await life(tmp_path / "other", shards=2).start()
     await restore(other.service, destination, await back_up(node, destination))
     assert await readable(other.service, "a", early, photo) == [early, photo]
     await other.stop()
 
-    await node.service.purge_context("a")
+    await node.service.writes.purge_context("a")
     assert len(await settled(node, bucket)) == 3
     assert await readable(node.service, "b", photo) == [photo]
 
@@ -70,8 +70,8 @@ async def test_the_life_of_files_in_a_bucket(
     await attach(node, "b", early)
     assert await readable(node.service, "b", early) == [early]
     with pytest.raises(Unavailable, match="object storage"):
-        await node.service.read_file("b", digest(photo))
-    await node.service.purge_context("b")
+        await node.service.files.read_file("b", digest(photo))
+    await node.service.writes.purge_context("b")
     await stored_bytes(node)
     await node.kill()  # It forgets what it had to delete.
     minio.start()

@@ -33,7 +33,7 @@ async def test_a_content_is_stored_once_and_counts_for_each_context(node: NodeLi
 
     assert await readable(node.service, "b", photo) == [photo]
     span = CHUNK_BYTES - 3, 2 * CHUNK_BYTES + 5
-    assert await node.service.read_file("a", digest(photo), *span) == photo[slice(*span)]
+    assert await node.service.files.read_file("a", digest(photo), *span) == photo[slice(*span)]
     assert await stored_bytes(node) == len(photo)
     (totals,) = node.node.shards.replica(0).totals(["a"])
     assert len(photo) < totals.bytes < len(photo) + 5_000
@@ -57,34 +57,34 @@ async def test_a_hash_alone_gives_another_context_nothing(node: NodeLife) -> Non
     await attach(node, "a", photo)
     await append(node.service, "b")
 
-    async with node.service.upload("c", {digest(photo): photo}):
+    async with node.service.files.upload("c", {digest(photo): photo}):
         with pytest.raises(Unavailable):
             accepted(await node.node.shards.replica(0).propose(command("b", photo)))
     with pytest.raises(FileNotFound):
-        await node.service.read_file("b", digest(photo))
+        await node.service.files.read_file("b", digest(photo))
 
 
 async def test_a_file_leaves_the_disk_with_its_last_message(node: NodeLife) -> None:
     shared, later = content(), content()
     await attach(node, "a", shared)
     await attach(node, "a", later)
-    await node.service.fork_context("a", Fork(1), "fork")
+    await node.service.forks.fork_context("a", Fork(1), "fork")
     folder = Path(node.options.data_dir)
     assert await stored_bytes(node) and files_with(folder, later[1_000:1_032])
 
-    await node.service.purge_context("a")
+    await node.service.writes.purge_context("a")
     assert await stored_bytes(node) == len(shared)
     assert await readable(node.service, "fork", shared, later) == [shared]
     assert not files_with(folder, later[1_000:1_032])
 
-    await node.service.purge_context("fork")
+    await node.service.writes.purge_context("fork")
     assert await stored_bytes(node) == 0
 
 
 async def test_a_refused_append_leaves_nothing(node: NodeLife) -> None:
     photo = content()
     with pytest.raises(VersionConflict):
-        async with node.service.upload("a", {digest(photo): photo}):
+        async with node.service.files.upload("a", {digest(photo): photo}):
             await append(node.service, "a", if_version=7)
 
     assert node.maintenance.vacuum.is_due
@@ -105,8 +105,8 @@ async def test_files_count_for_the_storage_limit_together(node: NodeLife) -> Non
 async def test_an_upload_keeps_a_content_whose_last_message_goes(node: NodeLife) -> None:
     photo = content()
     await attach(node, "a", photo)
-    async with node.service.upload("b", {digest(photo): photo}):
-        await node.service.purge_context("a")
+    async with node.service.files.upload("b", {digest(photo): photo}):
+        await node.service.writes.purge_context("a")
         await stored_bytes(node)
         accepted(await node.node.shards.replica(0).propose(command("b", photo)))
     await stored_bytes(node)
@@ -130,10 +130,10 @@ async def test_random_lives_have_the_files_of_a_simple_model(node: NodeLife, see
             open_ids |= {name: message_id} if is_open else {}
         elif kind < 0.65 and name in model and other not in model:
             seq = rng.randint(0, len(model[name]) - (name in open_ids))
-            await node.service.fork_context(name, Fork(seq), other)
+            await node.service.forks.fork_context(name, Fork(seq), other)
             model[other] = model[name][:seq]
         elif kind < 0.8 and name in model:
-            await node.service.purge_context(name)
+            await node.service.writes.purge_context(name)
             del model[name]
             open_ids.pop(name, None)
         elif kind < 0.85:

@@ -13,7 +13,7 @@ from context_node.http.limits import HttpLimits
 from context_node.http.routes import all_routes
 from context_node.security.api_keys import KeyRing, keys_from_environment
 from context_node.security.key_format import Scope
-from context_node.service.writes import derived_id
+from context_node.service.contexts.writes import derived_id
 from support.nodes.controlled_service import ControlledService
 from support.nodes.http_api import Api, http_api
 

@@ -24,9 +24,9 @@ from context_node.replication.command_needs import id_rows, open_message
 from context_node.replication.replica import Replica
 from context_node.server.node import Node
 from context_node.server.node_options import NodeOptions
-from context_node.service import open_forms
-from context_node.service.deltas import Deltas
-from context_node.service.history import hot_rows
+from context_node.service.appends import open_forms
+from context_node.service.appends.deltas import Deltas
+from context_node.service.base.history import hot_rows
 from contextstore.core.deltas import Saved, apply_changes, find_delta
 from support.contexts.growing_forms import FORMS
 from support.machine.effort import examples
@@ -208,7 +208,7 @@ async def test_a_delta_costs_what_is_new(tmp_path: Path, monkeypatch: pytest.Mon
 
         monkeypatch.setattr(Replica, "propose", measured)
         monkeypatch.delattr(Window, "items")
-        monkeypatch.delattr("context_node.service.preparation.all_cuts")
+        monkeypatch.delattr("context_node.service.base.preparation.all_cuts")
         for _ in range(20):
             response = await grow(api, version, " so on")
             assert response.status == 201
@@ -251,7 +251,7 @@ async def test_a_purge_drops_the_form_of_the_open_message(
     async def watched(self: Deltas, form: open_forms.OpenForm, *others: Any) -> Any:
         forms.add(form)
         if is_during_delta:
-            await self.purge_context("c")
+            await api.call("DELETE", "/v1/contexts/c?purge=true")
         return await with_bounds(self, form, *others)
 
     monkeypatch.setattr(Deltas, "_with_bounds", watched)

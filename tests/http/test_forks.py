@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from context_node.replication.shards import shard_for
-from context_node.service import forks
+from context_node.service.contexts import forks
 from support.nodes.node_service import appended, node_api
 from support.nodes.running_nodes import SHARDS
 

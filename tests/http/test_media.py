@@ -17,8 +17,8 @@ from context_node.contexts.window import items
 from context_node.file_stubs import SIGN
 from context_node.http.handlers import media
 from context_node.http.limits import HttpLimits
-from context_node.service import window_reads
-from context_node.service.preparation import prepare_all
+from context_node.service.base.preparation import prepare_all
+from context_node.service.windows import window_reads
 from context_node.tokens.measures import measure
 from support.media import b64, mp3, pdf, png
 from support.nodes.http_api import Api, Response
@@ -241,7 +241,7 @@ async def test_a_large_file_of_text_is_a_text_for_a_model_that_takes_no_files(
 async def test_what_looks_like_a_file_of_the_context_stays_as_it_is(tmp_path: Path) -> None:
     async with node_api(tmp_path, shards=1) as api:
         await append(api, asked(URL))
-        (body,) = (await api.server.environment.service.tail("c1", 0, 1)).messages
+        (body,) = (await api.server.environment.service.reads.tail("c1", 0, 1)).messages
         key = json.loads(body)["file_key"]
         stub = json.loads(body)["parts"][1]["image_url"]["url"].replace(key, "0" * len(key))
         claims = {"file_key": "0" * len(key), "image": {"type": "image", "url": REFERENCE}}

@@ -84,8 +84,8 @@ class RunningNode:
         )
         await node.start()
         message = NewMessage("user", [{"type": "text", "text": "hi"}])
-        await node.service.append("c1", Append([message] * 3, create=True))
-        await node.service.put_policy("p1", PutPolicy("last_n"))
+        await node.service.appends.append("c1", Append([message] * 3, create=True))
+        await node.service.policies.put_policy("p1", PutPolicy("last_n"))
         limits = HttpLimits(
             message_bytes_max=100_000, batch_bytes_max=200_000, request_timeout_s=10
         )

@@ -241,7 +241,7 @@ async def test_a_failed_export_ends_without_the_last_chunk(
             yield b"{}\n"
             raise RuntimeError("disk")
 
-        service.export = failing  # type: ignore[method-assign, assignment]
+        service.reads.export = failing  # type: ignore[method-assign, assignment]
         response = await api.raw(
             b"GET /v1/contexts/c1/export HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
         )

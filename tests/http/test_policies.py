@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.service import previews
+from context_node.service.contexts import previews
 from support.nodes.node_service import node_api
 
 

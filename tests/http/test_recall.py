@@ -10,8 +10,8 @@ import pytest
 from context_node import formats, tokens
 from context_node.contexts.api.errors import ArchiveUnavailable
 from context_node.security.api_keys import KeyRing, keys_from_environment
-from context_node.service.history import HistoryReader
-from context_node.service.searcher import Searcher
+from context_node.service.base.history import HistoryReader
+from context_node.service.search.searcher import Searcher
 from support.contexts.recalls import blocks
 from support.contexts.window_rules import check_window
 from support.nodes.http_api import Api, http_api

@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 
 from context_node.contexts.compaction.fitting import Fitting
-from context_node.service import window_reads
-from context_node.service.windows import past_windows, sources
+from context_node.service.windows import past_windows, sources, window_reads
 from support.nodes.node_service import appended, node_api, text
 
 

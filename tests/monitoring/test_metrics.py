@@ -51,24 +51,26 @@ async def test_saved_tokens_are_those_of_the_history_that_the_window_lacks(tmp_p
     service, replica = node.service, node.node.shards.replica(0)
 
     async def add(tokens: int, role: str = "user", **more: object) -> None:
-        await service.append("c", Append([message(f"{tokens}", role, token_count=tokens, **more)]))
+        await service.appends.append(
+            "c", Append([message(f"{tokens}", role, token_count=tokens, **more)])
+        )
 
-    await service.put_context("c", PutContext(token_budget=1000))
+    await service.writes.put_context("c", PutContext(token_budget=1000))
     for _ in range(3):
         await add(300)
     assert await total(node, "saved_tokens") == 0
     await add(300)
     assert await total(node, "saved_tokens") == 1200 - replica.context("c").window.tokens > 0
 
-    await service.compact("c", Compact([message("summary", token_count=50)]))
+    await service.writes.compact("c", Compact([message("summary", token_count=50)]))
     assert await total(node, "saved_tokens") == 1150
     for tokens in (10, 20, 30):  # a message that grows counts once
         await add(tokens, "assistant", id="answer", open=True)
     await add(40, "assistant", id="answer")
-    await service.fork_context("c", Fork(None), "fork")
+    await service.forks.fork_context("c", Fork(None), "fork")
     assert await total(node, "saved_tokens") == 1150
 
-    await service.purge_context("c")
+    await service.writes.purge_context("c")
     assert await total(node, "saved_tokens") == 0
     await node.stop()
 
@@ -79,14 +81,14 @@ async def test_a_window_is_over_budget_until_it_fits_or_its_context_is_deleted(
     node = await life(tmp_path, maintenance=BY_HAND, shards=1).start()
     service = node.service
     for name in ("a", "b", "fits"):
-        await service.put_context(name, PutContext(token_budget=1000))
+        await service.writes.put_context(name, PutContext(token_budget=1000))
         await append(service, name, "hello")
     for name in ("a", "b"):
-        await service.append(name, Append([message("rules", "system", token_count=2000)]))
+        await service.appends.append(name, Append([message("rules", "system", token_count=2000)]))
     assert await total(node, "windows_over_budget") == 2
 
-    await service.put_context("a", PutContext(token_budget=9000))
+    await service.writes.put_context("a", PutContext(token_budget=9000))
     assert await total(node, "windows_over_budget") == 1
-    await service.delete_context("b")
+    await service.writes.delete_context("b")
     assert await total(node, "windows_over_budget") == 0
     await node.stop()

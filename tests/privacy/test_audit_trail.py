@@ -84,7 +84,7 @@ async def test_a_call_succeeds_with_a_warning_if_its_event_cannot_be_stored(
         raise Unavailable("The system group has no leader.")
 
     async with served(tmp_path, shards=1) as one:
-        monkeypatch.setattr(one.node.service, "note_call", fail)
+        monkeypatch.setattr(one.node.service.audit, "note_call", fail)
 
         await one.ask("PUT", "/policies/p", {"strategy": "last_n"})
 

@@ -13,7 +13,7 @@ from context_node.cli.backup import creation
 from context_node.cli.commands import main
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.api.requests import Restore
-from context_node.service import backups
+from context_node.service.transfer import backups
 from support.disks.restored_shard import parts, talk
 from support.nodes.running_nodes import Clock, history
 from support.nodes.served_nodes import Served, served
@@ -61,15 +61,15 @@ async def test_b4_no_client_sees_what_was_erased_since_the_backup(
 
     async with served(tmp_path / "new", clock, shards=3) as new:
         service = new.node.service
-        repeat = service.repeat_erasures
+        repeat = service.backup_restores.repeat_erasures
 
         async def while_closed(*arguments: Any) -> None:
             await repeat(*arguments)
             for name in ("purged", "ana", "reused", "kept", fork):
                 with pytest.raises(Unavailable):
-                    await service.page(name, None, 10, False)
+                    await service.reads.page(name, None, 10, False)
 
-        monkeypatch.setattr(service, "repeat_erasures", while_closed)
+        monkeypatch.setattr(service.backup_restores, "repeat_erasures", while_closed)
         said = await run(new, "restore", folder)
 
         assert "Erased 3 contexts and 4 messages" in said
@@ -155,22 +155,22 @@ async def test_b4_a_context_from_the_archive_is_closed_until_its_messages_are_er
     ]
     async with served(tmp_path, shards=1) as one:
         service = one.node.service
-        erase = service._erase_restored
+        erase = service.erasures.erase_restored
 
         async def cut(*arguments: Any) -> None:
             await erase(*arguments)
             raise Unavailable("The node has lost its leadership.")
 
-        await service.restore_context("c", first)
+        await service.restores.restore_context("c", first)
         assert (await one.api.get("/v1/contexts/c/messages")).status == 503
         with monkeypatch.context() as patch, pytest.raises(Unavailable):
-            patch.setattr(service, "_erase_restored", cut)
+            patch.setattr(service.erasures, "erase_restored", cut)
             for request in requests:
-                await service.restore_context("c", request)
+                await service.restores.restore_context("c", request)
         for part in ("messages", "context", "export"):
             assert (await one.api.get(f"/v1/contexts/c/{part}")).status == 503
 
-        assert (await service.restore_context("c", last)).is_whole
+        assert (await service.restores.restore_context("c", last)).is_whole
 
         assert [each["seq"] for each in await history(service, "c") if "erased" in each] == [2, 3]
-        assert (await service.get_context("c")).status == "active"
+        assert (await service.reads.get_context("c")).status == "active"

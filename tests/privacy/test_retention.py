@@ -10,7 +10,7 @@ from context_node.contexts.shard.commands import Purge, Rules
 from context_node.contexts.shard.retention import HOLD_MS, WATCH_MS
 from context_node.http.handlers.contexts import timestamp
 from context_node.replication.audit_log import erasure_counts
-from context_node.service import expiry
+from context_node.service.privacy import expiry
 from support.nodes.running_nodes import append
 from support.nodes.served_nodes import Served, served
 
@@ -74,7 +74,7 @@ async def test_the_most_specific_retention_counts_from_the_last_write(tmp_path: 
 
         assert everything - await wait(one, HOUR_MS) == {"own"}
         await one.chat("written", "Hello")
-        view = await one.node.service.get_context("written")
+        view = await one.node.service.reads.get_context("written")
         shown = await one.ask("GET", "/contexts/written")
         assert shown["expires_at"] == timestamp(view.updated_at_ms + 2 * HOUR_MS)
         assert await wait(one, HOUR_MS) == {"kept", "policy", "written"}
@@ -131,7 +131,7 @@ async def test_after_a_long_outage_contexts_expire_a_day_later(tmp_path: Path) -
         assert await wait(one, HOLD_MS - HOUR_MS) == {"chat"}
         await wait(one, HOUR_MS)
         with pytest.raises(ContextNotFound):
-            await one.node.service.get_context("chat")
+            await one.node.service.reads.get_context("chat")
 
 
 async def test_an_invalid_retention_is_refused_with_an_example(tmp_path: Path) -> None:

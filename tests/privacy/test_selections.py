@@ -12,7 +12,7 @@ from click.testing import CliRunner, Result
 from context_node.cli.commands import main
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.shard.audit import Actor
-from context_node.service import selections
+from context_node.service.privacy import selections
 from contextstore import AsyncStore
 from support.nodes.served_nodes import Served, served
 
@@ -76,14 +76,14 @@ async def test_an_erasure_that_is_cut_says_so_and_a_repeat_finds_the_rest(
 ) -> None:
     async with served(tmp_path, shards=2) as one:
         own, others = await fill(one)
-        purge, calls = one.node.service.purge_in_shard, iter(range(works, -99, -1))
+        purge, calls = one.node.service.selections.purge_in_shard, iter(range(works, -99, -1))
 
         async def fail_once(shard: int, contexts: list[Any], actor: Actor) -> list[str]:
             if next(calls) == 0:
                 raise Unavailable("The shard has no leader.")
             return await purge(shard, contexts, actor)
 
-        monkeypatch.setattr(one.node.service, "purge_in_shard", fail_once)
+        monkeypatch.setattr(one.node.service.selections, "purge_in_shard", fail_once)
         body: dict[str, Any] = ANA
         while (response := await one.api.call("POST", "/v1/erasures", body)).status == 202:
             body = {**ANA, "cursor": response.json["next_cursor"]}
@@ -99,14 +99,14 @@ async def test_a_fork_that_is_made_during_the_erasure_goes_too(
 ) -> None:
     async with served(tmp_path, shards=1) as one:
         await one.chat("chat", "secret", **ANA)
-        purge = one.node.service.purge_in_shard
+        purge = one.node.service.selections.purge_in_shard
 
         async def fork_first(shard: int, contexts: list[Any], actor: Actor) -> list[str]:
             if contexts[0][0] == "chat":
                 await one.fork("chat", **OTHER)
             return await purge(shard, contexts, actor)
 
-        monkeypatch.setattr(one.node.service, "purge_in_shard", fork_first)
+        monkeypatch.setattr(one.node.service.selections, "purge_in_shard", fork_first)
 
         assert (await one.ask("POST", "/erasures", ANA))["forks"] == 1
         assert not await one.ids()

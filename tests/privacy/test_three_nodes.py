@@ -10,8 +10,8 @@ from context_node.contexts.api.requests import Fork, PutContext
 from context_node.contexts.shard.audit import NO_ACTOR, AuditEvent, AuditFilter
 from context_node.contexts.shard.commands import Rules
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.service import expiry
-from context_node.service.selections import FIRST_PAGE, Selector
+from context_node.service.privacy import expiry
+from context_node.service.privacy.selections import FIRST_PAGE, Selector
 from support.nodes.clusters import TestCluster, cluster_admin, until
 from support.nodes.running_nodes import Clock, append, list_ids, run
 
@@ -35,12 +35,12 @@ def test_w5_quiesced_shards_expire_alike_and_no_erasure_ends_without_quorum(
         replicas = [replica for node in cluster.nodes for replica in node.replicas]
         for name in ("ana", "bob", "idle", "kept"):
             retention = None if name == "idle" else "forever"
-            await service.put_context(
+            await service.writes.put_context(
                 name, PutContext(metadata={"user": name}, retention=retention)
             )
             await append(service, name, "Hello", key="k")
         fork = Fork(metadata={})
-        await service.fork_context("ana", fork, service.new_fork_id("ana", fork, ""))
+        await service.forks.fork_context("ana", fork, service.forks.new_fork_id("ana", fork, ""))
 
         async def are_quiesced() -> bool:
             return all(one.is_quiesced and not one.has_changes for one in replicas)
@@ -52,8 +52,8 @@ def test_w5_quiesced_shards_expire_alike_and_no_erasure_ends_without_quorum(
         await until(are_quiesced)
         clock.now_ms += 660_000
         await until(have_expired)
-        assert len((await service.erase(ANA, FIRST_PAGE, NO_ACTOR)).contexts) == 2
-        await service.record_call(AuditEvent(0, "eraseContexts", NO_ACTOR))
+        assert len((await service.selections.erase(ANA, FIRST_PAGE, NO_ACTOR)).contexts) == 2
+        await service.audit.record_call(AuditEvent(0, "eraseContexts", NO_ACTOR))
 
         other = cluster.nodes[2].service
         assert await list_ids(other) == ["bob", "kept"]
@@ -64,7 +64,7 @@ def test_w5_quiesced_shards_expire_alike_and_no_erasure_ends_without_quorum(
 
         await asyncio.gather(cluster.nodes[0].kill(), cluster.nodes[2].kill())
         with pytest.raises(ApiError):
-            await service.erase(Selector("bob", {}), FIRST_PAGE, NO_ACTOR)
+            await service.selections.erase(Selector("bob", {}), FIRST_PAGE, NO_ACTOR)
         await cluster.stop()
 
     run(check())

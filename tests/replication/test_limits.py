@@ -34,7 +34,7 @@ def test_s2_a_full_queue_refuses_writes_at_once_and_loses_none(tmp_path: Path) -
         node = await life(
             tmp_path, shards=1, maintenance=BY_HAND, queued_bytes_per_shard_max=20_000
         ).start()
-        await node.service.put_context("c", PutContext())
+        await node.service.writes.put_context("c", PutContext())
 
         async def one(number: int) -> int | None:
             try:
@@ -75,7 +75,7 @@ def test_refused_commands_leave_the_queue(tmp_path: Path) -> None:
         await append(node.service, "c")
         for _ in range(20):
             with pytest.raises(ApiError):
-                await node.service.append("c", Append([message()], if_version=99))
+                await node.service.appends.append("c", Append([message()], if_version=99))
         assert node.replicas[0].queued_bytes == 0
         await node.stop()
 
@@ -104,7 +104,7 @@ def test_the_log_in_memory_and_on_disk_stays_bounded(tmp_path: Path) -> None:
                 )
                 while True:
                     try:
-                        await node.service.append(context_id, request)
+                        await node.service.appends.append(context_id, request)
                         break
                     except Overloaded:
                         refused += 1
@@ -148,7 +148,7 @@ def test_s2_writes_are_refused_while_the_disk_is_too_slow(tmp_path: Path) -> Non
         assert 40_000 < node.replicas[0].group.log_bytes < 45_000
         with pytest.raises(Overloaded):
             await append(node.service, "c", "refused")
-        assert (await node.service.window("c", ReadWindow())).version > 5, "reads continue"
+        assert (await node.service.windows.window("c", ReadWindow())).version > 5, "reads continue"
         reader.close()
         await node.maintenance.round()
         assert node.replicas[0].group.log_bytes < 5_000
@@ -217,7 +217,7 @@ def test_windows_are_folded_before_contexts_are_dropped(tmp_path: Path) -> None:
         ids, cache = [f"c{number}" for number in range(8)], node.maintenance.cache
         for context_id in ids:
             await append(node.service, context_id, "words " * 5_000)
-        follower = await node.service.subscribe(ids[0], -1)
+        follower = await node.service.streams.subscribe(ids[0], -1)
         cache.shrink()
         assert cache.folded == 0 and cache.bytes > 240_000, "unstored messages stay"
 
@@ -284,7 +284,7 @@ def test_contexts_with_changes_or_followers_stay_in_memory(tmp_path: Path) -> No
         node = await life(tmp_path, maintenance=limits).start()
         await append(node.service, "followed", "words")
         await node.flush_all()
-        follower = await node.service.subscribe("followed", -1)
+        follower = await node.service.streams.subscribe("followed", -1)
         await append(node.service, "dirty", "words")
         for _ in range(5):
             await node.maintenance.round()

@@ -128,7 +128,7 @@ def test_a_defect_stops_only_its_replica(
         await check_served(hurt, range(SHARDS), "after")
 
         async def has_policy() -> bool:
-            await hurt.service.put_policy("p", PutPolicy("last_n", {"limit": 5}))
+            await hurt.service.policies.put_policy("p", PutPolicy("last_n", {"limit": 5}))
             return True
 
         await until(has_policy)

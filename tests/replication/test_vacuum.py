@@ -33,19 +33,19 @@ def test_a_vacuum_removes_a_purged_context_from_every_file(tmp_path: Path, late:
         marker = "find-me-" + "7c2e51"
         node = await life(tmp_path, maintenance=BY_HAND).start()
         for number in range(30):
-            await node.service.append(
+            await node.service.appends.append(
                 "secret",
                 Append([message(f"{marker} {number}", id=f"{marker}-id{number}")], create=True),
             )
             await append(node.service, "other", "harmless")
-        await node.service.append("secret", Append([message("x")], key=f"{marker}-key"))
-        await node.service.put_context("secret", PutContext(metadata={"note": marker}))
+        await node.service.appends.append("secret", Append([message("x")], key=f"{marker}-key"))
+        await node.service.writes.put_context("secret", PutContext(metadata={"note": marker}))
         if late:
             for replica in node.replicas:
                 assert await node.maintenance.checkpoint(replica)
             await append(node.service, "secret", f"{marker} after the checkpoint")
         assert files_with(tmp_path, marker.encode()), "the marker is in the files before the purge"
-        await node.service.purge_context("secret")
+        await node.service.writes.purge_context("secret")
         await append(node.service, "secret-not", "another context continues")
         await node.maintenance.vacuum.run()
         assert files_with(tmp_path, marker.encode()) == []
@@ -65,7 +65,7 @@ def test_maintenance_removes_purged_bytes_under_load(tmp_path: Path) -> None:
         limits = MaintenanceLimits(flush_age_s=0.0, vacuum_delay_s=0.0, interval_s=0.001)
         node = await life(tmp_path, maintenance=limits).start()
         await append(node.service, "secret", *[marker] * 50)
-        await node.service.purge_context("secret")
+        await node.service.writes.purge_context("secret")
         is_over = False
 
         async def write() -> None:
@@ -89,7 +89,7 @@ def test_purged_bytes_are_removed_after_a_crash(tmp_path: Path) -> None:
         marker = "find-me-" + "b03d77"
         node = await life(tmp_path, maintenance=BY_HAND, shards=4).start()
         await append(node.service, "secret", marker)
-        await node.service.purge_context("secret")
+        await node.service.writes.purge_context("secret")
         await node.kill()
         assert files_with(tmp_path, marker.encode())
         node.options = type(node.options)(
@@ -120,7 +120,7 @@ def test_a_start_vacuums_only_if_purged_bytes_may_be_left(tmp_path: Path) -> Non
         await node.maintenance.vacuum.run()
         await node.restart(hard=False)
         assert not node.maintenance.vacuum.is_due
-        await node.service.purge_context("c")
+        await node.service.writes.purge_context("c")
         await node.restart(hard=False)
         assert node.maintenance.vacuum.is_due
         await node.stop()
@@ -177,7 +177,7 @@ def test_concurrent_vacuums_run_one_after_the_other(
         monkeypatch.setattr(node.engine, "log_job", watched)
         for number in range(5):
             await asyncio.gather(*(append(node.service, f"c{one}") for one in range(20)))
-            await node.service.purge_context(f"c{number}")
+            await node.service.writes.purge_context(f"c{number}")
             await asyncio.gather(
                 node.maintenance.vacuum.run(), node.maintenance.round(), node.maintenance.round()
             )
@@ -203,7 +203,7 @@ def test_a_vacuum_works_in_steps_between_flushes(
             maintenance=MaintenanceLimits(flush_age_s=0.0, vacuum_delay_s=0.0, interval_s=1e6),
         ).start()
         await append(node.service, "secret", marker)
-        await node.service.purge_context("secret")
+        await node.service.writes.purge_context("secret")
         for number in range(len(node.replicas) + 1):
             assert node.maintenance.vacuum.is_due and node.maintenance.vacuum.count == 0
             await append(node.service, f"c{number}")
@@ -213,7 +213,7 @@ def test_a_vacuum_works_in_steps_between_flushes(
         assert not node.maintenance.vacuum.is_due and node.maintenance.vacuum.count == 1
         assert files_with(tmp_path, marker.encode()) == []
         await append(node.service, "secret", marker)
-        await node.service.purge_context("secret")
+        await node.service.writes.purge_context("secret")
         await node.maintenance.round()
         await node.restart(hard=False)
         assert node.maintenance.vacuum.is_due
@@ -237,7 +237,9 @@ def test_no_fragment_stays_of_500_among_1000_interleaved_conversations(tmp_path:
             await node.flush_all()
         before = {row for replica in node.replicas for row in packed_rows(replica.store)}
         purged = set(rng.sample(range(1_000), 500))
-        await asyncio.gather(*(node.service.purge_context(f"c{number}") for number in purged))
+        await asyncio.gather(
+            *(node.service.writes.purge_context(f"c{number}") for number in purged)
+        )
         await node.maintenance.vacuum.run()
         kept = [row for replica in node.replicas for row in packed_rows(replica.store)]
         gone = list(before.difference(kept))

@@ -32,26 +32,26 @@ async def test_trimmed_messages_are_found_without_the_archive_and_after_a_restor
 ) -> None:
     async with archived_node(tmp_path / "old", own.dsn, tail_keep=0, cache_bytes=0) as old:
         service = old.service
-        await service.put_context("chat", SMALL)
+        await service.writes.put_context("chat", SMALL)
         await append(service, "chat", *TEXTS)
-        before = await service.search("chat", "zebraquokka locker", 10)
+        before = await service.searches.search("chat", "zebraquokka locker", 10)
         await old.archived()
         await old.life.flush_all()
         assert old.life.node.shards.replica_for("chat").store.messages(1, [(1, 2)]) == []
-        assert await service.search("chat", "zebraquokka locker", 10) == before
+        assert await service.searches.search("chat", "zebraquokka locker", 10) == before
 
         new = await life(tmp_path / "new").start()
         async with http_api(new.service) as api:
             words = "restore", "--from-postgres", "--url", api.server.url
             await asyncio.to_thread(run_command, *words, CONTEXTSTORE_ARCHIVE_POSTGRES=own.dsn)
         await new.flush_all()
-        assert await new.service.search("chat", "zebraquokka locker", 10) == before
+        assert await new.service.searches.search("chat", "zebraquokka locker", 10) == before
         await new.stop()
 
         own.stop()
         bare = [Hit("chat", hit.seq, hit.score) for hit in before.results]
-        assert (await service.search("chat", "zebraquokka locker", 10)).results == bare
+        assert (await service.searches.search("chat", "zebraquokka locker", 10)).results == bare
         assert len(bare) == 2 and files_with(tmp_path / "old", b"zebraquokka")
-        await service.erase_message("chat", 1)
+        await service.erasures.erase_message("chat", 1)
         await old.life.vacuum()
         assert files_with(tmp_path / "old", b"zebraquokka") == []

@@ -27,7 +27,9 @@ async def test_a_new_leader_keeps_the_block_and_recalls_as_the_old_one(tmp_path:
         leader = await cluster.leader(0)
         others = [node for node in cluster.nodes if node is not leader]
         for name in "ab":
-            await leader.service.put_context(name, PutContext(token_budget=400, policy=policy))
+            await leader.service.writes.put_context(
+                name, PutContext(token_budget=400, policy=policy)
+            )
             await append(leader.service, name, "My locker has the code Z-4711.", *RAIN)
         await others[0].flush_all()  # The replicas differ in what their indexes have.
         recalled = await ask(others[0], "a")
@@ -40,7 +42,7 @@ async def test_a_new_leader_keeps_the_block_and_recalls_as_the_old_one(tmp_path:
         assert await ask(others[1], "a") == recalled, "a retry gets its first result"
         assert await ask(others[1], "b") == recalled
         assert await everything(others[0].service, "a") == before
-        await others[0].service.erase_message("a", 1)
+        await others[0].service.erasures.erase_message("a", 1)
         await cluster.restart(leader)
         await until(cluster.is_quiet)
         for node in cluster.nodes:

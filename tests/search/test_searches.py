@@ -37,17 +37,19 @@ async def running(path: Path, shards: int = 1, **changes: Any) -> AsyncIterator[
 
 
 async def seqs(service: Service, context_id: str, text: str, branch: Any = "active") -> list[int]:
-    return [hit.seq for hit in (await service.search(context_id, text, 100, branch)).results]
+    return [
+        hit.seq for hit in (await service.searches.search(context_id, text, 100, branch)).results
+    ]
 
 
 async def places(service: Service, text: str, **request: Any) -> list[tuple[str, int]]:
-    found = await service.search_contexts(SearchContexts(text, **request))
+    found = await service.searches.search_contexts(SearchContexts(text, **request))
     return [(hit.context_id, hit.seq) for hit in found.results]
 
 
 async def fork(service: Service, source_id: str, **request: Any) -> str:
-    fork_id = service.new_fork_id(source_id, Fork(**request), "owner", "")
-    return (await service.fork_context(source_id, Fork(**request), fork_id)).id
+    fork_id = service.forks.new_fork_id(source_id, Fork(**request), "owner", "")
+    return (await service.forks.fork_context(source_id, Fork(**request), fork_id)).id
 
 
 async def test_pending_and_stored_messages_get_the_same_results(tmp_path: Path) -> None:
@@ -56,12 +58,12 @@ async def test_pending_and_stored_messages_get_the_same_results(tmp_path: Path) 
         await append(service, "chat", "the cat", "The agreed fee", "東京 " + "the word " * 200, "a")
         queries = "the fee agreed", "東京", 'NEAR("the" OR *', "", "?!", "\0 col:the^"
         flushes = node.maintenance.flushes
-        pending = [await service.search("chat", text, 10) for text in queries]
+        pending = [await service.searches.search("chat", text, 10) for text in queries]
         assert node.replicas[0].has_changes and node.maintenance.flushes == flushes
 
         await node.flush_all()
 
-        assert [await service.search("chat", text, 10) for text in queries] == pending
+        assert [await service.searches.search("chat", text, 10) for text in queries] == pending
         assert [len(each.results) for each in pending] == [3, 1, 3, 0, 0, 3]
         best = pending[0].results[0]
         assert (best.seq, best.role, best.snippet) == (2, "user", "The agreed fee")
@@ -108,7 +110,7 @@ async def test_an_open_message_is_found_by_its_newest_form(tmp_path: Path) -> No
     async with running(tmp_path) as node:
         for text, former in (("first", "none"), ("second", "first"), ("third", "second")):
             grown = message(text, "assistant", id="answer", open=True)
-            await node.service.append("chat", Append([grown], create=True))
+            await node.service.appends.append("chat", Append([grown], create=True))
             for _ in range(2):
                 assert await seqs(node.service, "chat", text) == [1]
                 assert await seqs(node.service, "chat", former) == []
@@ -119,18 +121,21 @@ async def test_scores_depend_on_the_selected_contexts_alone(tmp_path: Path) -> N
     async with running(tmp_path, shards=2) as node:
         service, request = node.service, SearchContexts("refund for shoes", "a:")
         await append(service, "a:1", "shoes", "a refund for shoes", "shoes", "shoes", "shoes")
-        await service.put_context("a:2", PutContext(metadata={"user": "ada"}))
+        await service.writes.put_context("a:2", PutContext(metadata={"user": "ada"}))
         await append(service, "a:2", "a refund", "thanks")
         await append(service, "a:deleted", "a refund for shoes")
-        await service.delete_context("a:deleted")
-        before = await service.search_contexts(request), await service.search("a:1", "refund", 9)
+        await service.writes.delete_context("a:deleted")
+        before = (
+            await service.searches.search_contexts(request),
+            await service.searches.search("a:1", "refund", 9),
+        )
         for number in range(4):
             await append(service, f"b:{number}", *["refund"] * 20)
         await node.flush_all()
         node.forget_all()
 
-        assert await service.search_contexts(request) == before[0]
-        assert await service.search("a:1", "refund", 9) == before[1]
+        assert await service.searches.search_contexts(request) == before[0]
+        assert await service.searches.search("a:1", "refund", 9) == before[1]
         expected = [("a:1", 2), ("a:2", 1), ("a:1", 5), ("a:1", 4)]
         assert await places(service, request.text, prefix="a:") == expected
         assert await places(service, request.text, prefix="a:", per_context=1) == expected[:2]
@@ -149,7 +154,7 @@ async def test_above_the_limits_the_newest_contexts_and_messages_are_searched(
             await append(node.service, name, "rare", *["common"] * 9)
         await node.flush_all()
 
-        found = await node.service.search_contexts(SearchContexts("rare"))
+        found = await node.service.searches.search_contexts(SearchContexts("rare"))
 
         assert ([hit.context_id for hit in found.results], found.is_complete) == ([*"dcb"], False)
         assert sorted(await seqs(node.service, "b", "rare common")) == [1, 6, 7, 8, 9, 10]
@@ -161,16 +166,16 @@ async def test_h8_the_words_leave_the_files(tmp_path: Path, how: str) -> None:
         await append(node.service, "other", "stays")
         await append(node.service, "chat", "one", SECRET.upper(), "three")
         name = await fork(node.service, "chat")
-        await node.service.purge_context("chat")
+        await node.service.writes.purge_context("chat")
         await node.vacuum()
         assert await seqs(node.service, name, SECRET) == [2]
         assert files_with(tmp_path, SECRET.encode())  # Only the index has it in lower case.
         await node.restart(state=StateOptions(has_index="off" not in how))
 
         await (
-            node.service.purge_context(name)
+            node.service.writes.purge_context(name)
             if how == "purge"
-            else node.service.erase_message(name, 2)
+            else node.service.erasures.erase_message(name, 2)
         )
         await node.restart(hard=True, state=StateOptions())
         await node.vacuum()
@@ -185,15 +190,15 @@ async def test_an_index_that_was_off_gets_the_missing_messages(tmp_path: Path) -
             node.service, "chat", SECRET.upper(), *["filler " * 50_000] * 2, SECRET.upper()
         )
         with pytest.raises(Unprocessable, match="--no-search-index"):
-            await node.service.search("chat", SECRET, 10)
+            await node.service.searches.search("chat", SECRET, 10)
         await node.restart(state=StateOptions())
         assert not files_with(tmp_path, SECRET.encode())
 
         await node.maintenance.round()
         await node.restart()
-        partial = await node.service.search("chat", SECRET, 10)
+        partial = await node.service.searches.search("chat", SECRET, 10)
         await node.maintenance.round()
-        whole = await node.service.search("chat", SECRET, 10)
+        whole = await node.service.searches.search("chat", SECRET, 10)
 
         assert (len(partial.results), partial.is_complete) == (1, False)
         assert (len(whole.results), whole.is_complete) == (2, True)
@@ -203,12 +208,12 @@ async def test_after_random_writes_a_search_finds_what_a_scan_finds_also_after_a
     tmp_path: Path,
 ) -> None:
     async def results(service: Service) -> list[Any]:
-        found = [await service.search_contexts(SearchContexts(text)) for text in words]
+        found = [await service.searches.search_contexts(SearchContexts(text)) for text in words]
         for name in await list_ids(service, status="any"):
-            page = await service.page(name, 1, 1000, False)
+            page = await service.reads.page(name, 1, 1000, False)
             texts = {msgspec.json.decode(body)["seq"]: message_text(body) for body in page.messages}
             for word in words:
-                found.append(await service.search(name, word, 100))
+                found.append(await service.searches.search(name, word, 100))
                 expected = {seq for seq, text in texts.items() if word in stems(text)}
                 assert {hit.seq for hit in found[-1].results} == expected, (name, word)
         return found
@@ -222,7 +227,9 @@ async def test_after_random_writes_a_search_finds_what_a_scan_finds_also_after_a
                 parent = rng.choice((None, None, 1))
                 await outcome(append(old.service, rng.choice(ids), *texts, parent=parent))
                 if rng.random() < 0.3:
-                    await outcome(old.service.erase_message(rng.choice(ids), rng.randint(1, 4)))
+                    await outcome(
+                        old.service.erasures.erase_message(rng.choice(ids), rng.randint(1, 4))
+                    )
             if rng.random() < 0.1:
                 await old.flush_all()
         before = await results(old.service)
@@ -243,13 +250,13 @@ async def test_all_nodes_give_the_same_results_also_after_a_failover(tmp_path: P
         await append(leader.service, "chat", "a fox", "a red fox", "red wine", "none")
         await leader.flush_all()
         await cluster.add()  # It has no replica, and asks the others.
-        before = [await node.service.search_contexts(request) for node in cluster.nodes]
+        before = [await node.service.searches.search_contexts(request) for node in cluster.nodes]
 
         await leader.kill()
         await cluster.leader(0)
 
         others = [node for node in cluster.nodes[:3] if node is not leader]
-        after = [await node.service.search_contexts(request) for node in others]
+        after = [await node.service.searches.search_contexts(request) for node in others]
         assert before + after == [before[0]] * 6 and len(before[0].results) == 3
     finally:
         await cluster.stop()

@@ -76,7 +76,7 @@ def test_a_nearly_full_disk_takes_only_reads_and_deletions_until_there_is_space(
             assert node.node.conditions() == [("node-0", NodeCondition.DISK_FULL)]
             assert node.service.ready() == (True, "")
             assert "kept" in message_texts(await history(node.service, "c"))
-            await node.service.purge_context("old")
+            await node.service.writes.purge_context("old")
             (small_disk / "ballast").unlink()
 
             async def is_taken() -> bool:
@@ -115,7 +115,7 @@ def test_one_full_disk_moves_leaderships_and_two_stop_writes(tmp_path: Path) -> 
             disks[1].free_bytes = GIB // 2
             for node in cluster.nodes:
                 await until(lambda node=node: is_refused(node))
-                assert (await node.service.get_context("c")).last_seq >= 1
+                assert (await node.service.reads.get_context("c")).last_seq >= 1
             disks[0].free_bytes = disks[1].free_bytes = 50 * GIB
 
             async def is_taken() -> bool:

@@ -80,7 +80,7 @@ class Writer:
         """Append, and retry while the node is only overloaded."""
         while True:
             try:
-                await self.node.service.append("c", request)
+                await self.node.service.appends.append("c", request)
                 return
             except Overloaded:
                 await asyncio.sleep(0.001)
@@ -109,22 +109,22 @@ def test_p10_a_node_with_a_full_disk_serves_reads_and_recovers_by_itself(small_d
     async def check() -> None:
         node = await life(small_disk / "data", maintenance=EAGER, retry_full_disk_s=0.02).start()
         writer = Writer(node)
-        await node.service.put_context("other", PutContext())
+        await node.service.writes.put_context("other", PutContext())
         for _ in range(2):
             fill(small_disk)
             first = await writer.write(100_000)
             assert isinstance(first, Unavailable | OutcomeUnknown), first
-            window = await node.service.window("c", ReadWindow())
+            window = await node.service.windows.window("c", ReadWindow())
             for _ in range(5):
                 with pytest.raises(Unavailable):
                     await append(node.service, "c", "refused")
                 with pytest.raises(Unavailable):
-                    await node.service.put_policy("p", PutPolicy("manual"))
+                    await node.service.policies.put_policy("p", PutPolicy("manual"))
             ready, reason = node.service.ready()
             assert not ready and "disk is full" in reason
             assert len(await history(node.service, "c", limit=5)) >= len(writer.acknowledged)
-            assert (await node.service.get_context("other")).last_seq == 0
-            assert (await node.service.window("c", ReadWindow())).version == window.version
+            assert (await node.service.reads.get_context("other")).last_seq == 0
+            assert (await node.service.windows.window("c", ReadWindow())).version == window.version
             restarts = node.node.restarts
             (small_disk / "ballast").unlink()
             await until(
@@ -192,9 +192,11 @@ def test_p10_a_full_disk_under_a_state_database_stops_writes_until_there_is_spac
         used = sum(len(inode.cached) for inode in disk.names.values())
         disk.space_bytes = used + 50_000
         assert isinstance(await writer.write(1_000), Unavailable | OutcomeUnknown)
-        assert (await node.service.window("c", ReadWindow())).version >= len(writer.acknowledged)
+        assert (await node.service.windows.window("c", ReadWindow())).version >= len(
+            writer.acknowledged
+        )
         with pytest.raises(Unavailable):
-            await writer.node.service.append("c", Append([message("no")]))
+            await writer.node.service.appends.append("c", Append([message("no")]))
         try:
             await list_ids(node.service)
         except Unavailable:

@@ -52,30 +52,30 @@ RESULT: dict[str, Any] = {"type": "tool_result", "tool_call_id": "t1", "output":
 async def write_all_kinds(service: Service) -> None:
     """Write contexts of every kind: long, short, compacted, rewritten, pinned, tombstoned, with
     tool calls, with a named policy."""
-    await service.put_policy("short", PutPolicy("last_n", {"limit": 5}))
-    await service.put_context("small", PutContext(token_budget=200, metadata={"a": 1}))
-    await service.put_context(
+    await service.policies.put_policy("short", PutPolicy("last_n", {"limit": 5}))
+    await service.writes.put_context("small", PutContext(token_budget=200, metadata={"a": 1}))
+    await service.writes.put_context(
         "named", PutContext(token_budget=400, policy=PolicyChoice(ref="short"))
     )
-    await service.put_context("empty", PutContext())
+    await service.writes.put_context("empty", PutContext())
     for number in range(60):
         role = "assistant" if number % 2 else "user"
         for context_id in ("small", "named", "plain"):
-            await service.append(
+            await service.appends.append(
                 context_id, Append([message(f"{context_id} says {number} " * 3, role)], create=True)
             )
-    await service.append(
+    await service.appends.append(
         "tools",
         Append([message("look it up"), message("on it", "assistant")], batch=True, create=True),
     )
     for role, part in (("assistant", CALL), ("tool", RESULT)):
-        await service.append("tools", Append([NewMessage(role, [part])]))
-    await service.append("plain", Append([message("keep me", pinned=True)], key="k1"))
-    await service.compact("plain", Compact([message("so far", "assistant")], covers=(3, 10)))
-    await service.pin("small", 2, True)
-    await service.patch_metadata("small", PatchMetadata({"b": [1, 2], "a": None}))
+        await service.appends.append("tools", Append([NewMessage(role, [part])]))
+    await service.appends.append("plain", Append([message("keep me", pinned=True)], key="k1"))
+    await service.writes.compact("plain", Compact([message("so far", "assistant")], covers=(3, 10)))
+    await service.writes.pin("small", 2, True)
+    await service.writes.patch_metadata("small", PatchMetadata({"b": [1, 2], "a": None}))
     await append(service, "gone")
-    await service.delete_context("gone")
+    await service.writes.delete_context("gone")
 
 
 def test_w5_all_reads_are_the_same_after_a_restart(tmp_path: Path) -> None:
@@ -130,10 +130,12 @@ def test_w5_all_reads_are_the_same_after_an_eviction_from_memory(tmp_path: Path)
             assert await everything(node.service) == before
         for number in range(40):
             for one in (node, twin):
-                await one.service.append("small", Append([message(f"later {number}")]))
+                await one.service.appends.append("small", Append([message(f"later {number}")]))
             await node.flush_all()
             node.forget_all()
-        windows = [(await one.service.window("small", ReadWindow())).body for one in (node, twin)]
+        windows = [
+            (await one.service.windows.window("small", ReadWindow())).body for one in (node, twin)
+        ]
         assert windows[0] == windows[1]
         await node.stop()
         await twin.stop()
@@ -151,16 +153,19 @@ def test_h4_keys_and_message_ids_survive_restarts(tmp_path: Path, hard: bool) ->
         by_key = Append([message("one")], create=True, key="k")
         by_id = Append([message("two", id="m")], create=True)
         batch = Append([message("three", id="a"), message("four", id="b")], create=True, batch=True)
-        first = [await node.service.append("c", request) for request in (by_key, by_id, batch)]
+        first = [
+            await node.service.appends.append("c", request) for request in (by_key, by_id, batch)
+        ]
         await append(node.service, "c", "newer")
         for _ in range(2):
             await node.restart(hard=hard)
             assert [
-                await node.service.append("c", request) for request in (by_key, by_id, batch)
+                await node.service.appends.append("c", request)
+                for request in (by_key, by_id, batch)
             ] == first
             for other in (Append([message("other")], key="k"), Append([message("other", id="m")])):
                 with pytest.raises(IdempotencyConflict):
-                    await node.service.append("c", other)
+                    await node.service.appends.append("c", other)
         assert message_texts(await history(node.service, "c")) == [
             "one",
             "two",
@@ -179,9 +184,9 @@ def test_h4_a_repeated_create_with_a_key_returns_the_same_context(tmp_path: Path
     async def check() -> None:
         node = await life(tmp_path).start()
         request = PutContext(metadata={"a": 1}, key="new")
-        first = await node.service.create_context(request, "owner")
+        first = await node.service.writes.create_context(request, "owner")
         await node.restart()
-        again = await node.service.create_context(request, "owner")
+        again = await node.service.writes.create_context(request, "owner")
         assert (again.id, again.revision) == (first.id, first.revision)
         assert await list_ids(node.service) == [first.id]
         await node.stop()
@@ -194,26 +199,26 @@ def test_named_policies_survive_restarts_and_reach_every_shard(tmp_path: Path) -
 
     async def check() -> None:
         node = await life(tmp_path, maintenance=BY_HAND).start()
-        put = await node.service.put_policy("p", PutPolicy("last_n", {"limit": 9}))
+        put = await node.service.policies.put_policy("p", PutPolicy("last_n", {"limit": 9}))
         system = node.engine.replicas[SYSTEM_SHARD]
         record = system.machine.policies["p"].record
-        await node.service.put_policy("gone", PutPolicy("manual"))
-        await node.service.delete_policy("gone")
+        await node.service.policies.put_policy("gone", PutPolicy("manual"))
+        await node.service.policies.delete_policy("gone")
         # As if the node had died between the entry in the system group and the copies.
         changed = msgspec.structs.replace(record, strategy="manual", config=b"{}")
         await system.propose(PutPolicyCommand(node.clock(), changed))
         await node.restart(hard=True)
-        view = await node.service.get_policy("p")
+        view = await node.service.policies.get_policy("p")
         assert (view.generation, view.strategy) == (put.generation + 1, "manual")
         for shard, replica in node.engine.replicas.items():
             if shard != SYSTEM_SHARD:
                 assert replica.machine.policies["p"].record.generation == put.generation + 1
                 assert replica.machine.policies["gone"].record.deleted
         with pytest.raises(PolicyNotFound):
-            await node.service.get_policy("gone")
-        assert [policy.name for policy in await node.service.list_policies()] == ["p"]
+            await node.service.policies.get_policy("gone")
+        assert [policy.name for policy in await node.service.policies.list_policies()] == ["p"]
         await node.restart()
-        assert await node.service.get_policy("p") == view
+        assert await node.service.policies.get_policy("p") == view
         await node.stop()
 
     run(check())
@@ -250,7 +255,7 @@ def test_a_stopped_node_refuses_requests(tmp_path: Path) -> None:
         with pytest.raises(Unavailable):
             await append(node.service, "c")
         with pytest.raises(Unavailable):
-            await node.service.window("c", ReadWindow())
+            await node.service.windows.window("c", ReadWindow())
 
     run(check())
 
@@ -259,33 +264,33 @@ def test_a_purged_context_is_gone_at_once_and_its_id_can_be_used_again(tmp_path:
     async def check() -> None:
         node = await life(tmp_path, maintenance=BY_HAND).start()
         for stored in (False, True):
-            await node.service.append(
+            await node.service.appends.append(
                 "c", Append([message("secret", id="m")], create=True, key="k")
             )
-            old = await node.service.get_context("c")
+            old = await node.service.reads.get_context("c")
             if stored:
                 await node.flush_all()
                 node.forget_all()
-            await node.service.purge_context("c")
+            await node.service.writes.purge_context("c")
             for ask in (
-                node.service.get_context("c"),
-                node.service.window("c", ReadWindow()),
-                node.service.page("c", 1, 10, False),
-                node.service.append("c", Append([message("x")])),
-                node.service.purge_context("c"),
+                node.service.reads.get_context("c"),
+                node.service.windows.window("c", ReadWindow()),
+                node.service.reads.page("c", 1, 10, False),
+                node.service.appends.append("c", Append([message("x")])),
+                node.service.writes.purge_context("c"),
             ):
                 with pytest.raises(ContextNotFound):
                     await ask
             assert await list_ids(node.service, status="any") == []
-            first = await node.service.append(
+            first = await node.service.appends.append(
                 "c", Append([message("another", id="m")], create=True, key="k")
             )
             assert first.first_seq == 1, "an id or key of the old context still counts"
-            new = await node.service.get_context("c")
+            new = await node.service.reads.get_context("c")
             assert new.incarnation != old.incarnation
             await node.restart(hard=True)
             assert message_texts(await history(node.service, "c")) == ["another"]
-            await node.service.purge_context("c")
+            await node.service.writes.purge_context("c")
         await node.stop()
 
     run(check())
@@ -300,11 +305,11 @@ def test_w6_an_append_while_a_rebuild_waits_stays_in_the_window(tmp_path: Path) 
             await append(node.service, "a", text)
         replica = node.node.shards.replica_for("a")
         async with replica.storing:
-            rebuild = asyncio.create_task(node.service.compact("a", Compact(rebuild=True)))
+            rebuild = asyncio.create_task(node.service.writes.compact("a", Compact(rebuild=True)))
             await asyncio.sleep(0)
             await append(node.service, "a", "four")
         await rebuild
-        window = json.loads((await node.service.window("a", ReadWindow())).body or b"{}")
+        window = json.loads((await node.service.windows.window("a", ReadWindow())).body or b"{}")
         assert [each["seq"] for each in window["messages"]] == [1, 2, 3, 4]
         await node.stop()
 

@@ -11,8 +11,8 @@ from context_node.contexts.compaction.compactor_configs import Compression
 from context_node.contexts.compaction.explanations import Explanation
 from context_node.contexts.shard.commands import PutConfig
 from context_node.formats import FORMATS, write_history
-from context_node.service.compression import compressed
-from context_node.service.preparation import _recount
+from context_node.service.base.compression import compressed
+from context_node.service.base.preparation import _recount
 from context_node.tokens import count_parts
 from formats.replays.chat import Chat, Policy, prepare_messages
 from support.contexts.window_messages import RULES

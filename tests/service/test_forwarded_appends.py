@@ -55,7 +55,7 @@ def test_an_append_has_the_same_effect_through_every_node(tmp_path: Path) -> Non
             for name, node in ((here, leader), (there, other)):
                 with pytest.raises(ContextNotFound):
                     await append(node.service, name, "too early", create=False)
-                await leader.service.put_context(name, PutContext(tokenizer="cl100k_base"))
+                await leader.service.writes.put_context(name, PutContext(tokenizer="cl100k_base"))
                 node.forget_all()
                 await other.flush_all()
                 other.forget_all()
@@ -70,8 +70,8 @@ def test_an_append_has_the_same_effect_through_every_node(tmp_path: Path) -> Non
                     await append(node.service, name, CODE, key="k"),
                     await append(node.service, name, CODE, key="k"),
                     await append(node.service, name, CODE, "second", if_seq=1),
-                    await node.service.append(name, Append([calling])),
-                    await node.service.append(name, Append([result])),
+                    await node.service.appends.append(name, Append([calling])),
+                    await node.service.appends.append(name, Append([result])),
                 ]
                 if node is leader:
                     expected = results
@@ -110,8 +110,8 @@ def test_keywords_and_defaults_of_an_operation_reach_the_leader(tmp_path: Path) 
         cluster = TestCluster(tmp_path)
         leader, empty = await cluster.add(), await cluster.add()
         await append(leader.service, "c", "first", "second")
-        page = await empty.service.tail(limit=1, context_id="c", offset=0)
-        assert page == await leader.service.tail("c", 0, 1)
+        page = await empty.service.reads.tail(limit=1, context_id="c", offset=0)
+        assert page == await leader.service.reads.tail("c", 0, 1)
         assert b"second" in page.messages[0]
         await cluster.stop()
 

@@ -1,12 +1,11 @@
-"""`Service` inherits from all groups of operations."""
+"""The groups of operations are plain objects."""
 
 from collections import Counter
 
-from context_node.service.service import Service
+from context_node.service.base.routing import _OPERATIONS
+from context_node.service.service import Service  # noqa: F401 - imports all groups
 
 
-def test_no_group_hides_a_method_of_another() -> None:
-    names = Counter(
-        name for group in Service.__mro__ for name in vars(group) if not name.startswith("__")
-    )
-    assert [name for name, count in names.items() if count > 1] == []
+def test_no_two_operations_have_the_same_name_between_nodes() -> None:
+    names = Counter(each.call.name for group in _OPERATIONS.values() for each in group)
+    assert len(names) > 50 and max(names.values()) == 1

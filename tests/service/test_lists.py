@@ -28,8 +28,8 @@ PREFIXES = ["", "a", "a:", "a:b", "a:b:", "a-", "a-1.", "550e8400-", "550e8400-e
 
 
 async def fork(service: Service, source_id: str, **request: Any) -> str:
-    fork_id = service.new_fork_id(source_id, Fork(**request), "owner", source_id[:2])
-    return (await service.fork_context(source_id, Fork(**request), fork_id)).id
+    fork_id = service.forks.new_fork_id(source_id, Fork(**request), "owner", source_id[:2])
+    return (await service.forks.fork_context(source_id, Fork(**request), fork_id)).id
 
 
 def sidebar(service: Service, **request: Any) -> Any:
@@ -44,15 +44,15 @@ async def change(service: Service, rng: random.Random, ids: list[str]) -> None:
         if kind < 0.4:
             await append(service, context_id)
         elif kind < 0.7:
-            await service.patch_metadata(context_id, PatchMetadata(patch))
+            await service.writes.patch_metadata(context_id, PatchMetadata(patch))
         elif kind < 0.78:
-            await service.put_context(context_id, PutContext(metadata=WIDE | patch))
+            await service.writes.put_context(context_id, PutContext(metadata=WIDE | patch))
         elif kind < 0.86:
             ids.append(await fork(service, context_id))
         elif kind < 0.93:
-            await service.delete_context(context_id)
+            await service.writes.delete_context(context_id)
         else:
-            await service.purge_context(context_id)
+            await service.writes.purge_context(context_id)
 
 
 def model_list(views: list[ContextView], asked: dict[str, Any]) -> list[str]:
@@ -88,7 +88,7 @@ def test_h5_lists_equal_a_model_among_writes_flushes_and_kills(tmp_path: Path) -
             views = []
             for context_id in ids:
                 with suppress(ApiError):
-                    views.append(await node.service.get_context(context_id))
+                    views.append(await node.service.reads.get_context(context_id))
             sources = [view.forked_from[0] for view in views if view.forked_from]
             stored = [replica.stored_index for replica in node.replicas]
             for _ in range(12):
@@ -145,8 +145,8 @@ def test_metadata_is_compared_by_the_text_of_a_scalar(tmp_path: Path) -> None:
         node = await life(tmp_path, shards=1, maintenance=BY_HAND).start()
         names = [f'k"e.y\\${number}' for number in range(len(MATCHES))]
         metadata = {name: value for name, (value, _, _) in zip(names, MATCHES, strict=True)}
-        await node.service.put_context("wide", PutContext(metadata=WIDE | metadata))
-        await node.service.put_context("narrow", PutContext(metadata=metadata))
+        await node.service.writes.put_context("wide", PutContext(metadata=WIDE | metadata))
+        await node.service.writes.put_context("narrow", PutContext(metadata=metadata))
         for _ in ("pending", "stored"):
             for name, (value, asked, matches) in zip(names, MATCHES, strict=True):
                 found = await sidebar(node.service, metadata={name: asked})
@@ -164,18 +164,18 @@ def test_only_a_message_moves_a_chat(tmp_path: Path) -> None:
         service = node.service
         await append(service, "old", "one", "two", "three")
         await append(service, "new")
-        await service.put_context("empty", PutContext())
-        before = (await service.get_context("old")).last_message_at_ms
+        await service.writes.put_context("empty", PutContext())
+        before = (await service.reads.get_context("old")).last_message_at_ms
 
-        await service.patch_metadata("old", PatchMetadata({"title": "Renamed"}))
-        await service.put_context("old", PutContext(token_budget=500))
-        await service.pin("old", 3, True)
-        await service.compact("old", Compact([message("Summary")], covers=(1, 2)))
-        await service.patch_message_metadata("old", 3, PatchMetadata({"thumb": "up"}))
-        await service.switch_branch("old", ChooseBranch("before", 3))
+        await service.writes.patch_metadata("old", PatchMetadata({"title": "Renamed"}))
+        await service.writes.put_context("old", PutContext(token_budget=500))
+        await service.writes.pin("old", 3, True)
+        await service.writes.compact("old", Compact([message("Summary")], covers=(1, 2)))
+        await service.patches.patch_message_metadata("old", 3, PatchMetadata({"thumb": "up"}))
+        await service.branches.switch_branch("old", ChooseBranch("before", 3))
 
         assert await sidebar(service) == ["empty", "new", "old"]
-        assert (await service.get_context("old")).last_message_at_ms == before
+        assert (await service.reads.get_context("old")).last_message_at_ms == before
         await append(service, "old")
         assert await sidebar(service) == ["old", "empty", "new"]
         await node.stop()
@@ -188,19 +188,23 @@ def test_default_metadata_fills_only_missing_fields(tmp_path: Path) -> None:
         node = await life(tmp_path).start()
         service = node.service
         opened = PutContext(default_metadata={"user": "42", "title": "New chat"})
-        assert (await service.put_context("chat", opened)).view.metadata["title"] == "New chat"
+        assert (await service.writes.put_context("chat", opened)).view.metadata[
+            "title"
+        ] == "New chat"
 
         later = PutContext(default_metadata={"title": "New chat", "app": "shop"})
         await asyncio.gather(
-            service.patch_metadata("chat", PatchMetadata({"title": "Lisbon"})),
-            service.put_context("chat", later),
+            service.writes.patch_metadata("chat", PatchMetadata({"title": "Lisbon"})),
+            service.writes.put_context("chat", later),
         )
 
-        view = await service.get_context("chat")
+        view = await service.reads.get_context("chat")
         assert view.metadata == {"user": "42", "title": "Lisbon", "app": "shop"}
-        assert (await service.put_context("chat", opened)).view == view
+        assert (await service.writes.put_context("chat", opened)).view == view
         with pytest.raises(TooLarge):
-            await service.put_context("chat", PutContext(default_metadata={"a": "x" * 16_370}))
+            await service.writes.put_context(
+                "chat", PutContext(default_metadata={"a": "x" * 16_370})
+            )
         await node.stop()
 
     run(check())
@@ -212,8 +216,8 @@ def test_the_preview_is_the_start_of_the_first_question_with_text(tmp_path: Path
         service = node.service
 
         async def preview_after(new: NewMessage) -> str:
-            await service.append("chat", Append([new], create=True))
-            return (await service.get_context("chat")).preview
+            await service.appends.append("chat", Append([new], create=True))
+            return (await service.reads.get_context("chat")).preview
 
         assert await preview_after(message("Be brief.", "system")) == ""
         assert await preview_after(NewMessage("user", [{"type": "data", "text": 7}])) == ""
@@ -221,12 +225,16 @@ def test_the_preview_is_the_start_of_the_first_question_with_text(tmp_path: Path
         grown = await preview_after(message("Where is " + "my order " * 900, id="q"))
         assert grown == ("Where is " + "my order " * 10).strip() + "…"
         assert await preview_after(message("And the bill?")) == grown
-        forks = [await service.get_context(await fork(service, "chat", seq=n)) for n in (2, 3)]
+        forks = [
+            await service.reads.get_context(await fork(service, "chat", seq=n)) for n in (2, 3)
+        ]
         assert [view.preview for view in forks] == ["", grown]
 
-        await service.append("chat", Append([message("Where is my parcel?")], replaces=3))
-        assert (await service.get_context("chat")).preview == "Where is my parcel?"
-        assert (await service.get_context(await fork(service, "chat", seq=4))).preview == grown
+        await service.appends.append("chat", Append([message("Where is my parcel?")], replaces=3))
+        assert (await service.reads.get_context("chat")).preview == "Where is my parcel?"
+        assert (
+            await service.reads.get_context(await fork(service, "chat", seq=4))
+        ).preview == grown
         await node.stop()
 
     run(check())
@@ -240,17 +248,17 @@ def test_descendants_are_found_across_a_purged_fork(tmp_path: Path) -> None:
         child, other = await fork(service, "root", seq=1), await fork(service, "root")
         middle = await fork(service, child)
         leaf = await fork(service, middle, metadata={"user": "someone else"})
-        await service.purge_context(middle)
+        await service.writes.purge_context(middle)
 
         for _ in ("pending", "stored"):
-            assert (await service.get_context(child)).forked_from == ("root", 1)
+            assert (await service.reads.get_context(child)).forked_from == ("root", 1)
             assert await sidebar(service, forked_from="root") == [other, child]
             assert await sidebar(service, forked_from=middle) == [leaf]
             assert await sidebar(service, descends_from="root") == [leaf, other, child]
             assert await sidebar(service, descends_from=child) == [leaf]
             assert await sidebar(service, descends_from=other) == []
             await node.flush_all()
-        await service.purge_context("root")
+        await service.writes.purge_context("root")
         assert await sidebar(service, descends_from="root") == [leaf, other, child]
         await append(service, "root", "Another chat with the same id")
         assert await sidebar(service, descends_from="root") == []

@@ -67,8 +67,8 @@ async def ask(node: NodeLife, query: Query) -> Page:
     name, at, limit, descending = query
     if name == "tail":
         assert at is not None
-        return await node.service.tail("c", at, limit)
-    return await node.service.page("c", at, limit, descending)
+        return await node.service.reads.tail("c", at, limit)
+    return await node.service.reads.page("c", at, limit, descending)
 
 
 @settings(max_examples=50, suppress_health_check=[HealthCheck.function_scoped_fixture])
@@ -85,7 +85,7 @@ def test_h2_pages_join_messages_of_the_database_and_of_memory(
 
     async def check() -> None:
         node = await life(directory, maintenance=BY_HAND, shards=1).start()
-        await node.service.put_context("c", PutContext())
+        await node.service.writes.put_context("c", PutContext())
         for count in (stored, fresh):
             if count:
                 await append(node.service, "c", *[f"m{number}" for number in range(count)])
@@ -119,7 +119,7 @@ def test_s2_a_long_page_reads_a_bounded_number_of_rows_at_once(
         )
         for descending in (False, True):
             limits.clear()
-            found = await node.service.page("c", None, 500, descending)
+            found = await node.service.reads.page("c", None, 500, descending)
             assert 10 < len(found.messages) < 40
             assert max(limits) == 10 and sum(limits) <= len(found.messages) + 10
         await node.stop()
@@ -136,7 +136,7 @@ def test_a_page_of_large_messages_ends_early_and_names_the_next_seq(
     async def check() -> None:
         node = await life(tmp_path, maintenance=BY_HAND).start()
         for number in range(10):
-            await node.service.append(
+            await node.service.appends.append(
                 "c", Append([message("x" * size, token_count=1)], create=True)
             )
             if number == 5:
@@ -146,7 +146,7 @@ def test_a_page_of_large_messages_ends_early_and_names_the_next_seq(
             start: int | None = None
             calls = 0
             while start is not None or not calls:
-                page = await node.service.page("c", start, 1000, descending)
+                page = await node.service.reads.page("c", start, 1000, descending)
                 assert sum(map(len, page.messages)) <= reads.PAGE_BYTES_MAX + size + 1000
                 found += seqs(page)
                 start, calls = page.next_seq, calls + 1
@@ -173,7 +173,7 @@ def test_h1_an_export_contains_the_history_at_its_start(
                 *[f"m{number}" for number in range(first, min(first + 100, count))],
             )
         chunks = []
-        async for chunk in node.service.export("c"):
+        async for chunk in node.service.reads.export("c"):
             chunks.append(chunk)
             await append(node.service, "c", "later")
             await node.flush_all()
@@ -194,10 +194,10 @@ def test_an_export_of_a_purged_context_ends(
     async def check() -> None:
         node = await life(tmp_path).start()
         await append(node.service, "c", *["x"] * 100)
-        export = node.service.export("c")
+        export = node.service.reads.export("c")
         first = await anext(export)
         assert 1 < len(first.splitlines()) < 20
-        await node.service.purge_context("c")
+        await node.service.writes.purge_context("c")
         await append(node.service, "c", *["new"] * 200)
         assert [chunk async for chunk in export] == []
         await node.stop()
@@ -211,7 +211,7 @@ async def walk(
     found: list[str] = []
     cursor: str | None = None
     while True:
-        views, cursor = await node.service.list_contexts(
+        views, cursor = await node.service.lists.list_contexts(
             ListContexts(limit=limit, cursor=cursor, **request)
         )
         found += [view.id for view in views]
@@ -225,7 +225,7 @@ def test_a_list_contains_every_context_of_all_shards_once(tmp_path: Path) -> Non
         node = await life(tmp_path, shards=5, maintenance=BY_HAND).start()
         ids = [f"user-{number:03}" for number in range(97)]
         for number, context_id in enumerate(ids):
-            await node.service.put_context(
+            await node.service.writes.put_context(
                 context_id, PutContext(metadata={"parity": "odd" if number % 2 else "even"})
             )
         by_update = sorted(ids, key=lambda one: -int(one[5:]))
@@ -263,7 +263,7 @@ def test_paging_through_a_list_that_changes_finds_every_lasting_context_once(
             await append(node.service, f"s{step % 40:02}x")
             await append(node.service, stay[step * 7 % 40])
             if step % 3 == 0:
-                await node.service.purge_context(f"s{step % 40:02}x")
+                await node.service.writes.purge_context(f"s{step % 40:02}x")
 
         found = await walk(node, 3, change)
         assert [one for one in found if one in stay] == stay
@@ -281,11 +281,11 @@ def test_h5_a_list_contains_writes_that_are_not_in_the_database_yet(tmp_path: Pa
         for number in range(12):
             await append(node.service, f"c{number:02}")
             assert await list_ids(node.service) == [f"c{one:02}" for one in range(number + 1)]
-        await node.service.delete_context("c03")
+        await node.service.writes.delete_context("c03")
         assert "c03" not in await list_ids(node.service)
         assert await list_ids(node.service, status="tombstoned") == ["c03"]
-        views, _ = await node.service.list_contexts(ListContexts(prefix="c04"))
-        assert views[0] == await node.service.get_context("c04")
+        views, _ = await node.service.lists.list_contexts(ListContexts(prefix="c04"))
+        assert views[0] == await node.service.reads.get_context("c04")
         await node.stop()
 
     run(check())
@@ -303,9 +303,9 @@ def test_h5_a_read_under_load_contains_every_earlier_append(tmp_path: Path) -> N
                 assert result.last_seq == number
                 if number % 5 == 0:
                     node.forget_all()
-                page = await node.service.page(context_id, -3, 3, False)
+                page = await node.service.reads.page(context_id, -3, 3, False)
                 assert seqs(page) == list(range(max(1, number - 2), number + 1))
-                window = await node.service.window(context_id, ReadWindow())
+                window = await node.service.windows.window(context_id, ReadWindow())
                 assert window.version == number
 
         await asyncio.gather(*[one(f"c{number}") for number in range(8)])

@@ -59,10 +59,10 @@ def test_a_node_without_the_shard_serves_the_same_stream(tmp_path: Path) -> None
         cluster, empty = await with_an_empty_node(tmp_path)
         for number in range(250):
             await append(cluster.nodes[number % 3].service, "c", f"text {number}")
-        remote = await empty.service.subscribe("c", 0)
+        remote = await empty.service.streams.subscribe("c", 0)
         assert isinstance(remote, RemoteSubscription)
         leader = await cluster.leader(shard_for("c", SHARDS))
-        local = await leader.service.subscribe("c", 0)
+        local = await leader.service.streams.subscribe("c", 0)
         assert await take_frames(remote, 251) == await take_frames(local, 251)
         waiting = asyncio.create_task(remote.next(10.0))
         await append(empty.service, "c", "live")
@@ -70,7 +70,7 @@ def test_a_node_without_the_shard_serves_the_same_stream(tmp_path: Path) -> None
         assert frame is not None
         assert (frame.event, frame.seq) == ("message", 251)
         assert await remote.next(0.01) is None
-        await empty.service.purge_context("c")
+        await empty.service.writes.purge_context("c")
         assert (await take_frames(remote, 1))[0].event == "purged"
         assert len(served_by(leader)) == 1
         remote.close()
@@ -81,10 +81,10 @@ def test_a_node_without_the_shard_serves_the_same_stream(tmp_path: Path) -> None
 
         await until(is_closed)
         with pytest.raises(ContextNotFound):
-            await empty.service.subscribe("missing", 0)
+            await empty.service.streams.subscribe("missing", 0)
         await append(empty.service, "d", "text")
         with pytest.raises(CursorAhead):
-            await empty.service.subscribe("d", 9)
+            await empty.service.streams.subscribe("d", 9)
         local.close()
         await cluster.stop()
 
@@ -95,19 +95,19 @@ def test_h4_deltas_pass_through_other_nodes_and_survive_their_leader(tmp_path: P
     async def check() -> None:
         cluster, empty = await with_an_empty_node(tmp_path)
         first = Append([message("It is", "assistant", id="a", open=True)], create=True)
-        version = (await empty.service.append("c", first)).version
-        remote = await empty.service.subscribe("c", 0, "openai")
+        version = (await empty.service.appends.append("c", first)).version
+        remote = await empty.service.streams.subscribe("c", 0, "openai")
         await take_frames(remote, 2)
         delta = Delta("a", version, [NewText(["content"], " on")])
-        result = await empty.service.append_delta("c", delta)
+        result = await empty.service.deltas.append_delta("c", delta)
         (frame,) = await take_frames(remote, 1)
         assert b'{"path":["messages",0,"content"],"text":" on"}' in frame.data
         remote.close()
         await (await cluster.leader(shard_for("c", SHARDS))).kill()
-        assert await until(lambda: empty.service.append_delta("c", delta)) == result
+        assert await until(lambda: empty.service.deltas.append_delta("c", delta)) == result
         last = Delta("a", result.version, [NewText(["content"], " time")], open=False)
-        await until(lambda: empty.service.append_delta("c", last))
-        assert b'"It is on time"' in (await empty.service.tail("c", 0, 1)).messages[0]
+        await until(lambda: empty.service.deltas.append_delta("c", last))
+        assert b'"It is on time"' in (await empty.service.reads.tail("c", 0, 1)).messages[0]
         await cluster.stop()
 
     run(check())
@@ -117,7 +117,7 @@ def test_a_stream_ends_when_its_node_dies_and_continues_from_the_cursor(tmp_path
     async def check() -> None:
         cluster, empty = await with_an_empty_node(tmp_path)
         await append(empty.service, "c", "first")
-        remote = await empty.service.subscribe("c", 0)
+        remote = await empty.service.streams.subscribe("c", 0)
         assert [frame.event for frame in await take_frames(remote, 2)] == ["message", "context"]
         leader = await cluster.leader(shard_for("c", SHARDS))
         waiting = asyncio.create_task(remote.next(10.0))
@@ -132,7 +132,7 @@ def test_a_stream_ends_when_its_node_dies_and_continues_from_the_cursor(tmp_path
             return True
 
         await until(appended)
-        again = await until(lambda: empty.service.subscribe("c", 1))
+        again = await until(lambda: empty.service.streams.subscribe("c", 1))
         assert (await take_frames(again, 1))[0].seq == 2
         again.close()
         await cluster.stop()
@@ -144,16 +144,16 @@ def test_an_abandoned_stream_is_closed(tmp_path: Path, monkeypatch: pytest.Monke
     async def check() -> None:
         cluster, empty = await with_an_empty_node(tmp_path)
         await append(empty.service, "c", "first")
-        lost = await empty.service.subscribe("c", 0)
+        lost = await empty.service.streams.subscribe("c", 0)
         monkeypatch.setattr(remote_subscriptions, "FORGOTTEN_S", -1.0)
-        other = await empty.service.subscribe("c", 0)
+        other = await empty.service.streams.subscribe("c", 0)
         leader = await cluster.leader(shard_for("c", SHARDS))
         assert len(served_by(leader)) == 1
         with pytest.raises(Unavailable, match="connect again"):
             await lost.next(1.0)
         monkeypatch.setattr(remote_subscriptions, "FOLLOWED_MAX", 0)
         with pytest.raises(ApiError, match="too many streams"):
-            await empty.service.subscribe("c", 0)
+            await empty.service.streams.subscribe("c", 0)
         lost.close()
         other.close()
         await cluster.stop()
@@ -164,22 +164,22 @@ def test_an_abandoned_stream_is_closed(tmp_path: Path, monkeypatch: pytest.Monke
 def test_a_node_without_the_shard_exports_the_same_bytes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("context_node.service.reads.EXPORT_BYTES", 1000)
+    monkeypatch.setattr("context_node.service.reads.reads.EXPORT_BYTES", 1000)
 
     async def check() -> None:
         cluster, empty = await with_an_empty_node(tmp_path)
         for number in range(30):
             await append(empty.service, "c", f"text {number}")
         leader = await cluster.leader(shard_for("c", SHARDS))
-        expected = await collected(leader.service.export("c"))
+        expected = await collected(leader.service.reads.export("c"))
         assert expected.count(b"\n") == 30
-        assert await collected(empty.service.export("c")) == expected
+        assert await collected(empty.service.reads.export("c")) == expected
         with pytest.raises(ContextNotFound):
-            await collected(empty.service.export("missing"))
+            await collected(empty.service.reads.export("missing"))
         # A purge ends the export, even if a new context gets the same id.
-        chunks = empty.service.export("c")
+        chunks = empty.service.reads.export("c")
         assert 0 < (await anext(chunks)).count(b"\n") < 30
-        await empty.service.purge_context("c")
+        await empty.service.writes.purge_context("c")
         for number in range(30):
             await append(empty.service, "c", f"other {number}")
         assert await collected(chunks) == b""
@@ -191,13 +191,13 @@ def test_a_node_without_the_shard_exports_the_same_bytes(
 def test_a_node_without_the_system_group_serves_policies(tmp_path: Path) -> None:
     async def check() -> None:
         cluster, empty = await with_an_empty_node(tmp_path)
-        await empty.service.put_policy("p", PutPolicy("last_n", {"limit": 3}))
-        assert (await empty.service.get_policy("p")).config == {"limit": 3}
-        assert [policy.name for policy in await empty.service.list_policies()] == ["p"]
-        await empty.service.delete_policy("p")
+        await empty.service.policies.put_policy("p", PutPolicy("last_n", {"limit": 3}))
+        assert (await empty.service.policies.get_policy("p")).config == {"limit": 3}
+        assert [policy.name for policy in await empty.service.policies.list_policies()] == ["p"]
+        await empty.service.policies.delete_policy("p")
         with pytest.raises(PolicyNotFound):
-            await empty.service.get_policy("p")
-        assert await empty.service.list_policies() == []
+            await empty.service.policies.get_policy("p")
+        assert await empty.service.policies.list_policies() == []
         await cluster.stop()
 
     run(check())
@@ -208,30 +208,30 @@ def test_a_slow_stream_on_another_node_ends_with_the_active_branch(tmp_path: Pat
         cluster, empty = await with_an_empty_node(tmp_path)
         service, rng = empty.service, Random(1)
         last_seq = (await append(service, "c", "first")).last_seq
-        remote = await service.subscribe("c", 0)
+        remote = await service.streams.subscribe("c", 0)
         shown: dict[int, Any] = {}
         for step in range(40):
             seq = rng.randint(1, last_seq)
             if rng.random() < 0.3:
-                await service.switch_branch("c", ChooseBranch("through", seq))
+                await service.branches.switch_branch("c", ChooseBranch("through", seq))
             else:
                 for text in ("It is", "It is late"):
                     form = message(text, id=f"m{step}", open=True)
                     request = Append([form], replaces=rng.choice((None, seq)))
-                    last_seq = (await service.append("c", request)).last_seq
+                    last_seq = (await service.appends.append("c", request)).last_seq
             if rng.random() < 0.3:
                 remote.close()
-                remote = await service.subscribe("c", max(shown, default=0))
+                remote = await service.streams.subscribe("c", max(shown, default=0))
             if rng.random() < 0.6:
                 continue
-            wanted = list(map(json.loads, (await service.tail("c", 0, 100)).messages))
+            wanted = list(map(json.loads, (await service.reads.tail("c", 0, 100)).messages))
             while list(shown.values()) != wanted:
                 (frame,) = await take_frames(remote, 1)
                 if frame.event == "branch":
                     shown = {at: each for at, each in shown.items() if at <= (frame.seq or 0)}
                 elif frame.event == "message":
                     shown[frame.seq or 0] = json.loads(frame.data)
-        assert (await service.tail("c", 0, 100, None, 1)).siblings
+        assert (await service.reads.tail("c", 0, 100, None, 1)).siblings
         remote.close()
         await cluster.stop()
 

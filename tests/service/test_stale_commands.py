@@ -10,8 +10,8 @@ import pytest
 
 from context_node.contexts.api.errors import Stale, Unavailable
 from context_node.contexts.api.requests import PutContext, ReadWindow
-from context_node.service.preparation import MessagePreparer
-from context_node.service.proposals import RETRIES_MAX, Proposer
+from context_node.service.base.preparation import MessagePreparer
+from context_node.service.base.proposals import RETRIES_MAX, Proposer
 from context_node.service.service import Service
 from context_node.tokens import count_parts
 from support.nodes.running_nodes import append, life, run
@@ -36,7 +36,10 @@ def overtake(
 
 
 async def check_counts(service: Service) -> None:
-    view, window = await service.get_context("c"), await service.window("c", ReadWindow())
+    view, window = (
+        await service.reads.get_context("c"),
+        await service.windows.window("c", ReadWindow()),
+    )
     messages = msgspec.json.decode(b"".join(window.pieces))["messages"]
     assert len(messages) == 2
     for each in messages:
@@ -53,11 +56,11 @@ def test_w1_an_append_beside_a_change_of_the_model_has_the_new_counts(
         node = await life(tmp_path).start()
         await append(node.service, "c", HINDI)
         if overtaken == "append":
-            overtake(monkeypatch, "make", lambda: node.service.put_context("c", CLAUDE))
+            overtake(monkeypatch, "make", lambda: node.service.writes.put_context("c", CLAUDE))
             await append(node.service, "c", HINDI)
         else:
             overtake(monkeypatch, "recount", lambda: append(node.service, "c", HINDI))
-            await node.service.put_context("c", CLAUDE)
+            await node.service.writes.put_context("c", CLAUDE)
         await check_counts(node.service)
         await node.stop()
 

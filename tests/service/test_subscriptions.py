@@ -50,7 +50,7 @@ def test_a_subscription_returns_replay_then_state_then_live_messages(
         if stored:
             await node.flush_all()
             node.forget_all()
-        subscription = await node.service.subscribe("c", cursor)
+        subscription = await node.service.streams.subscribe("c", cursor)
         first = [*range(cursor + 1 if cursor >= 0 else 251, 251), "context"]
         assert shape(await all_now(subscription)) == first
         await append(node.service, "c", "live")
@@ -69,8 +69,8 @@ def test_the_context_frame_contains_the_current_state(tmp_path: Path) -> None:
     async def check() -> None:
         node = await life(tmp_path).start()
         await append(node.service, "c", "one", "two")
-        view = await node.service.get_context("c")
-        subscription = await node.service.subscribe("c", 2)
+        view = await node.service.reads.get_context("c")
+        subscription = await node.service.streams.subscribe("c", 2)
         state = json.loads((await take(subscription, 1))[0].data)
         assert (state["incarnation"], state["version"], state["last_seq"]) == (
             view.incarnation,
@@ -89,7 +89,7 @@ def test_a_cursor_beyond_the_end_is_refused(tmp_path: Path) -> None:
         node = await life(tmp_path).start()
         await append(node.service, "c", "one")
         with pytest.raises(CursorAhead) as refused:
-            await node.service.subscribe("c", 2)
+            await node.service.streams.subscribe("c", 2)
         assert refused.value.details == {"cursor": 2, "last_seq": 1}
         await node.stop()
 
@@ -102,7 +102,7 @@ def test_a_slow_consumer_gets_one_gap_and_continues_after_it(tmp_path: Path) -> 
     async def check() -> None:
         node = await life(tmp_path, stream_lag_max=10).start()
         await append(node.service, "c", "one")
-        subscription = await node.service.subscribe("c", 0)
+        subscription = await node.service.streams.subscribe("c", 0)
         assert shape(await all_now(subscription)) == [1, "context"]
         for _ in range(10):
             await append(node.service, "c")
@@ -124,7 +124,7 @@ def test_a_slow_consumer_gets_one_gap_and_continues_after_it(tmp_path: Path) -> 
 def test_a_slow_consumer_gets_only_the_last_form_of_a_growing_message(tmp_path: Path) -> None:
     async def check() -> None:
         node = await life(tmp_path).start()
-        subscription = await node.service.subscribe(await _grown(node.service, 1), 0)
+        subscription = await node.service.streams.subscribe(await _grown(node.service, 1), 0)
         assert shape(await all_now(subscription)) == [1, "context"]
         await _grown(node.service, 5)
         frames = await all_now(subscription)
@@ -152,7 +152,7 @@ def test_a_replay_begins_with_the_message_at_the_cursor_if_it_has_grown(
             await node.flush_all()
             node.forget_all()
         for cursor, first in ((1, 2), (2, 2), (3, "context")):
-            subscription = await node.service.subscribe("c", cursor)
+            subscription = await node.service.streams.subscribe("c", cursor)
             assert shape(await all_now(subscription))[0] == first
             subscription.close()
         await node.stop()
@@ -163,7 +163,7 @@ def test_a_replay_begins_with_the_message_at_the_cursor_if_it_has_grown(
 async def _grown(service: Service, times: int) -> str:
     """Save further forms of the open message in context `c`. Returns the context's id."""
     for _ in range(times):
-        await service.append("c", Append([message(id="open", open=True)], create=True))
+        await service.appends.append("c", Append([message(id="open", open=True)], create=True))
     return "c"
 
 
@@ -172,7 +172,7 @@ def test_a_replay_of_any_length_has_no_gap(tmp_path: Path) -> None:
         node = await life(tmp_path, stream_lag_max=10).start()
         for _ in range(5):
             await append(node.service, "c", *["x"] * 500)
-        subscription = await node.service.subscribe("c", 0)
+        subscription = await node.service.streams.subscribe("c", 0)
         assert shape(await all_now(subscription)) == [*range(1, 2501), "context"]
         subscription.close()
         await node.stop()
@@ -183,17 +183,17 @@ def test_a_replay_of_any_length_has_no_gap(tmp_path: Path) -> None:
 def test_frames_about_the_window_come_after_the_messages_that_caused_them(tmp_path: Path) -> None:
     async def check() -> None:
         node = await life(tmp_path).start()
-        await node.service.put_context("c", PutContext(token_budget=120))
-        subscription = await node.service.subscribe("c", 0)
+        await node.service.writes.put_context("c", PutContext(token_budget=120))
+        subscription = await node.service.streams.subscribe("c", 0)
         assert shape(await all_now(subscription)) == ["context"]
         versions: dict[int, int] = {}
         for number in range(30):
             result = await append(node.service, "c", f"some words to fill the window {number}")
             versions[result.last_seq] = result.version
-        await node.service.compact(
+        await node.service.writes.compact(
             "c", Compact([message("in short", "assistant")], covers=(28, 29))
         )
-        await node.service.delete_context("c")
+        await node.service.writes.delete_context("c")
         frames = await all_now(subscription)
         names = shape(frames)
         assert [seq for seq in names if isinstance(seq, int)] == [*range(1, 31)]
@@ -206,8 +206,8 @@ def test_frames_about_the_window_come_after_the_messages_that_caused_them(tmp_pa
                 state = json.loads(frame.data)
                 assert state["last_seq"] == seen, "the state includes exactly the earlier messages"
                 assert state["version"] == versions[seen] or seen == 30
-        await node.service.put_context("c", PutContext())
-        await node.service.purge_context("c")
+        await node.service.writes.put_context("c", PutContext())
+        await node.service.writes.purge_context("c")
         assert shape(await all_now(subscription))[-1] == "purged"
         subscription.close()
         await node.stop()
@@ -219,13 +219,16 @@ def test_after_purged_no_frame_of_a_new_context_with_the_same_id_follows(tmp_pat
     async def check() -> None:
         node = await life(tmp_path).start()
         await append(node.service, "c", "old one", "old two")
-        fast, slow = await node.service.subscribe("c", 0), await node.service.subscribe("c", 0)
+        fast, slow = (
+            await node.service.streams.subscribe("c", 0),
+            await node.service.streams.subscribe("c", 0),
+        )
         assert shape(await all_now(fast)) == [1, 2, "context"]
         await append(node.service, "c", "old three")
-        await node.service.purge_context("c")
+        await node.service.writes.purge_context("c")
         for number in range(NOTICES_MAX * 2):
             await append(node.service, "c", f"new {number} " + "word " * 20)
-            await node.service.compact("c", Compact([message("short")], if_version=None))
+            await node.service.writes.compact("c", Compact([message("short")], if_version=None))
         for subscription in (fast, slow):
             frames = await all_now(subscription)
             assert shape(frames)[-1] == "purged"
@@ -241,12 +244,12 @@ def test_many_compactions_do_not_displace_a_tombstone(tmp_path: Path) -> None:
     async def check() -> None:
         node = await life(tmp_path).start()
         await append(node.service, "c", "one")
-        subscription = await node.service.subscribe("c", -1)
+        subscription = await node.service.streams.subscribe("c", -1)
         await all_now(subscription)
-        await node.service.delete_context("c")
-        await node.service.put_context("c", PutContext())
+        await node.service.writes.delete_context("c")
+        await node.service.writes.put_context("c", PutContext())
         for _ in range(NOTICES_MAX + 5):
-            await node.service.compact("c", Compact([message("short")]))
+            await node.service.writes.compact("c", Compact([message("short")]))
         names = shape(await all_now(subscription))
         assert names.count("tombstoned") == 1 and names[0] == "tombstoned"
         assert len(names) <= NOTICES_MAX + 1, "the number of waiting frames is bounded"
@@ -261,8 +264,10 @@ def test_a_subscription_holds_few_large_messages_in_memory(tmp_path: Path) -> No
         node = await life(tmp_path).start()
         text = "x" * 400_000
         for _ in range(8):
-            await node.service.append("c", Append([message(text, token_count=10)], create=True))
-        subscription = await node.service.subscribe("c", 0)
+            await node.service.appends.append(
+                "c", Append([message(text, token_count=10)], create=True)
+            )
+        subscription = await node.service.streams.subscribe("c", 0)
         seqs = []
         for _ in range(8):
             seqs += shape(await take(subscription, 1))
@@ -284,7 +289,7 @@ def test_h2_subscriptions_under_load_get_every_message_once(tmp_path: Path) -> N
         node = await life(tmp_path, maintenance=EAGER, stream_lag_max=100_000).start()
         contexts, appends = ("a", "b", "c"), 120
         for context_id in contexts:
-            await node.service.put_context(context_id, PutContext(token_budget=300))
+            await node.service.writes.put_context(context_id, PutContext(token_budget=300))
         total = appends * 4
         written: dict[str, dict[int, str]] = {context_id: {} for context_id in contexts}
 
@@ -296,7 +301,11 @@ def test_h2_subscriptions_under_load_get_every_message_once(tmp_path: Path) -> N
 
         async def follow(context_id: str, pace: int) -> dict[int, str]:
             received: dict[int, str] = {}
-            cursor, subscription, contexts_seen = 0, await node.service.subscribe(context_id, 0), 0
+            cursor, subscription, contexts_seen = (
+                0,
+                await node.service.streams.subscribe(context_id, 0),
+                0,
+            )
             while cursor < total:
                 frame = await subscription.next(30.0)
                 assert frame is not None
@@ -311,7 +320,7 @@ def test_h2_subscriptions_under_load_get_every_message_once(tmp_path: Path) -> N
                     # Disconnect, let others write, and connect again with the cursor.
                     subscription.close()
                     await asyncio.sleep(0)
-                    subscription = await node.service.subscribe(context_id, cursor)
+                    subscription = await node.service.streams.subscribe(context_id, cursor)
             subscription.close()
             return received
 
@@ -336,7 +345,7 @@ def test_a_waiting_consumer_gets_an_error_when_the_node_stops(tmp_path: Path) ->
     async def check() -> None:
         node = await life(tmp_path).start()
         await append(node.service, "c", "one")
-        subscription = await node.service.subscribe("c", -1)
+        subscription = await node.service.streams.subscribe("c", -1)
         await all_now(subscription)
         waiting = asyncio.create_task(subscription.next(60.0))
         await until(lambda: not subscription._wake.is_set(), "the consumer to wait")
@@ -352,14 +361,14 @@ def test_s1_a_stalled_consumer_does_not_harm_the_shard(tmp_path: Path) -> None:
 
     async def check() -> None:
         node = await life(tmp_path).start()
-        await node.service.append(
+        await node.service.appends.append(
             "a", Append([NewMessage("user", [{"type": "text", "text": "hello"}])], create=True)
         )
-        subscription = await node.service.subscribe("a", 0)
+        subscription = await node.service.streams.subscribe("a", 0)
         for _ in range(70):
-            await node.service.delete_context("a")
-            await node.service.put_context("a", PutContext())
-        result = await node.service.append(
+            await node.service.writes.delete_context("a")
+            await node.service.writes.put_context("a", PutContext())
+        result = await node.service.appends.append(
             "a", Append([NewMessage("user", [{"type": "text", "text": "still here"}])])
         )
         assert result.last_seq == 2

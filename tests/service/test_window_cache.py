@@ -24,7 +24,7 @@ async def talk(node: NodeLife, context_id: str, count: int) -> None:
     words = ("order", "flight", "seat", "bag", "refund", "Monday", "gate", "delay")
     texts = (" ".join(random.choices(words, k=80)) for _ in range(count))
     batch = [message(text, ("user", "assistant")[n % 2]) for n, text in enumerate(texts)]
-    await node.service.append(context_id, Append(batch, batch=True, create=True))
+    await node.service.appends.append(context_id, Append(batch, batch=True, create=True))
 
 
 def calls_of(monkeypatch: pytest.MonkeyPatch, module: object, name: str) -> list[tuple[Any, ...]]:
@@ -54,16 +54,18 @@ def test_a_step_writes_and_counts_only_new_messages(
 ) -> None:
     async def check() -> None:
         node = await life(tmp_path, shards=1).start()
-        await node.service.put_context("c", PutContext(token_budget=50_000, instructions=b'"Hi"'))
+        await node.service.writes.put_context(
+            "c", PutContext(token_budget=50_000, instructions=b'"Hi"')
+        )
         await talk(node, "c", 200)
-        await node.service.window("c", read)
+        await node.service.windows.window("c", read)
         writes = calls_of(monkeypatch, written, "_write")
         recounts = calls_of(monkeypatch, preparation, "_recount")
         settings = calls_of(monkeypatch, preambles, "preamble_sizes")
 
         await talk(node, "c", 2)
-        window = await node.service.window("c", read)
-        assert (await node.service.window("c", read)).body == window.body
+        window = await node.service.windows.window("c", read)
+        assert (await node.service.windows.window("c", read)).body == window.body
 
         assert [len(json.loads(messages)) <= 6 for _, messages, _ in writes] == [True]
         assert len(recounts) <= 2 and not settings
@@ -77,10 +79,12 @@ def test_a_window_is_written_once_for_many_reads_and_in_slices(
 ) -> None:
     async def check() -> None:
         node = await life(tmp_path, shards=1).start()
-        await node.service.put_context("c", PutContext(token_budget=100_000))
+        await node.service.writes.put_context("c", PutContext(token_budget=100_000))
         await talk(node, "c", 500)
         writes = calls_of(monkeypatch, written, "_write")
-        first, *others = (asyncio.create_task(node.service.window("c", OPENAI)) for _ in range(9))
+        first, *others = (
+            asyncio.create_task(node.service.windows.window("c", OPENAI)) for _ in range(9)
+        )
         while not writes:  # noqa: ASYNC110 - to cancel between two slices
             await asyncio.sleep(0)
         first.cancel()
@@ -103,22 +107,22 @@ def test_windows_that_fit_only_compressed_stay_and_are_patched_as_they_are(
         node = await life(tmp_path, shards=1, window_cache_bytes=250_000).start()
         bases = {}
         for name in "abcdef":
-            await node.service.put_context(name, PutContext(token_budget=100_000))
+            await node.service.writes.put_context(name, PutContext(token_budget=100_000))
             await talk(node, name, 150)
-            window = await node.service.window(name, ReadWindow("openai", base="none"))
+            window = await node.service.windows.window(name, ReadWindow("openai", base="none"))
             assert len(window.body or b"") > 250_000 / 4
             bases[name] = json.loads(window.body or b"")["base"]
         unpacked = calls_of(monkeypatch, elements, "_decompress")
 
         for name, base in bases.items():
             await talk(node, name, 2)
-            patch = await node.service.window(name, ReadWindow("openai", base=base))
+            patch = await node.service.windows.window(name, ReadWindow("openai", base=base))
             assert len(json.loads(patch.body or b"")["messages"]) == 2
 
         cache = node.node.windows
         assert not unpacked and cache.size_bytes <= 250_000
         assert (cache.counts.hits, cache.counts.patches, cache.counts.evictions) == (6, 6, 0)
-        whole = await node.service.window("a", OPENAI)
+        whole = await node.service.windows.window("a", OPENAI)
         assert unpacked and len(json.loads(whole.body or b"")["messages"]) == 152
         await node.stop()
 
@@ -143,13 +147,13 @@ def test_a_purge_drops_the_windows_on_every_replica_and_a_step_takes_one_hop(
         cluster = await TestCluster(tmp_path, shards=1).start(2)
         leader = await cluster.leader(0)
         (other,) = (node for node in cluster.nodes if node is not leader)
-        stepped = await other.service.step("c", Append([message()], create=True), OPENAI, 60)
+        stepped = await other.service.steps.step("c", Append([message()], create=True), OPENAI, 60)
         assert stepped.window is not None
         assert leader.node.windows.size_bytes and not other.node.windows.size_bytes
-        assert (await other.service.window("c", OPENAI)).body == stepped.window.body
+        assert (await other.service.windows.window("c", OPENAI)).body == stepped.window.body
         assert other.node.windows.size_bytes
 
-        await leader.service.purge_context("c")
+        await leader.service.writes.purge_context("c")
 
         async def are_empty() -> bool:
             return not any(node.node.windows.size_bytes for node in cluster.nodes)

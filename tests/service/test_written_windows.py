@@ -17,7 +17,7 @@ from context_node import formats
 from context_node.contexts.render import render_window
 from context_node.contexts.shard.commands import Rules
 from context_node.replication.shards import shard_for
-from context_node.service.preparation import MessagePreparer
+from context_node.service.base.preparation import MessagePreparer
 from context_node.service.service import Service
 from context_node.service.windows import elements, sources, written
 from context_node.service.windows.other_models import fitted_to_model, may_exceed
@@ -317,7 +317,7 @@ class Life:
     ) -> Json:
         """The window from the leader's state, without anything that a read has kept."""
         node = self._nodes[0] if self._cluster is None else await self._cluster.leader(0)
-        await until(lambda: node.service.get_context(self._id))
+        await until(lambda: node.service.reads.get_context(self._id))
         replica = node.engine.replicas[shard_for(self._id, 1)]
         context = replica.context(self._id)
         assert context is not None

@@ -48,7 +48,7 @@ async def _touch(clients: Clients, world: World, context_id: str) -> None:
         try:
             await clients.ask(
                 world.lives[number % len(world.lives)],
-                lambda service: service.append(context_id, one),
+                lambda service: service.appends.append(context_id, one),
             )
         except (NotSent, Lost, ApiError):
             await asyncio.sleep(0.1)
@@ -137,7 +137,7 @@ async def _pages(service: object, context_id: str) -> list[list[bytes]]:
     pages: list[list[bytes]] = []
     start: int | None = 1
     while start is not None:
-        page = await service.page(context_id, start, 7, False)  # type: ignore[attr-defined]
+        page = await service.reads.page(context_id, start, 7, False)  # type: ignore[attr-defined]
         pages.append(list(page.messages))
         start = page.next_seq
     return pages

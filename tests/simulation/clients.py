@@ -250,7 +250,9 @@ class Clients:
             called = self._now_ns()
             try:
                 life = self._someone(chosen) if first is None or attempt else first
-                result = await self.ask(life, lambda service: service.append(context, request))
+                result = await self.ask(
+                    life, lambda service: service.appends.append(context, request)
+                )
             except NotSent:
                 continue
             except (Lost, OutcomeUnknown) as error:
@@ -283,10 +285,12 @@ class Clients:
         seen: int | Seen = 0
         try:
             if kind == "read":
-                last = (await self.ask(life, lambda service: service.get_context(context))).last_seq
+                last = (
+                    await self.ask(life, lambda service: service.reads.get_context(context))
+                ).last_seq
                 seen = last
             elif kind == "tail":
-                page = await self.ask(life, lambda service: service.tail(context, 0, TAIL))
+                page = await self.ask(life, lambda service: service.reads.tail(context, 0, TAIL))
                 last = page.last_seq
                 what = Tail(TAIL, context)
                 seen = Seen(tuple(_name(body) for body in page.messages), last)
@@ -294,7 +298,9 @@ class Clients:
                 await self._window(life, context)
                 return
             else:
-                page = await self.ask(life, lambda service: service.page(context, 1, 1000, False))
+                page = await self.ask(
+                    life, lambda service: service.reads.page(context, 1, 1000, False)
+                )
                 last = seen = page.last_seq
         except ContextNotFound:
             pass
@@ -322,7 +328,7 @@ class Clients:
         """W5: all nodes return the same window for a version."""
         budget = 8000
         response = await self.ask(
-            life, lambda service: service.window(context, ReadWindow(budget_tokens=budget))
+            life, lambda service: service.windows.window(context, ReadWindow(budget_tokens=budget))
         )
         known = self._windows.setdefault((context, response.version, budget), response.body)
         self.validator.check(
@@ -339,32 +345,38 @@ class Clients:
         seq, number = chosen.randint(1, 6), chosen.randint(0, 9)
         short = message("short", "assistant")
         moves: list[Callable[[Service], Awaitable[Any]]] = [
-            lambda service: service.put_context(
+            lambda service: service.writes.put_context(
                 context, PutContext(token_budget=60 + 40 * number, metadata={"n": number})
             ),
-            lambda service: service.put_context(context, PutContext(policy=PolicyChoice(ref="p"))),
-            lambda service: service.patch_metadata(
+            lambda service: service.writes.put_context(
+                context, PutContext(policy=PolicyChoice(ref="p"))
+            ),
+            lambda service: service.writes.patch_metadata(
                 context, PatchMetadata({"k": number}, key=f"patch-{number}")
             ),
-            lambda service: service.compact(context, Compact([short], covers=(seq, seq + 2))),
-            lambda service: service.compact(context, Compact(rebuild=True)),
-            lambda service: service.pin(context, seq, number < 7),
-            lambda service: service.delete_context(context),
-            lambda service: service.purge_context(context),
+            lambda service: service.writes.compact(
+                context, Compact([short], covers=(seq, seq + 2))
+            ),
+            lambda service: service.writes.compact(context, Compact(rebuild=True)),
+            lambda service: service.writes.pin(context, seq, number < 7),
+            lambda service: service.writes.delete_context(context),
+            lambda service: service.writes.purge_context(context),
             lambda service: self._fork(service, context, Fork(seq, key=f"fork-{number}")),
-            lambda service: service.put_policy("p", PutPolicy("last_n", {"limit": 1 + number})),
+            lambda service: service.policies.put_policy(
+                "p", PutPolicy("last_n", {"limit": 1 + number})
+            ),
         ]
         # The same id for a while, so that the message grows unless another one seals it.
         prepared = message(f"prepared {number}", id=f"d{self._numbers // 8}", open=number > 0)
         appends: list[Callable[[Service], Awaitable[Any]]] = [
-            lambda service: service.append(context, AppendRequest([prepared], create=True)),
-            lambda service: service.append(
+            lambda service: service.appends.append(context, AppendRequest([prepared], create=True)),
+            lambda service: service.appends.append(
                 context,
                 AppendRequest(
                     [message(f"wild {number} " * number + ".")], create=True, key=f"w{number}"
                 ),
             ),
-            lambda service: service.append(
+            lambda service: service.appends.append(
                 context,
                 AppendRequest(
                     [message(f"pair {number}"), message("its other half", "assistant")],
@@ -379,8 +391,8 @@ class Clients:
             return
 
     async def _fork(self, service: Service, context: str, request: Fork) -> None:
-        fork_id = service.new_fork_id(context, request, "wild")
-        await service.fork_context(context, request, fork_id)
+        fork_id = service.forks.new_fork_id(context, request, "wild")
+        await service.forks.fork_context(context, request, fork_id)
         self._forks.append(fork_id)
         self.validator.mark("a context was forked")
 

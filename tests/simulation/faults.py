@@ -492,7 +492,7 @@ class Faults:
 
 async def _purge(service: Any, context_id: str) -> None:
     with suppress(ApiError):
-        await service.purge_context(context_id)
+        await service.writes.purge_context(context_id)
 
 
 async def _checkpoint(

@@ -116,7 +116,7 @@ class GrowingMessages:
         known = {seq: form for (name, seq), form in self.forms.items() if name == context}
         life = chosen.choice(self._clients.world.lives)
         try:
-            page = await self._clients.ask(life, lambda service: service.tail(context, 0, 9))
+            page = await self._clients.ask(life, lambda service: service.reads.tail(context, 0, 9))
         except ContextNotFound:
             self._validator.check(not known, "H1", f"{life.name} does not have {context}")
         except (ApiError, *self._clients.failures):
@@ -135,7 +135,7 @@ class GrowingMessages:
         for _ in range(40):
             try:
                 page = await self._clients.ask(
-                    life, lambda service: service.page(context, 1, 1000, False)
+                    life, lambda service: service.reads.page(context, 1, 1000, False)
                 )
             except ContextNotFound:
                 return []
@@ -173,5 +173,5 @@ class GrowingMessages:
 
 async def _send(service: Service, context: str, request: Append | Delta) -> Appended:
     if isinstance(request, Delta):
-        return await service.append_delta(context, request)
-    return await service.append(context, request)
+        return await service.deltas.append_delta(context, request)
+    return await service.appends.append(context, request)

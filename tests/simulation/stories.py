@@ -40,7 +40,9 @@ async def write(world: World, count: int, life: Life | None = None) -> None:
     assert node is not None
     for number in range(count):
         await life.run(
-            node.service.append(f"c{number % 5}", Append([message(f"text {number}")], create=True))
+            node.service.appends.append(
+                f"c{number % 5}", Append([message(f"text {number}")], create=True)
+            )
         )
 
 

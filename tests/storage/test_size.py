@@ -48,7 +48,9 @@ def stored_per_byte(folder: Path, texts: Iterator[str], rounds: int, *, has_inde
         state = StateOptions(has_index=has_index)
         node = await life(folder, shards=1, maintenance=ONLY_WHEN_ASKED, state=state).start()
         for _ in range(rounds):
-            await asyncio.gather(*(node.service.append(f"c{n}", request()) for n in range(30)))
+            await asyncio.gather(
+                *(node.service.appends.append(f"c{n}", request()) for n in range(30))
+            )
             await node.maintenance.round()
         assert not any(replica.has_changes for replica in node.replicas)
         stored = shard_bytes(folder)

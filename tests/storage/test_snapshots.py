@@ -84,7 +84,7 @@ def test_p6_a_shard_moves_to_a_fresh_node_by_snapshots(tmp_path: Path) -> None:
         assert await everything(target.service) == before
         for context_id, seen in before.items():
             last_seq = seen[0].last_seq
-            await target.service.put_context(context_id, PutContext())
+            await target.service.writes.put_context(context_id, PutContext())
             assert (await append(target.service, context_id, "goes on")).last_seq == last_seq + 1
         after = await everything(target.service)
         for hard in (True, False):

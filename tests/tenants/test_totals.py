@@ -53,19 +53,19 @@ async def test_everything_that_a_client_stores_is_counted_once(tmp_path: Path) -
 
     await append(service, "a:1", LARGE)
     assert added() == 1
-    await service.patch_metadata("a:1", PatchMetadata({"note": LARGE}))
+    await service.writes.patch_metadata("a:1", PatchMetadata({"note": LARGE}))
     assert added() == 1
-    await service.put_context("a:1", PutContext(instructions=f'"{LARGE}"'.encode()))
+    await service.writes.put_context("a:1", PutContext(instructions=f'"{LARGE}"'.encode()))
     assert added() == 1
-    await service.compact("a:1", Compact([message(LARGE)]))
+    await service.writes.compact("a:1", Compact([message(LARGE)]))
     assert added() == 1
     for times in (1, 2, 3):
         form = message(LARGE * times, "assistant", id="answer", open=True)
-        await service.append("a:1", Append([form]))
+        await service.appends.append("a:1", Append([form]))
         assert added() == 1
-    await service.delete_context("a:1")
+    await service.writes.delete_context("a:1")
     assert added() == 0
-    await service.purge_context("a:1")
+    await service.writes.purge_context("a:1")
     assert totals(node, "a:") == Totals()
     await node.stop()
 
@@ -76,11 +76,11 @@ async def test_a_fork_counts_what_it_keeps_of_a_purged_source(
 ) -> None:
     node = await life(tmp_path, shards=1).start()
     await append(node.service, "a:1", LARGE)
-    await node.service.compact("a:1", Compact([message(LARGE)]))
+    await node.service.writes.compact("a:1", Compact([message(LARGE)]))
     await append(node.service, "a:1", LARGE)
 
-    await node.service.fork_context("a:1", Fork(seq), "a:2")
-    await node.service.purge_context("a:1")
+    await node.service.forks.fork_context("a:1", Fork(seq), "a:2")
+    await node.service.writes.purge_context("a:1")
 
     assert totals(node, "a:").bytes // len(LARGE) == shared
     await node.stop()

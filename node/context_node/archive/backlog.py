@@ -20,7 +20,7 @@ from context_node.contexts.shard.context import (
     read_meta,
 )
 from context_node.replication.replica import Replica
-from context_node.service.history import hot_history
+from context_node.service.base.history import hot_history
 from context_node.storage.state.rows import ContextRow
 
 SCANNED_AT_ONCE = 200

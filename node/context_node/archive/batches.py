@@ -27,8 +27,8 @@ from context_node.contexts.shard.context import (
     archived_upto,
 )
 from context_node.replication.replica import Replica
-from context_node.service.history import hot_rows
-from context_node.service.patched_metadata import patched_rows
+from context_node.service.base.history import hot_rows
+from context_node.service.contexts.patched_metadata import patched_rows
 
 TRIMMED_AT_ONCE = 2_000
 """Maximum number of messages that one batch trims. A lower `tail_keep` can affect millions, and

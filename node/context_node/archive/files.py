@@ -11,8 +11,8 @@ from context_node.backup.destination import Destination
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.file_state import split_chunks
 from context_node.replication.replica import Replica
-from context_node.service.file_contents import read_content
-from context_node.service.files import PIECE_BYTES
+from context_node.service.files.contents import read_content
+from context_node.service.files.files import PIECE_BYTES
 
 logger = logging.getLogger("contextstore.archive")
 

@@ -71,7 +71,7 @@ async def _record(request: web.Request, route: Route, details: CallDetails) -> N
     )
     call = actor.key_id, route.name, target, details.outcome
     if not (route.is_repeated and _is_repeat(environment, call)):
-        await environment.service.record_call(event)
+        await environment.service.audit.record_call(event)
 
 
 def _is_repeat(environment: Environment, call: tuple[str, ...]) -> bool:

@@ -65,8 +65,8 @@ def build_compactors(settings: Settings, node: Node) -> Compactors:
     """The compactors that run outside the state machine."""
     return Compactors(
         node.runs,
-        node.service.compact,
-        node.service.with_files,
+        node.service.writes.compact,
+        node.service.inlining.with_files,
         CompactorOptions(settings.compactor_keys_dir, settings.compactions_max),
         now_ms=now_ms,
         jitter=random.random,

@@ -28,7 +28,7 @@ from context_node.security.tls import Credentials, TlsError, TlsFiles
 from context_node.server.exits import CannotStart
 from context_node.server.memory import CacheShares, cache_shares, memory_limit
 from context_node.server.node_options import NodeOptions
-from context_node.service.models import defaults_for
+from context_node.service.base.models import defaults_for
 from context_node.storage.log.log_file import LogOptions
 from context_node.storage.state.state_store import StateOptions
 

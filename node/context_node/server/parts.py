@@ -26,20 +26,17 @@ from context_node.server.health import HealthWatch
 from context_node.server.node_options import NodeOptions
 from context_node.server.recovery import Recovery
 from context_node.server.tasks import Tasks
-from context_node.service.expiry import Expiry
-from context_node.service.file_upkeep import FileMover, IdleUploads
-from context_node.service.history import Cold, HistoryReader
-from context_node.service.open_forms import OpenForms
-from context_node.service.operations import ServiceParts
+from context_node.service.appends.open_forms import OpenForms
+from context_node.service.base.history import Cold, HistoryReader
+from context_node.service.base.preparation import MessagePreparer
+from context_node.service.base.routing import OperationRouter
+from context_node.service.files.upkeep import FileMover, IdleUploads
 from context_node.service.policies import PolicyCopier
-from context_node.service.preparation import MessagePreparer
-from context_node.service.proposals import Proposer
-from context_node.service.recalls import RecallCounts, Recaller
-from context_node.service.routing import OperationRouter
-from context_node.service.searcher import Searcher
-from context_node.service.service import NodeState, Service
+from context_node.service.privacy.expiry import Expiry
+from context_node.service.search.recalls import RecallCounts, Recaller
+from context_node.service.search.searcher import Searcher
+from context_node.service.service import NodeState, Service, ServiceParts
 from context_node.service.streams.subscriptions import notify_subscriptions
-from context_node.service.window_loader import WindowLoader
 from context_node.service.windows.cache import WindowCache
 from context_node.storage.data_directory import DataDirectory
 from context_node.storage.log.log_store import LogStore
@@ -222,9 +219,7 @@ class NodeParts:
             shards=self.shards,
             histories=self.histories,
             preparer=preparer,
-            loader=WindowLoader(self.histories, preparer.recount, options.rules.window_items_max),
-            proposer=Proposer(),
-            windows=self.windows,
+            cache=self.windows,
             open_forms=self.open_forms,
             leases=Leases(self.runs, self.shards),
             searcher=searcher,

@@ -329,7 +329,7 @@ Ctrl-C stops it.
 
 async def count_contexts(node: Node) -> tuple[int, bool]:
     """The number of active contexts on one page of the list, and whether there are no more."""
-    views, more = await node.service.list_contexts(ListContexts(limit=1000))
+    views, more = await node.service.lists.list_contexts(ListContexts(limit=1000))
     return len(views), more is None
 
 

@@ -8,6 +8,7 @@ older generation.
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from importlib.metadata import entry_points
 from typing import Any
 
@@ -29,6 +30,7 @@ from context_node.contexts.api.views import NamedPolicyView
 from context_node.contexts.compaction.compactor_configs import Compactor, Plugin
 from context_node.contexts.compaction.strategies import parse_strategy
 from context_node.contexts.shard.commands import (
+    Defaults,
     DeletePolicyCommand,
     PolicyRecord,
     PolicySpec,
@@ -39,10 +41,9 @@ from context_node.contexts.window.preambles import Preamble, check_room
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader
-from context_node.service.operations import Operations
-from context_node.service.preambles import count_preamble, counted_copy
-from context_node.service.proposals import Proposer
-from context_node.service.routing import On, read, write
+from context_node.service.base.preambles import count_preamble, counted_copy
+from context_node.service.base.proposals import Proposer
+from context_node.service.base.routing import On, OperationRouter, read, write
 
 COPY_INTERVAL_S = 0.5
 """Interval between checks for policies that a shard does not have yet."""
@@ -50,8 +51,14 @@ COPY_INTERVAL_S = 0.5
 POLICY_CONFIG_BYTES_MAX = 64 * 1024
 
 
-class NamedPolicies(Operations):
+@dataclass(kw_only=True, eq=False)
+class NamedPolicies:
     """The operations of `/v1/policies`."""
+
+    shards: ShardDirectory
+    router: OperationRouter | None
+    defaults: Defaults
+    now_ms: Callable[[], int]
 
     @write(On.SYSTEM_LEADER)
     async def put_policy(self, name: str, request: PutPolicy) -> NamedPolicyView:
@@ -66,7 +73,7 @@ class NamedPolicies(Operations):
         )
         preamble = Preamble(request.instructions, request.tools)
         if request.token_budget is not None:
-            tokenizer = request.tokenizer or self._parts.defaults.tokenizer
+            tokenizer = request.tokenizer or self.defaults.tokenizer
             check_room(await count_preamble(preamble, tokenizer), request.token_budget)
         record = PolicyRecord(
             name,
@@ -84,26 +91,26 @@ class NamedPolicies(Operations):
             retention=request.retention,
             recall=request.recall,
         )
-        system = self._shards.replica(SYSTEM_SHARD)
-        accepted(await system.propose(PutPolicyCommand(self._now_ms(), record)))
+        system = self.shards.replica(SYSTEM_SHARD)
+        accepted(await system.propose(PutPolicyCommand(self.now_ms(), record)))
         stored = system.machine.policies[name].record
-        await PolicyCopier(self._shards, self._now_ms).copy_stored(stored)
+        await PolicyCopier(self.shards, self.now_ms).copy_stored(stored)
         return _view(stored)
 
     @write(On.SYSTEM_LEADER)
     async def delete_policy(self, name: str) -> None:
         """Delete a policy. Contexts that use it keep the copy in their shard; no other context may
         refer to it from now on. Raises `OutcomeUnknown` as `put_policy` does."""
-        system = self._shards.replica(SYSTEM_SHARD)
-        accepted(await system.propose(DeletePolicyCommand(self._now_ms(), name)))
-        await PolicyCopier(self._shards, self._now_ms).copy_stored(
+        system = self.shards.replica(SYSTEM_SHARD)
+        accepted(await system.propose(DeletePolicyCommand(self.now_ms(), name)))
+        await PolicyCopier(self.shards, self.now_ms).copy_stored(
             system.machine.policies[name].record
         )
 
     @read(On.SYSTEM_REPLICA)
     async def get_policy(self, name: str) -> NamedPolicyView:
         """The policy of this name. Raises `PolicyNotFound`, also for a deleted one."""
-        system = self._shards.replica(SYSTEM_SHARD)
+        system = self.shards.replica(SYSTEM_SHARD)
         await system.read_barrier()
         policy = system.machine.policies.get(name)
         if policy is None or policy.record.deleted:
@@ -113,7 +120,7 @@ class NamedPolicies(Operations):
     @read(On.SYSTEM_REPLICA)
     async def list_policies(self) -> list[NamedPolicyView]:
         """All policies that are not deleted, by name."""
-        system = self._shards.replica(SYSTEM_SHARD)
+        system = self.shards.replica(SYSTEM_SHARD)
         await system.read_barrier()
         return [
             _view(policy.record)

@@ -1,26 +1,52 @@
-"""All operations of a node in one object, and whether the node serves."""
+"""Builds the groups of a node's operations, and knows whether the node serves."""
 
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from context_node.backup.destination import Destination
 from context_node.cluster.shard_map import ShardMap
+from context_node.compactors.leases import Leases
+from context_node.contexts.shard.commands import Defaults, Rules
 from context_node.health.conditions import Readiness
-from context_node.service.audit import Audit
-from context_node.service.backup_restores import BackupRestores
-from context_node.service.backups import Backups
-from context_node.service.deltas import Deltas
-from context_node.service.forks import Forks
-from context_node.service.inlining import Inlining
-from context_node.service.message_erasures import MessageErasures
-from context_node.service.operations import ServiceParts
-from context_node.service.patched_metadata import MetadataPatches
+from context_node.replication.shard_directory import ShardDirectory
+from context_node.service.appends.appends import Appends
+from context_node.service.appends.branches import Branches
+from context_node.service.appends.deltas import Deltas
+from context_node.service.appends.open_forms import OpenForms
+from context_node.service.appends.steps import Steps
+from context_node.service.base.history import HistoryReader
+from context_node.service.base.preparation import MessagePreparer
+from context_node.service.base.proposals import Proposer
+from context_node.service.base.routing import OperationRouter
+from context_node.service.contexts.forks import Forks
+from context_node.service.contexts.patched_metadata import MetadataPatches
+from context_node.service.contexts.previews import Previews
+from context_node.service.contexts.workers import Workers
+from context_node.service.contexts.writes import Writes
+from context_node.service.files.files import Files
+from context_node.service.files.inlining import Inlining
 from context_node.service.policies import NamedPolicies
-from context_node.service.previews import Previews
-from context_node.service.reads import Reads
-from context_node.service.restores import Restores
-from context_node.service.searches import Searches
-from context_node.service.selections import Selections
-from context_node.service.steps import Steps
+from context_node.service.privacy.audit import Audit
+from context_node.service.privacy.message_erasures import MessageErasures
+from context_node.service.privacy.selections import Selections
+from context_node.service.reads.lists import Lists
+from context_node.service.reads.reads import Reads
+from context_node.service.reads.totals import TotalsReads
+from context_node.service.search.recalls import Recaller
+from context_node.service.search.searcher import Searcher
+from context_node.service.search.searches import Searches
 from context_node.service.streams.streams import StreamReads
-from context_node.service.totals import TotalsReads
-from context_node.service.workers import Workers
+from context_node.service.transfer.backup_restores import BackupRestores
+from context_node.service.transfer.backups import Backups
+from context_node.service.transfer.restores import Restores
+from context_node.service.windows.cache import WindowCache
+from context_node.service.windows.loader import WindowLoader
+from context_node.service.windows.window_reads import WindowReads
+from context_node.storage.worker import Worker
+
+if TYPE_CHECKING:
+    from context_node.embeddings.embeddings import Embeddings
 
 
 class NodeState:
@@ -44,35 +70,188 @@ class NodeState:
         self.is_ready, self._reason = False, reason
 
 
-class Service(
-    Steps,
-    Deltas,
-    Previews,
-    Selections,
-    Forks,
-    Inlining,
-    MetadataPatches,
-    Restores,
-    BackupRestores,
-    MessageErasures,
-    Reads,
-    Searches,
-    StreamReads,
-    NamedPolicies,
-    Workers,
-    TotalsReads,
-    Backups,
-    Audit,
-):
-    """The operations of all groups. `Previews` brings those of `Writes`, and `Steps` those of
-    `Appends`, `Branches` and `WindowReads`. `Inlining` brings those of `Files`, and `Searches`
-    those of `Lists`. In a cluster it also handles the calls of other nodes."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServiceParts:
+    """The parts and settings of a node from which `Service` builds its groups."""
+
+    shards: ShardDirectory
+    histories: HistoryReader
+    preparer: MessagePreparer
+    cache: WindowCache
+    open_forms: OpenForms
+    leases: Leases
+    searcher: Searcher
+    recaller: Recaller
+    router: OperationRouter | None
+    """None on a node without a cluster."""
+    rules: Rules
+    defaults: Defaults
+    stream_lag_max: int
+    upload_bytes_per_second: int
+    has_archive: bool
+    worker: Worker
+    cluster_id: Callable[[], str]
+    now_ms: Callable[[], int]
+    random_bytes: Callable[[int], bytes]
+    bucket: Destination | None
+    """The object storage of files, if there is one."""
+    embeddings: "Embeddings | None"
+    """None without a model."""
+
+
+class Service:
+    """Has one attribute for each group of operations. In a cluster, the groups also handle the
+    calls of other nodes."""
 
     def __init__(self, parts: ServiceParts, node: NodeState) -> None:
-        super().__init__(parts)
-        self._node = node
-        if parts.router is not None:
-            parts.router.serve(self)
+        shards, router, rules, now_ms = parts.shards, parts.router, parts.rules, parts.now_ms
+        histories, preparer = parts.histories, parts.preparer
+        loader = WindowLoader(histories, preparer.recount, rules.window_items_max)
+        proposer = Proposer()
+        self.writes = Writes(
+            shards=shards,
+            router=router,
+            loader=loader,
+            proposer=proposer,
+            preparer=preparer,
+            rules=rules,
+            defaults=parts.defaults,
+            has_archive=parts.has_archive,
+            now_ms=now_ms,
+            random_bytes=parts.random_bytes,
+        )
+        self.previews = Previews(
+            writes=self.writes,
+            shards=shards,
+            router=router,
+            histories=histories,
+            proposer=proposer,
+            preparer=preparer,
+            rules=rules,
+        )
+        self.forks = Forks(
+            shards=shards,
+            router=router,
+            histories=histories,
+            loader=loader,
+            proposer=proposer,
+            rules=rules,
+            now_ms=now_ms,
+            random_bytes=parts.random_bytes,
+        )
+        self.patches = MetadataPatches(
+            shards=shards, router=router, histories=histories, rules=rules, now_ms=now_ms
+        )
+        self.workers = Workers(router=router, leases=parts.leases)
+        self.policies = NamedPolicies(
+            shards=shards, router=router, defaults=parts.defaults, now_ms=now_ms
+        )
+        self.windows = WindowReads(
+            shards=shards,
+            router=router,
+            histories=histories,
+            preparer=preparer,
+            cache=parts.cache,
+            rules=rules,
+        )
+        self.reads = Reads(shards=shards, router=router, histories=histories)
+        self.lists = Lists(shards=shards, router=router)
+        self.totals = TotalsReads(shards=shards, router=router)
+        self.streams = StreamReads(
+            windows=self.windows,
+            shards=shards,
+            router=router,
+            histories=histories,
+            stream_lag_max=parts.stream_lag_max,
+        )
+        self.searches = Searches(
+            lists=self.lists,
+            shards=shards,
+            router=router,
+            histories=histories,
+            searcher=parts.searcher,
+            embeddings=parts.embeddings,
+        )
+        self.appends = Appends(
+            shards=shards,
+            router=router,
+            histories=histories,
+            loader=loader,
+            proposer=proposer,
+            preparer=preparer,
+            recaller=parts.recaller,
+            embeddings=parts.embeddings,
+            rules=rules,
+            defaults=parts.defaults,
+            now_ms=now_ms,
+        )
+        self.deltas = Deltas(
+            appends=self.appends,
+            shards=shards,
+            router=router,
+            proposer=proposer,
+            preparer=preparer,
+            open_forms=parts.open_forms,
+            rules=rules,
+            now_ms=now_ms,
+        )
+        self.steps = Steps(appends=self.appends, windows=self.windows, shards=shards, router=router)
+        self.branches = Branches(
+            shards=shards,
+            router=router,
+            loader=loader,
+            proposer=proposer,
+            preparer=preparer,
+            rules=rules,
+            now_ms=now_ms,
+        )
+        self.files = Files(
+            shards=shards,
+            router=router,
+            bucket=parts.bucket,
+            upload_bytes_per_second=parts.upload_bytes_per_second,
+            now_ms=now_ms,
+            random_bytes=parts.random_bytes,
+        )
+        self.inlining = Inlining(files=self.files)
+        self.erasures = MessageErasures(
+            shards=shards,
+            router=router,
+            loader=loader,
+            proposer=proposer,
+            rules=rules,
+            now_ms=now_ms,
+        )
+        self.selections = Selections(writes=self.writes, shards=shards, router=router)
+        self.audit = Audit(shards=shards, router=router, now_ms=now_ms)
+        self.backups = Backups(
+            shards=shards,
+            router=router,
+            histories=histories,
+            bucket=parts.bucket,
+            worker=parts.worker,
+            cluster_id=parts.cluster_id,
+            now_ms=now_ms,
+        )
+        self.backup_restores = BackupRestores(
+            erasures=self.erasures,
+            writes=self.writes,
+            shards=shards,
+            router=router,
+            defaults=parts.defaults,
+            now_ms=now_ms,
+        )
+        self.restores = Restores(
+            files=self.files,
+            erasures=self.erasures,
+            shards=shards,
+            router=router,
+            rules=rules,
+            now_ms=now_ms,
+        )
+        if router is not None:
+            router.serve(vars(self).values())
+        self._node, self._shards, self._router = node, shards, router
 
     def ready(self) -> Readiness:
         """Whether this node serves."""

@@ -16,9 +16,9 @@ from context_node.contexts.shard.commands import AppendMessages, Defaults, Rewri
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.http.handlers.new_messages import new_messages
 from context_node.http.limits import HttpLimits
-from context_node.service.models import defaults_for
-from context_node.service.preambles import preamble_change
-from context_node.service.preparation import prepare_all
+from context_node.service.base.models import defaults_for
+from context_node.service.base.preambles import preamble_change
+from context_node.service.base.preparation import prepare_all
 from context_node.service.windows.sources import rendered_facts
 from formats.validators import Submission
 from support.contexts.window_messages import RULES

@@ -10,7 +10,7 @@ COLD = "context_node.archive.cold"
 ARCHIVE_MARKS = "context_node.contexts.apply.archive_marks"
 CHANGES = "context_node.contexts.shard.changes"
 CONTEXT = "context_node.contexts.shard.context"
-HISTORY = "context_node.service.history"
+HISTORY = "context_node.service.base.history"
 STORING = "context_node.storage.state.mapping"
 
 _WRITE = "            await self._archive.write(replica.shard, led.term, batch.messages, batch.contexts)\n"

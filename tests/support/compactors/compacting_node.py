@@ -102,8 +102,8 @@ async def compacting_node(
     options = CompactorOptions(keys_dir, backoff_s=backoff_s)
     compactors = Compactors(
         node.runs,
-        node.service.compact,
-        node.service.with_files,
+        node.service.writes.compact,
+        node.service.inlining.with_files,
         options,
         now_ms=now_ms,
         jitter=lambda: 0.5,

@@ -20,7 +20,7 @@ from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.shard.commands import Rules
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
 from context_node.contexts.window.parts import Compressed, encode_json
-from context_node.service.compression import minified
+from context_node.service.base.compression import minified
 
 RULES = Rules()
 

@@ -8,10 +8,10 @@ from context_node.contexts.api.results import CommandResult
 from context_node.contexts.shard.commands import ForkContext, NewHead, StoredMessage, SwitchBranch
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.sources import Source, rewrite_ranges
-from context_node.service.branches import read_new_head
-from context_node.service.forks import with_window
-from context_node.service.history import HistoryReader
-from context_node.service.window_loader import WindowLoader
+from context_node.service.appends.branches import read_new_head
+from context_node.service.base.history import HistoryReader
+from context_node.service.contexts.forks import with_window
+from context_node.service.windows.loader import WindowLoader
 from context_node.storage.state.rows import RewriteRow
 from support.contexts.window_messages import RULES
 from support.disks.stored_shard import StoredShard

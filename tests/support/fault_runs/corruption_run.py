@@ -213,7 +213,7 @@ class _ClusterRun:
         try:
             for chat, texts in self._acknowledged.items():
                 assert message_texts(await history(node.service, chat)) == texts
-                window = await node.service.window(chat, ReadWindow())
+                window = await node.service.windows.window(chat, ReadWindow())
                 shown = message_texts(msgspec.json.decode(window.body or b"")["messages"])
                 assert shown == texts[-len(shown) :]
         except ApiError as error:

@@ -118,6 +118,6 @@ async def archiving(
 async def shown(service: Any, context_id: str) -> bytes:
     """A context as a client sees it, without `archived_seq` and `incarnation`."""
     view = msgspec.structs.replace(
-        await service.get_context(context_id), incarnation="", archived_seq=0
+        await service.reads.get_context(context_id), incarnation="", archived_seq=0
     )
     return msgspec.json.encode(view)

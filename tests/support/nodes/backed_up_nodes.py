@@ -42,7 +42,7 @@ class NodeSource:
     async def ask(self, shard: int, query: Query, index_min: int | None) -> bytes:
         if self.before is not None:
             await self.before(query)
-        response = await self.life.service.backup_page(shard, query, index_min)
+        response = await self.life.service.backups.backup_page(shard, query, index_min)
         self.read_bytes += len(response)
         return response
 
@@ -50,7 +50,7 @@ class NodeSource:
 async def back_up(
     life: NodeLife, destination: Destination, before: Hook | None = None, **options: Any
 ) -> Manifest:
-    origin = await life.service.backup_origin()
+    origin = await life.service.backups.backup_origin()
     return await Creation(destination, NodeSource(life, before), origin, **options).run()
 
 

@@ -192,7 +192,7 @@ class TestCluster:
 
         async def is_done() -> bool:
             node = self.alive[next(indexes) % len(self.alive)]
-            await node.service.append(
+            await node.service.appends.append(
                 context_id, Append([message(text, id=text[:100])], create=True)
             )
             return True

@@ -3,6 +3,7 @@
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from dataclasses import is_dataclass
 from tempfile import TemporaryDirectory
 from typing import Any
 
@@ -12,7 +13,7 @@ from support.nodes.running_nodes import NodeLife
 
 
 class ControlledService:
-    """Has every method of `Service` while it is `running`. Each operation awaits `before` first,
+    """Has every group of `Service` while it is `running`. Each operation awaits `before` first,
     so that a test can delay it or make it fail. `options` are fields of `NodeOptions`."""
 
     node: Node
@@ -33,11 +34,20 @@ class ControlledService:
                 await life.stop()
 
     def __getattr__(self, name: str) -> Any:
-        method = getattr(self.node.service, name)
+        member = getattr(self.node.service, name)
+        return _ControlledGroup(self, member) if is_dataclass(member) else member
+
+
+class _ControlledGroup:
+    def __init__(self, service: ControlledService, group: object) -> None:
+        self._service, self._group = service, group
+
+    def __getattr__(self, name: str) -> Any:
+        method = getattr(self._group, name)
 
         async def controlled(*args: Any, **kwargs: Any) -> Any:
-            if self.before is not None:
-                await self.before()
+            if self._service.before is not None:
+                await self._service.before()
             return await method(*args, **kwargs)
 
         return controlled if inspect.iscoroutinefunction(method) else method

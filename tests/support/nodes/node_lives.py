@@ -121,7 +121,7 @@ class Client:
     async def send(self, service: Service, request: Append) -> None:
         """Send a request. If the node raises an error, the request stays in `unsure`."""
         self.unsure.append(request)
-        result = await service.append(self.name, request)
+        result = await service.appends.append(self.name, request)
         self.unsure.remove(request)
         texts = [each.parts[0]["text"] for each in request.messages]
         for seq, text in enumerate(texts, result.first_seq):
@@ -249,7 +249,7 @@ class Fleet:
 
     async def _see(self, service: Service, context_id: str) -> None:
         """W5: a window at a version never changes."""
-        response = await service.window(context_id, ReadWindow())
+        response = await service.windows.window(context_id, ReadWindow())
         assert response.body is not None
         if self.windows.setdefault((context_id, response.version), response.body) != response.body:
             raise Broken(f"the window of {context_id} at version {response.version} changed (W5)")
@@ -320,41 +320,41 @@ async def random_write(
     prompt = rng.choice((b"", b'"Be brief."', b'"Be kind."'))
     short = message("short", "assistant")
     moves: list[Callable[[], Awaitable[Any]]] = [
-        lambda: service.put_context(
+        lambda: service.writes.put_context(
             context_id,
             PutContext(token_budget=rng.choice((60, 200, 8000)), metadata={"n": rng.randint(0, 3)}),
         ),
-        lambda: service.put_context(context_id, PutContext(policy=PolicyChoice(ref="p"))),
-        lambda: service.patch_metadata(
+        lambda: service.writes.put_context(context_id, PutContext(policy=PolicyChoice(ref="p"))),
+        lambda: service.writes.patch_metadata(
             context_id, PatchMetadata({"k": rng.randint(0, 9)}, key=f"patch-{rng.randint(0, 5)}")
         ),
-        lambda: service.report_usage(context_id, Usage(rng.randint(0, 900))),
-        lambda: service.compact(
+        lambda: service.writes.report_usage(context_id, Usage(rng.randint(0, 900))),
+        lambda: service.writes.compact(
             context_id, Compact([short], covers=(seq, seq + rng.randint(0, 3)))
         ),
-        lambda: service.compact(context_id, Compact(rebuild=True)),
-        lambda: service.compact(context_id, Compact([short])),
-        lambda: service.pin(context_id, seq, rng.random() < 0.7),
-        lambda: service.erase_message(context_id, seq),
-        lambda: service.switch_branch(context_id, ChooseBranch("through", seq)),
-        lambda: service.switch_branch(context_id, ChooseBranch("before", seq)),
-        lambda: service.append(context_id, Append([short], replaces=seq)),
-        lambda: service.append(context_id, Append([message("Which pair?")], recall=True)),
-        lambda: service.delete_context(context_id),
-        lambda: service.purge_context(context_id),
-        lambda: service.put_policy(
+        lambda: service.writes.compact(context_id, Compact(rebuild=True)),
+        lambda: service.writes.compact(context_id, Compact([short])),
+        lambda: service.writes.pin(context_id, seq, rng.random() < 0.7),
+        lambda: service.erasures.erase_message(context_id, seq),
+        lambda: service.branches.switch_branch(context_id, ChooseBranch("through", seq)),
+        lambda: service.branches.switch_branch(context_id, ChooseBranch("before", seq)),
+        lambda: service.appends.append(context_id, Append([short], replaces=seq)),
+        lambda: service.appends.append(context_id, Append([message("Which pair?")], recall=True)),
+        lambda: service.writes.delete_context(context_id),
+        lambda: service.writes.purge_context(context_id),
+        lambda: service.policies.put_policy(
             "p", PutPolicy("last_n", {"limit": rng.randint(1, 6)}, instructions=prompt)
         ),
-        lambda: service.put_context(context_id, PutContext(instructions=prompt)),
+        lambda: service.writes.put_context(context_id, PutContext(instructions=prompt)),
     ]
     appends: list[Callable[[], Awaitable[Any]]] = [
-        lambda: service.append(
+        lambda: service.appends.append(
             context_id,
             Append(
                 [message("word " * rng.randint(1, 20))], create=True, key=f"k{rng.randint(0, 9)}"
             ),
         ),
-        lambda: service.append(
+        lambda: service.appends.append(
             context_id,
             Append(
                 [message(f"pair {rng.random()}"), message("and its other half", "assistant")],

@@ -39,7 +39,7 @@ class _ServiceSource:
         self._service = service
 
     async def ask(self, shard: int, query: Query, index_min: int | None) -> bytes:
-        return await self._service.backup_page(shard, query, index_min)
+        return await self._service.backups.backup_page(shard, query, index_min)
 
 
 def folder(path: Path) -> Destination:
@@ -47,7 +47,9 @@ def folder(path: Path) -> Destination:
 
 
 async def back_up(service: Service, destination: Destination) -> Manifest:
-    return await Creation(destination, _ServiceSource(service), await service.backup_origin()).run()
+    return await Creation(
+        destination, _ServiceSource(service), await service.backups.backup_origin()
+    ).run()
 
 
 async def restore(
@@ -55,9 +57,9 @@ async def restore(
 ) -> None:
     """Restore a backup as the command does, but send every part, also those that a shard has."""
     plan = await plan_restore(destination, manifest, service.shard_map().shards)
-    await service.begin_restore(restore_id(manifest), plan.policies)
+    await service.backup_restores.begin_restore(restore_id(manifest), plan.policies)
     async for shard, part in plan.parts(part_bytes):
-        await service.restore_part(shard, part)
+        await service.backup_restores.restore_part(shard, part)
 
 
 async def outcome(call: Awaitable[Any]) -> Any:
@@ -81,10 +83,10 @@ async def random_step(service: Service, seed: int, shards: tuple[int, ...]) -> A
             if all(shard_for(name, count) == shard_for(context_id, count) for count in shards)
         )
         fork = Fork(seq=rng.choice((None, None, number)))
-        return await outcome(service.fork_context(context_id, fork, fork_id))
+        return await outcome(service.forks.fork_context(context_id, fork, fork_id))
     if kind > 0.9:
         patch = PatchMetadata({rng.choice("ab"): rng.choice((None, seed, {str(number): seed}))})
-        return await outcome(service.patch_message_metadata(context_id, number, patch))
+        return await outcome(service.patches.patch_message_metadata(context_id, number, patch))
     if kind < 0.16:
         call = {"type": "tool_call", "tool_call_id": f"c{seed}", "name": "find", "input": {}}
         result = {"type": "tool_result", "tool_call_id": f"c{seed}", "output": "word " * 40}
@@ -95,7 +97,9 @@ async def random_step(service: Service, seed: int, shards: tuple[int, ...]) -> A
         messages = [replace(messages[0], usage=TokenUsage("m", number) if number else None)]
     else:
         return await random_write(service, rng, [context_id])
-    return await outcome(service.append(context_id, Append(messages, batch=True, create=True)))
+    return await outcome(
+        service.appends.append(context_id, Append(messages, batch=True, create=True))
+    )
 
 
 def comparable(value: Any) -> Any:
@@ -111,13 +115,13 @@ async def visible(service: Service) -> dict[str, Any]:
     """All that clients can read: lists, policies, and of each context its history, the seqs of its
     message ids, and its windows in all formats and at all versions."""
     seen: dict[str, Any] = {
-        "policies": await service.list_policies(),
+        "policies": await service.policies.list_policies(),
         "by time": await list_ids(service, limit=7, status="any", order="-updated_at"),
         "by message": await list_ids(service, limit=7, status="any", order="-last_message_at"),
         "active": await list_ids(service),
     }
     for context_id in seen["by time"]:
-        view = await service.get_context(context_id)
+        view = await service.reads.get_context(context_id)
         messages = await history(service, context_id)
         reads = [ReadWindow(format=name) for name in FORMATS]
         reads += [ReadWindow(at_version=at, explain=True) for at in range(view.version + 1)]
@@ -132,10 +136,10 @@ async def visible(service: Service) -> dict[str, Any]:
             )
         seen[f"history of {context_id}"] = messages
         seen[f"ids of {context_id}"] = [
-            await service.find_seq(context_id, one["id"]) for one in messages if "id" in one
+            await service.reads.find_seq(context_id, one["id"]) for one in messages if "id" in one
         ]
         for read in reads:
-            window = await outcome(service.window(context_id, read))
+            window = await outcome(service.windows.window(context_id, read))
             with suppress(AttributeError):  # an error's code
                 window = b"".join(window.pieces), window.etag
             seen[f"window of {context_id}, {read.format}, {read.at_version}"] = window

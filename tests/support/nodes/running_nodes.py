@@ -220,7 +220,7 @@ def message(text: str | None = None, role: str = "user", **more: Any) -> NewMess
 async def append(service: Service, context_id: str, *texts: str, **more: Any) -> Appended:
     """Append one message per text, as one batch. Creates the context if it does not exist."""
     messages = [message(text) for text in texts or (None,)]
-    return await service.append(
+    return await service.appends.append(
         context_id, Append(messages, **{"create": True, "batch": len(messages) > 1, **more})
     )
 
@@ -230,7 +230,7 @@ async def history(service: Service, context_id: str, limit: int = 1000) -> list[
     found: list[dict[str, Any]] = []
     start: int | None = 1
     while start is not None:
-        page = await service.page(context_id, start, limit, False)
+        page = await service.reads.page(context_id, start, limit, False)
         found += [msgspec.json.decode(body) for body in page.messages]
         start = page.next_seq
     return found
@@ -245,7 +245,7 @@ async def list_ids(service: Service, limit: int = 1000, **request: Any) -> list[
     found: list[str] = []
     cursor: str | None = None
     while True:
-        views, cursor = await service.list_contexts(
+        views, cursor = await service.lists.list_contexts(
             ListContexts(limit=limit, cursor=cursor, **request)
         )
         found += [view.id for view in views]
@@ -259,16 +259,18 @@ async def everything(service: Service, ids: Iterable[str] | None = None) -> dict
     seen: dict[str, Any] = {}
     for context_id in await list_ids(service, status="any") if ids is None else ids:
         try:
-            view = await service.get_context(context_id)
+            view = await service.reads.get_context(context_id)
         except ContextNotFound:
             seen[context_id] = None
             continue
-        window = await service.window(context_id, ReadWindow())
-        small = await service.window(
+        window = await service.windows.window(context_id, ReadWindow())
+        small = await service.windows.window(
             context_id, ReadWindow(budget_tokens=max(1, view.used_tokens // 2))
         )
-        pages = [(await service.page(context_id, start, 7, start < 0)) for start in (1, 5, -1)]
-        tail = await service.tail(context_id, 2, 5)
-        export = b"".join([chunk async for chunk in service.export(context_id)])
+        pages = [
+            (await service.reads.page(context_id, start, 7, start < 0)) for start in (1, 5, -1)
+        ]
+        tail = await service.reads.tail(context_id, 2, 5)
+        export = b"".join([chunk async for chunk in service.reads.export(context_id)])
         seen[context_id] = (view, window, small, pages, tail, export)
     return seen

@@ -38,15 +38,15 @@ def command(
 
 async def attach(leader: NodeLife, context_id: str, *contents: bytes, **fields: Any) -> None:
     """Upload contents and append their message."""
-    async with leader.service.upload(context_id, {digest(one): one for one in contents}):
+    async with leader.service.files.upload(context_id, {digest(one): one for one in contents}):
         replica = leader.node.shards.replica_for(context_id)
         accepted(await replica.propose(command(context_id, *contents, **fields)))
 
 
 async def readable(service: Service, context_id: str, *contents: bytes) -> list[bytes]:
     """Those of the contents that a context has. Checks their bytes."""
-    found = await service.find_files(context_id, [digest(one) for one in contents])
-    read = [await service.read_file(context_id, file.digest) for file in found]
+    found = await service.files.find_files(context_id, [digest(one) for one in contents])
+    read = [await service.files.read_file(context_id, file.digest) for file in found]
     assert [digest(one) for one in read] == [file.digest for file in found]
     return read
 

@@ -15,7 +15,7 @@ from context_node.http.handlers.contexts import timestamp
 from context_node.http.requests import IDENTITY, read_query
 from context_node.http.responses import json_response
 from context_node.http.schema.privacy import AuditEventResponse, AuditQuery, AuditResponse
-from context_node.service.audit import AuditPosition
+from context_node.service.privacy.audit import AuditPosition
 
 _CURSOR = re.compile(r"([0-9]{1,18})-([0-9]{1,5})-([0-9]{1,18})")
 
@@ -34,7 +34,7 @@ async def list_events(request: web.Request) -> web.Response:
         since_ms=_time_ms(query.since) if query.since else 0,
     )
     before = None if query.cursor is None else _position(query.cursor)
-    page = await request.app[ENVIRONMENT].service.audit(wanted, before, query.limit)
+    page = await request.app[ENVIRONMENT].service.audit.audit(wanted, before, query.limit)
     cursor = None if page.next is None else "-".join(map(str, page.next))
     body = AuditResponse(list(map(_event_response, page.events)), cursor)
     return json_response(200, msgspec.json.encode(body))

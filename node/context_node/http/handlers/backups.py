@@ -23,7 +23,7 @@ _BACKUP = msgspec.json.Decoder(BackupBody)
 async def origin(request: web.Request) -> web.Response:
     """GET /v1/cluster/backup"""
     read_query(request, NoQuery)
-    found = await request.app[ENVIRONMENT].service.backup_origin()
+    found = await request.app[ENVIRONMENT].service.backups.backup_origin()
     return json_response(200, msgspec.json.encode(found))
 
 
@@ -39,10 +39,10 @@ async def page(request: web.Request) -> web.Response:
             "The body is not valid; only `contextstore backup create` can use this route.",
             field="body",
         ) from None
-    if not service.has_shard(shard):
+    if not service.backups.has_shard(shard):
         raise InvalidRequest(f"The cluster has no shard {shard}.", field="body")
     return web.Response(
-        body=await service.backup_page(shard, query, index_min), content_type=MSGPACK
+        body=await service.backups.backup_page(shard, query, index_min), content_type=MSGPACK
     )
 
 
@@ -54,5 +54,5 @@ async def note(request: web.Request) -> web.Response:
     body = json_body.decode(
         await read_body(request, BODY_BYTES_MAX), _BACKUP, environment.limits.json_depth_max
     )
-    await environment.service.note_backup(BackupRecord(**msgspec.structs.asdict(body)))
+    await environment.service.backups.note_backup(BackupRecord(**msgspec.structs.asdict(body)))
     return web.Response(status=204)

@@ -42,6 +42,6 @@ async def switch(request: web.Request) -> web.Response:
             operation = ChooseBranch("through", name, *options)
         case _:
             raise InvalidRequest("Give exactly one of head, before and through.", field="head")
-    view = await service.switch_branch(context_id, operation)
+    view = await service.branches.switch_branch(context_id, operation)
     headers = (("X-Context-Leader", service.leader_name(context_id)),)
     return json_response(200, context_json(view, request[IDENTITY].scopes), headers)

@@ -26,7 +26,7 @@ from context_node.http.responses import MethodNotAllowed, json_response
 from context_node.http.schema.compactions import CompactionsQuery
 from context_node.http.schema.formatted import check_format
 from context_node.security.key_format import Scope
-from context_node.service.inlining import RANGE_FILE_BYTES_MAX
+from context_node.service.files.inlining import RANGE_FILE_BYTES_MAX
 
 POLL_S = 0.1
 """Interval at which a waiting request checks that its client is still connected."""
@@ -52,7 +52,7 @@ async def take(request: web.Request) -> web.Response:
     # The response must leave before the request's own timeout.
     wait_s = min(float(query.wait_s), environment.limits.request_timeout_s * 0.8)
     operation = TakeRanges(query.limit, wait_s, query.policy, identity.prefix)
-    taken = await _while_connected(request, environment.service.take_ranges(operation))
+    taken = await _while_connected(request, environment.service.workers.take_ranges(operation))
     environment.access.check_still_allowed(identity, Scope.READ)
     pieces, keys = await asyncio.to_thread(_encode_ranges, taken, query.format, query.model)
     headers = (("Cache-Control", "no-store"),)
@@ -64,7 +64,7 @@ async def take(request: web.Request) -> web.Response:
 async def _check_policy(environment: Environment, name: str) -> None:
     """Raises an `ApiError` for a policy that has no ranges for workers: the caller would wait for
     ever."""
-    strategy = (await environment.service.get_policy(name)).strategy
+    strategy = (await environment.service.policies.get_policy(name)).strategy
     if strategy != "worker":
         raise InvalidRequest(
             f"Policy {name!r} has the strategy {strategy!r}. Only contexts with the strategy"

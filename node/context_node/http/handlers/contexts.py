@@ -59,8 +59,8 @@ from context_node.http.schema.responses import (
 )
 from context_node.http.schema.usage import UsageSum
 from context_node.security.key_format import Identity, Scope
-from context_node.service.models import about_model
-from context_node.service.writes import GENERATED_ID_BYTES
+from context_node.service.base.models import about_model
+from context_node.service.contexts.writes import GENERATED_ID_BYTES
 
 _CONTEXT = msgspec.json.Decoder(ContextBody)
 _FORK = msgspec.json.Decoder(ForkBody)
@@ -80,7 +80,7 @@ async def put(request: web.Request) -> web.Response:
     context_id = read_context_id(request)
     read_query(request, NoQuery)
     operation = await _put_request(request)
-    is_created, view = await environment.service.put_context(context_id, operation)
+    is_created, view = await environment.service.writes.put_context(context_id, operation)
     headers = [("X-Context-Leader", environment.service.leader_name(context_id))]
     if is_created:
         headers.append(("Location", f"/v1/contexts/{context_id}"))
@@ -96,7 +96,9 @@ async def create(request: web.Request) -> web.Response:
     read_query(request, NoQuery)
     operation = await _put_request(request)
     identity = request[IDENTITY]
-    view = await environment.service.create_context(operation, identity.key_id, identity.prefix)
+    view = await environment.service.writes.create_context(
+        operation, identity.key_id, identity.prefix
+    )
     context_id = view.id
     headers = (
         ("X-Context-Leader", environment.service.leader_name(context_id)),
@@ -183,7 +185,7 @@ async def get(request: web.Request) -> web.Response:
     environment = request.app[ENVIRONMENT]
     context_id = read_context_id(request)
     query = read_query(request, ReadQuery)
-    view = await environment.service.get_context(context_id, local_version(query))
+    view = await environment.service.reads.get_context(context_id, local_version(query))
     check_min_version(query.min_version, view.version)
     return json_response(
         200,
@@ -208,7 +210,7 @@ async def patch_metadata(request: web.Request) -> web.Response:
     """PATCH /v1/contexts/{id}/metadata"""
     environment = request.app[ENVIRONMENT]
     context_id = read_context_id(request)
-    view = await environment.service.patch_metadata(context_id, await read_patch(request))
+    view = await environment.service.writes.patch_metadata(context_id, await read_patch(request))
     return json_response(
         200,
         context_json(view, request[IDENTITY].scopes),
@@ -248,7 +250,7 @@ async def report_usage(request: web.Request) -> web.Response:
     operation = Usage(
         counted, body.used_tokens, read_idempotency_key(request), is_summed(body.usage)
     )
-    view = await environment.service.report_usage(context_id, operation)
+    view = await environment.service.writes.report_usage(context_id, operation)
     return json_response(
         200,
         context_json(view, request[IDENTITY].scopes),
@@ -262,9 +264,9 @@ async def delete(request: web.Request) -> web.Response:
     context_id = read_context_id(request)
     query = read_query(request, DeleteQuery)
     if query.purge:
-        await environment.service.purge_context(context_id, read_actor(request))
+        await environment.service.writes.purge_context(context_id, read_actor(request))
     else:
-        await environment.service.delete_context(context_id)
+        await environment.service.writes.delete_context(context_id)
     return web.Response(
         status=204, headers=(("X-Context-Leader", environment.service.leader_name(context_id)),)
     )
@@ -293,7 +295,7 @@ async def list_contexts(request: web.Request) -> web.Response:
         query.forked_from,
         query.descends_from,
     )
-    views, next_cursor = await environment.service.list_contexts(operation)
+    views, next_cursor = await environment.service.lists.list_contexts(operation)
     contexts = [context_response(view, request[IDENTITY].scopes) for view in views]
     return json_response(200, _ENCODE(ContextsResponse(contexts, next_cursor)))
 
@@ -307,7 +309,7 @@ async def restore(request: web.Request) -> web.Response:
     environment = request.app[ENVIRONMENT]
     context_id = read_context_id(request)
     operation = await read_msgpack(request, _RESTORE)
-    result = await environment.service.restore_context(
+    result = await environment.service.restores.restore_context(
         context_id, operation, read_actor(request, "restore")
     )
     leader = environment.service.leader_name(context_id)
@@ -338,8 +340,8 @@ async def fork(request: web.Request) -> web.Response:
         prefix = valid_id(body.prefix, max(0, limits.id_bytes_max - GENERATED_ID_BYTES), "prefix")
     tenants.check_context(identity, given or prefix)
     operation = Fork(body.seq, given, body.metadata, read_idempotency_key(request))
-    fork_id = service.new_fork_id(source_id, operation, identity.key_id, prefix)
-    view = await service.fork_context(source_id, operation, fork_id)
+    fork_id = service.forks.new_fork_id(source_id, operation, identity.key_id, prefix)
+    view = await service.forks.fork_context(source_id, operation, fork_id)
     environment.storage_limits.expire(identity.prefix)
     headers = (
         ("X-Context-Leader", service.leader_name(fork_id)),

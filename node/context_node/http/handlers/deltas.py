@@ -33,7 +33,7 @@ async def append(request: web.Request) -> web.Response:
         limits.message_bytes_max,
         limits.metadata_bytes_max,
     )
-    result = await environment.service.append_delta(context_id, delta)
+    result = await environment.service.deltas.append_delta(context_id, delta)
     text = b'{"seq":%d,"version":%d,"token_estimate":%d%b}' % (
         result.last_seq,
         result.version,

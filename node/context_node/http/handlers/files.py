@@ -17,7 +17,7 @@ from context_node.http.environment import ENVIRONMENT
 from context_node.http.requests import IDENTITY, read_context_id
 from context_node.http.responses import RangeNotSatisfiable, error_response
 from context_node.security.key_format import Scope
-from context_node.service.files import file_not_found
+from context_node.service.files.files import file_not_found
 
 logger = logging.getLogger("contextstore.http")
 
@@ -33,7 +33,7 @@ async def get(request: web.Request) -> web.StreamResponse:
     """GET /v1/contexts/{id}/files/{sha256}"""
     environment = request.app[ENVIRONMENT]
     context_id, digest = read_context_id(request), _read_digest(request)
-    found = await environment.service.find_files(context_id, [digest])
+    found = await environment.service.files.find_files(context_id, [digest])
     if not found:
         raise file_not_found(digest)
     size, headers = found[0].size_bytes, _headers(found[0])
@@ -107,7 +107,7 @@ async def _send(
 ) -> None:
     environment = request.app[ENVIRONMENT]
     try:
-        async for piece in environment.service.file_pieces(context_id, digest, start, stop):
+        async for piece in environment.service.files.file_pieces(context_id, digest, start, stop):
             environment.access.check_still_allowed(request[IDENTITY], Scope.READ)
             await response.prepare(request)  # Until here an error can set the status.
             environment.metrics.bytes_out += len(piece)

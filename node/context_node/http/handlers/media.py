@@ -56,7 +56,7 @@ async def metadata_keys(service: Service, context_id: str, json: bytes) -> set[s
     """The keys for `{"seq", "metadata"}`: a framework may keep a file in a message's metadata."""
     if SIGN.encode() not in json:
         return set()
-    page = await service.page(context_id, _numbered(json).seq, 1, False, None, True)
+    page = await service.reads.page(context_id, _numbered(json).seq, 1, False, None, True)
     return file_keys(page.messages)
 
 
@@ -104,7 +104,7 @@ async def inline_response(
     headers: Headers,
 ) -> web.Response:
     """A response with JSON that has stubs, but no keys. Raises as `Service.inline_files`."""
-    body = await request.app[ENVIRONMENT].service.inline_files(pieces, keys)
+    body = await request.app[ENVIRONMENT].service.inlining.inline_files(pieces, keys)
     headers = [*headers, ("Content-Type", "application/json")]
     return web.Response(status=status, body=_sent(request, body), headers=headers)
 
@@ -114,7 +114,7 @@ async def with_media(
 ) -> AsyncIterator[bytes]:
     """One JSON value as a client gets it, in pieces. Raises as `Service.inline_files`."""
     json = await _for_clients(json, keys, context_id, media)
-    return await service.inline_files([(context_id, json)], keys)
+    return await service.inlining.inline_files([(context_id, json)], keys)
 
 
 async def exported(

@@ -25,13 +25,15 @@ async def erase_by_id(request: web.Request) -> web.Response:
     """DELETE /v1/contexts/{id}/messages/by-id/{message_id}"""
     context_id = read_context_id(request)
     read_query(request, NoQuery)
-    seq = await request.app[ENVIRONMENT].service.find_seq(context_id, read_message_id(request))
+    seq = await request.app[ENVIRONMENT].service.reads.find_seq(
+        context_id, read_message_id(request)
+    )
     return await _erase(request, context_id, seq)
 
 
 async def _erase(request: web.Request, context_id: str, seq: int) -> web.Response:
     service = request.app[ENVIRONMENT].service
-    result = await service.erase_message(context_id, seq, read_actor(request))
+    result = await service.erasures.erase_message(context_id, seq, read_actor(request))
     return json_response(
         200,
         b'{"seq":%d,"version":%d}' % (seq, result.version),

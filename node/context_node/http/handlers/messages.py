@@ -82,14 +82,16 @@ async def append(request: web.Request) -> web.Response:
     service = environment.service
     read = None if body.window is None else _window_read(request, body.window)
     async with (
-        service.upload(context_id, upload.contents, environment.deadlines.renew)
+        service.files.upload(context_id, upload.contents, environment.deadlines.renew)
         if upload.contents
         else _NO_UPLOAD
     ):
         if read is None:
-            result = await service.append(context_id, operation)
+            result = await service.appends.append(context_id, operation)
         else:
-            stepped = await service.step(context_id, operation, read, limits.request_timeout_s / 2)
+            stepped = await service.steps.step(
+                context_id, operation, read, limits.request_timeout_s / 2
+            )
             result = stepped.appended
     text = b'{"seq":%d,"version":%d,"token_estimate":%d' % (
         result.last_seq,
@@ -173,7 +175,7 @@ async def page(request: web.Request) -> web.Response:
                 field="after_seq" if before is None else "before_seq",
             )
         from_seq = before - 1 if before is not None else (after or 0) + 1
-    result = await environment.service.page(
+    result = await environment.service.reads.page(
         context_id,
         from_seq,
         limit,
@@ -193,8 +195,8 @@ async def by_id(request: web.Request) -> web.Response:
     check_format(query.format)
     local = local_version(query)
     message_id = read_message_id(request)
-    seq = await environment.service.find_seq(context_id, message_id, local)
-    result = await environment.service.page(context_id, seq, 1, False, local, "all")
+    seq = await environment.service.reads.find_seq(context_id, message_id, local)
+    result = await environment.service.reads.page(context_id, seq, 1, False, local, "all")
     (message,), keys = result.messages, file_keys(result.messages)
     if query.format != "parts":
         message = await in_thread(message_as, message, query.format)
@@ -208,7 +210,7 @@ async def tail(request: web.Request) -> web.Response:
     context_id = read_context_id(request)
     query = read_query(request, TailQuery)
     check_format(query.format)
-    result = await environment.service.tail(
+    result = await environment.service.reads.tail(
         context_id,
         query.offset,
         _limit(query.limit, environment),
@@ -277,7 +279,7 @@ async def _set_pin(request: web.Request, pinned: bool) -> web.Response:
     environment = request.app[ENVIRONMENT]
     context_id = read_context_id(request)
     read_query(request, NoQuery)
-    result = await environment.service.pin(context_id, read_seq(request), pinned)
+    result = await environment.service.writes.pin(context_id, read_seq(request), pinned)
     return json_response(
         200,
         b'{"version":%d}' % result.version,
@@ -293,7 +295,7 @@ async def export(request: web.Request) -> web.StreamResponse:
     has_all = query.format == "parts" if query.branch is None else query.branch == "all"
     service = request.app[ENVIRONMENT].service
     chunks = exported(
-        service, context_id, service.export(context_id, has_all), query.format, query.media
+        service, context_id, service.reads.export(context_id, has_all), query.format, query.media
     )
     return await send_lines(request, chunks, context_id)
 

@@ -25,7 +25,7 @@ async def by_id(request: web.Request) -> web.Response:
     """PATCH /v1/contexts/{id}/messages/by-id/{message_id}/metadata"""
     context_id, message_id = read_context_id(request), read_message_id(request, -2)
     patch = await read_patch(request)
-    seq = await request.app[ENVIRONMENT].service.find_seq(context_id, message_id)
+    seq = await request.app[ENVIRONMENT].service.reads.find_seq(context_id, message_id)
     return await _patch(request, context_id, seq, patch)
 
 
@@ -33,7 +33,7 @@ async def _patch(
     request: web.Request, context_id: str, seq: int, patch: PatchMetadata
 ) -> web.Response:
     service = request.app[ENVIRONMENT].service
-    metadata = await service.patch_message_metadata(context_id, seq, patch)
+    metadata = await service.patches.patch_message_metadata(context_id, seq, patch)
     if Scope.READ not in request[IDENTITY].scopes:
         metadata = b"{}"  # It is content, and an empty patch would return it.
     json = b'{"seq":%d,"metadata":%b}' % (seq, metadata)

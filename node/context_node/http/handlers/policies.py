@@ -75,7 +75,7 @@ async def put(request: web.Request) -> web.Response:
         retention=valid_retention(body.retention),
         recall=recall_settings(body.recall),
     )
-    view = await environment.service.put_policy(name, operation)
+    view = await environment.service.policies.put_policy(name, operation)
     request[DETAILS].target += f" generation={view.generation}"
     return json_response(200, _ENCODE(_policy_response(view, request)))
 
@@ -86,7 +86,7 @@ async def get(request: web.Request) -> web.Response:
     name = _read_name(request)
     read_query(request, NoQuery)
     return json_response(
-        200, _ENCODE(_policy_response(await environment.service.get_policy(name), request))
+        200, _ENCODE(_policy_response(await environment.service.policies.get_policy(name), request))
     )
 
 
@@ -95,7 +95,7 @@ async def delete(request: web.Request) -> web.Response:
     environment = request.app[ENVIRONMENT]
     name = _read_name(request)
     read_query(request, NoQuery)
-    await environment.service.delete_policy(name)
+    await environment.service.policies.delete_policy(name)
     return web.Response(status=204)
 
 
@@ -105,7 +105,7 @@ async def list_policies(request: web.Request) -> web.Response:
     read_query(request, NoQuery)
     policies = [
         view
-        for view in await environment.service.list_policies()
+        for view in await environment.service.policies.list_policies()
         if tenants.may_use_policy(request[IDENTITY], view.name)
     ]
     return json_response(
@@ -140,7 +140,7 @@ async def preview(request: web.Request) -> web.Response:
         ),
         body.include_window is True,
     )
-    preview = await environment.service.preview_policy(body.context or "", operation)
+    preview = await environment.service.previews.preview_policy(body.context or "", operation)
     result = PolicyPreviewResponse(
         preview.from_seq, preview.last_seq, _trial(preview.before), _trial(preview.after)
     )

@@ -36,7 +36,7 @@ _ERASURES = msgspec.msgpack.Decoder(
 async def get(request: web.Request) -> web.Response:
     """GET /v1/cluster/restore"""
     read_query(request, NoQuery)
-    found = await request.app[ENVIRONMENT].service.get_restore()
+    found = await request.app[ENVIRONMENT].service.backup_restores.get_restore()
     return json_response(200, msgspec.json.encode(found))
 
 
@@ -47,7 +47,7 @@ async def begin(request: web.Request) -> web.Response:
         raise InvalidRequest("The name of the backup is empty or too long.", field="body")
     for record in policies:
         valid_id(record.name, ID_BYTES_MAX, "policy name")
-    found = await request.app[ENVIRONMENT].service.begin_restore(backup, policies)
+    found = await request.app[ENVIRONMENT].service.backup_restores.begin_restore(backup, policies)
     return json_response(200, msgspec.json.encode(found))
 
 
@@ -60,7 +60,7 @@ async def add_part(request: web.Request) -> web.Response:
     for piece in part.pieces:
         if piece.end is not None and piece.end.id:
             valid_id(piece.end.id, ID_BYTES_MAX)
-    await service.restore_part(shard, part)
+    await service.backup_restores.restore_part(shard, part)
     return web.Response(status=204)
 
 
@@ -70,7 +70,9 @@ async def repeat_erasures(request: web.Request) -> web.Response:
     shard, backup, erasures = await read_msgpack(request, _ERASURES)
     if not 0 <= shard < service.shard_map().shards:
         raise InvalidRequest(f"The cluster has no shard {shard}.", field="body")
-    await service.repeat_erasures(shard, backup, erasures, read_actor(request, "restore"))
+    await service.backup_restores.repeat_erasures(
+        shard, backup, erasures, read_actor(request, "restore")
+    )
     return web.Response(status=204)
 
 

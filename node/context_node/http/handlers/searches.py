@@ -22,7 +22,9 @@ async def in_context(request: web.Request) -> web.Response:
     """GET /v1/contexts/{id}/search"""
     context_id, query = read_context_id(request), read_query(request, SearchQuery)
     service = request.app[ENVIRONMENT].service
-    return _response(await service.search(context_id, query.q, query.limit, shown_branch(query)))
+    return _response(
+        await service.searches.search(context_id, query.q, query.limit, shown_branch(query))
+    )
 
 
 async def in_contexts(request: web.Request) -> web.Response:
@@ -32,7 +34,7 @@ async def in_contexts(request: web.Request) -> web.Response:
     if prefix is None:
         return _response(Hits([], True))
     operation = SearchContexts(query.q, prefix, metadata, query.limit, query.per_context)
-    return _response(await request.app[ENVIRONMENT].service.search_contexts(operation))
+    return _response(await request.app[ENVIRONMENT].service.searches.search_contexts(operation))
 
 
 def _response(hits: Hits) -> web.Response:

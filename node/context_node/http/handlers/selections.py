@@ -29,7 +29,7 @@ from context_node.http.schema.exported import exported_fields
 from context_node.http.schema.privacy import ErasureBody, ErasureResponse, UserExportQuery
 from context_node.http.schema.queries import NoQuery, parse_with_metadata
 from context_node.security.key_format import Scope
-from context_node.service.selections import FIRST_PAGE, PageStart, Selector
+from context_node.service.privacy.selections import FIRST_PAGE, PageStart, Selector
 
 _ERASURE = msgspec.json.Decoder(ErasureBody)
 _PREFIX = re.compile(r"[A-Za-z0-9._:~@-]*")
@@ -54,9 +54,11 @@ async def erase(request: web.Request) -> web.Response:
     check = subject_hash(f"{details.subject} {body.dry_run}")[:8]
     start = FIRST_PAGE if body.cursor is None else _page_start(body.cursor, check)
     if body.dry_run:
-        page = await environment.service.select(selector, start)
+        page = await environment.service.selections.select(selector, start)
     else:
-        page = await environment.service.erase(selector, start, read_actor(request, "selector"))
+        page = await environment.service.selections.erase(
+            selector, start, read_actor(request, "selector")
+        )
     details.count = len(page.contexts)
     receipt = ErasureResponse(
         request_id=request[REQUEST_ID],
@@ -78,7 +80,7 @@ async def export(request: web.Request) -> web.StreamResponse:
 
     async def lines() -> AsyncIterator[bytes]:
         details.count, details.outcome = 0, "incomplete"
-        async for one in request.app[ENVIRONMENT].service.selected(selector):
+        async for one in request.app[ENVIRONMENT].service.selections.selected(selector):
             if query.ids_only:
                 yield msgspec.json.encode({"id": one.id}) + b"\n"
             else:
@@ -127,8 +129,10 @@ async def _context_line(
     """The line of one context, in chunks; nothing if it was purged since it was selected."""
     service = request.app[ENVIRONMENT].service
     try:
-        view = await service.get_context(context_id)
-        chunks = exported(service, context_id, service.export(context_id, True), "parts", "inline")
+        view = await service.reads.get_context(context_id)
+        chunks = exported(
+            service, context_id, service.reads.export(context_id, True), "parts", "inline"
+        )
         chunk = await anext(chunks, None)
     except ContextNotFound:
         return

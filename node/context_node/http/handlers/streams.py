@@ -122,7 +122,9 @@ class _Source:
         """Subscribe if the context exists. Raises `ContextNotFound` if it was purged."""
         try:
             await self._check_incarnation()
-            subscription = await self._service.subscribe(self._context_id, cursor, self._format)
+            subscription = await self._service.streams.subscribe(
+                self._context_id, cursor, self._format
+            )
         except ContextNotFound:
             if cursor > 0 or (self._ticket is not None and self._ticket.incarnation is not None):
                 raise  # The context has existed.
@@ -163,7 +165,7 @@ class _Source:
 
 
 async def _incarnation(service: Service, context_id: str) -> int:
-    return int((await service.get_context(context_id)).incarnation)
+    return int((await service.reads.get_context(context_id)).incarnation)
 
 
 class _Formatted:

@@ -3,7 +3,7 @@
     upload = await read_upload(request, context_id)
     body = decode(upload.json)                       # It has stubs instead of files.
     message = upload.read_message(body.message, ...)
-    async with service.upload(context_id, upload.contents): ...
+    async with service.files.upload(context_id, upload.contents): ...
 
 Base64 is decoded in slices, and joined, hashed and measured in a thread, so that other requests do
 not wait. Base64 that a model would read as text is put back, and has the limits of text.
@@ -109,7 +109,7 @@ class Upload:
         if not references:
             return
         digests = list({digest for _, digest in references})
-        held = {file.digest: file for file in await service.find_files(context_id, digests)}
+        held = {file.digest: file for file in await service.files.find_files(context_id, digests)}
         if missing := [digest for digest in digests if digest not in held]:
             raise _unknown_file(missing[0])
         size = sum(held[digest].size_bytes for _, digest in references)
@@ -123,7 +123,7 @@ class Upload:
         stubs = {}
         for digest in digests:
             try:
-                content = [piece async for piece in service.file_pieces(context_id, digest)]
+                content = [piece async for piece in service.files.file_pieces(context_id, digest)]
             except FileNotFound:
                 raise _unknown_file(digest) from None
             beginning = next(written(content, Spelling()))[:BEGINNING_CHARS].decode()

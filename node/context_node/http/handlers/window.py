@@ -62,7 +62,7 @@ async def get(request: web.Request) -> web.Response:
         local=None if is_about_past else local_version(query),
         has_references=query.media == "reference",
     )
-    window = await service.window(context_id, read)
+    window = await service.windows.window(context_id, read)
     if not is_about_past:
         check_min_version(query.min_version, window.version)
     leader = service.leader_name(context_id)
@@ -101,12 +101,12 @@ async def compact(request: web.Request) -> web.Response:
         raise InvalidRequest("include_window works only with dry_run.", field="include_window")
     if body.dry_run:
         require(request[IDENTITY], Scope.READ, "A dry run shows the window, so it also")
-        change = await environment.service.preview_compact(
+        change = await environment.service.previews.preview_compact(
             context_id, operation, body.include_window is True
         )
         json = _ENCODE(_dry_run_response(change))
         return await media_response(request, context_id, json, window_keys(change.window))
-    result = await environment.service.compact(context_id, operation)
+    result = await environment.service.writes.compact(context_id, operation)
     return json_response(
         200,
         b'{"version":%d%b}' % (result.version, b',"repaired":true' if is_repaired else b""),

@@ -1,6 +1,7 @@
 """Opens live streams of contexts: on this node if it has a replica, otherwise on the leader."""
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Protocol
 
@@ -10,17 +11,18 @@ from context_node.contexts.apply.checks import check_whole
 from context_node.contexts.shard.context import BodyRow, Context
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.replication.replica import Replica
-from context_node.service.contexts import find_context
-from context_node.service.history import has_grown, hot_history
-from context_node.service.patched_metadata import with_patches
-from context_node.service.routing import On, read
+from context_node.replication.shard_directory import ShardDirectory
+from context_node.service.base.history import HistoryReader, has_grown, hot_history
+from context_node.service.base.lookups import find_context
+from context_node.service.base.routing import On, OperationRouter, read
+from context_node.service.contexts.patched_metadata import with_patches
 from context_node.service.streams.remote_subscriptions import (
     Fetched,
     RemoteSubscription,
     SubscriptionServer,
 )
 from context_node.service.streams.subscriptions import BYTES_PER_PULL, Subscription
-from context_node.service.window_reads import WindowReads
+from context_node.service.windows.window_reads import WindowReads
 
 
 class FrameSource(Protocol):
@@ -35,18 +37,26 @@ class FrameSource(Protocol):
         ...
 
 
-class StreamReads(WindowReads):
+@dataclass(kw_only=True, eq=False)
+class StreamReads:
     """The operations on streams."""
+
+    windows: WindowReads
+    shards: ShardDirectory
+    router: OperationRouter | None
+    histories: HistoryReader
+    stream_lag_max: int
+    """Number of messages that a stream may be behind; above it, it gets a gap."""
 
     async def subscribe(self, context_id: str, cursor: int, format: str = "parts") -> FrameSource:
         """Follow the active branch of a context, beginning after the seq `cursor` (0: with the
         first message, -1: after the head). The message at the cursor comes again if it has grown.
         Raises `CursorAhead` for a cursor beyond the newest message. Deltas are for `format`; whole
         messages are as stored."""
-        if self._router is None or self._router.can_read(context_id):
+        if self.router is None or self.router.can_read(context_id):
             return await self._subscribe_here(context_id, cursor, format)
         node, handle = await self.open_stream(context_id, cursor, format)
-        wait_s_max = self._router.wait_s_max
+        wait_s_max = self.router.wait_s_max
         return RemoteSubscription(
             lambda timeout_s: self.fetch_stream(node, handle, min(timeout_s, wait_s_max)),
             lambda: self.close_stream(node, handle),
@@ -59,11 +69,11 @@ class StreamReads(WindowReads):
     @read(On.SHARD_LEADER)
     async def open_stream(self, context_id: str, cursor: int, format: str) -> tuple[int, int]:
         """Open a stream for another node. Returns the number of this node, and a handle."""
-        assert self._router is not None
+        assert self.router is not None
         handle = await self._followed.open(
             partial(self._subscribe_here, context_id, cursor, format)
         )
-        return self._router.number, handle
+        return self.router.number, handle
 
     @read(On.NODE)
     async def fetch_stream(self, node: int, handle: int, timeout_s: float) -> Fetched:
@@ -76,7 +86,7 @@ class StreamReads(WindowReads):
         self._followed.close(handle)
 
     async def _subscribe_here(self, context_id: str, cursor: int, format: str) -> Subscription:
-        replica, context = await find_context(self._shards, context_id)
+        replica, context = await find_context(self.shards, context_id)
         check_whole(context)
         last_seq = context.meta.last_seq
         if cursor > last_seq:
@@ -108,21 +118,21 @@ class StreamReads(WindowReads):
             present = replica.context(context_id)
             if present is None or present.ordinal != ordinal:
                 return ()
-            rows = await self._histories.read(
+            rows = await self.histories.read(
                 replica, present, first, last, bytes_max=BYTES_PER_PULL
             )
             return with_patches(replica, present, rows)
 
         def state() -> bytes:
             present = replica.context(context_id)
-            return b"{}" if present is None else self._window_state(replica, present)
+            return b"{}" if present is None else self.windows.window_state(replica, present)
 
         subscription = Subscription(
             replica,
             context_id,
             begin,
             meta,
-            lag_max=self._parts.stream_lag_max,
+            lag_max=self.stream_lag_max,
             read=read_hot,
             read_cold=read_cold,
             state=state,

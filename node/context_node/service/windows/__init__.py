@@ -1,1 +1,1 @@
-"""The parts of a read of a window. `service/window_reads.py` puts them together."""
+"""The parts of a read of a window. `service/windows/window_reads.py` puts them together."""

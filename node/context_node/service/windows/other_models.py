@@ -22,9 +22,9 @@ from context_node.contexts.window.items import MARKER, Item
 from context_node.contexts.window.preambles import Sizes
 from context_node.formats.acceptance import model_named
 from context_node.formats.names import plain_name
-from context_node.service.models import defaults_for
-from context_node.service.preambles import count_preamble
-from context_node.service.preparation import MessagePreparer
+from context_node.service.base.models import defaults_for
+from context_node.service.base.preambles import count_preamble
+from context_node.service.base.preparation import MessagePreparer
 from context_node.service.windows.sources import Source, fitted
 
 GROWTH_MAX = 16

@@ -41,7 +41,7 @@ from context_node.contexts.window.tombstones import (
 )
 from context_node.contexts.window.window import Window
 from context_node.replication.replica import Replica
-from context_node.service.history import HistoryReader
+from context_node.service.base.history import HistoryReader
 
 MESSAGES_PER_READ = 200
 PROMPT_MESSAGES_PER_READ = 4

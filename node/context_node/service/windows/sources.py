@@ -12,8 +12,8 @@ from context_node.contexts.shard.context import Context, ContextMeta, extra_toke
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleMark
 from context_node.contexts.window.window import Window
 from context_node.replication.replica import Replica
-from context_node.service.history import HistoryReader
-from context_node.service.models import model_members
+from context_node.service.base.history import HistoryReader
+from context_node.service.base.models import model_members
 from context_node.service.windows.past_windows import read_past_window
 
 FITTED_HERE_MAX = 500

@@ -13,7 +13,7 @@ from context_node.contexts.shard.past_windows import read_rewrite
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.items import info_decoder
 from context_node.replication.replica import Replica
-from context_node.service.history import HistoryReader
+from context_node.service.base.history import HistoryReader
 
 
 class Versions:

@@ -1,0 +1,319 @@
+"""Appends messages: counts their tokens, and proposes them as one command.
+
+Messages that a read has returned may be appended as they are. Their `parent` counts where the copy
+keeps their numbering, as that of an export does. The copy of a single branch has other seqs, and is
+a plain history.
+"""
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from itertools import pairwise
+from typing import TYPE_CHECKING, TypeVar, cast
+
+from msgspec.structs import replace
+
+from context_node.contexts.api.errors import (
+    InvalidRequest,
+    MessageNotFound,
+    Stale,
+    VersionGone,
+    accepted,
+)
+from context_node.contexts.api.requests import Append, NewMessage
+from context_node.contexts.api.results import Appended
+from context_node.contexts.apply.basis import model_basis, window_basis
+from context_node.contexts.shard.commands import (
+    AppendMessages,
+    Defaults,
+    GrowMessage,
+    KeyUse,
+    NewHead,
+    PutConfig,
+    Rules,
+)
+from context_node.contexts.shard.configuration import first_config
+from context_node.contexts.shard.context import Config, Context
+from context_node.contexts.shard.idempotency import key_use
+from context_node.contexts.shard.policies import recall_for, strategy_for
+from context_node.contexts.shard.prepared_messages import PreparedMessage
+from context_node.contexts.shard.shard_state import not_found
+from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
+from context_node.contexts.window.parts import encode_json
+from context_node.replication.command_needs import id_rows
+from context_node.replication.replica import Replica
+from context_node.replication.shard_directory import ShardDirectory
+from context_node.service.appends.branches import find_seq, read_new_head
+from context_node.service.appends.eviction_orders import eviction_order, may_overflow
+from context_node.service.base.cut_counts import count_open_cuts
+from context_node.service.base.history import HistoryReader
+from context_node.service.base.models import defaults_for
+from context_node.service.base.preambles import count_policy
+from context_node.service.base.preparation import MessagePreparer
+from context_node.service.base.proposals import Proposer
+from context_node.service.base.routing import On, OperationRouter, write
+from context_node.service.search.recalls import Recaller
+from context_node.service.windows.loader import WindowLoader
+from context_node.service.windows.past_windows import read_past_window
+
+if TYPE_CHECKING:
+    from context_node.embeddings.embeddings import Embeddings
+
+Command = TypeVar("Command", bound=AppendMessages | GrowMessage)
+
+
+@dataclass(slots=True)
+class Retry:
+    """What the next attempt of an append must know of the stale ones."""
+
+    is_needed: bool = False
+    """Whether there was one."""
+    calls: Sequence[str] = ()
+    """Tool calls that the window lacks for the append's results."""
+
+
+@dataclass(kw_only=True, eq=False)
+class Appends:
+    """The append operation."""
+
+    shards: ShardDirectory
+    router: OperationRouter | None
+    histories: HistoryReader
+    loader: WindowLoader
+    proposer: Proposer
+    preparer: MessagePreparer
+    recaller: Recaller
+    embeddings: "Embeddings | None"
+    rules: Rules
+    defaults: Defaults
+    now_ms: Callable[[], int]
+
+    @write(On.SHARD_LEADER)
+    async def append(self, context_id: str, request: Append) -> Appended:
+        """Append messages to a context, all or none. Creates a missing context if `request.create`.
+
+        Raises `ContextNotFound`, `ContextTombstoned`, `VersionConflict` for `if_version` and
+        `if_seq`, `MessageNotFound` for `parent` and `replaces`,
+        `IdempotencyConflict`, and `OutcomeUnknown` if they may still be appended.
+        """
+        return await self.append_on(self.shards.replica_for(context_id), context_id, request)
+
+    async def append_on(self, replica: Replica, context_id: str, request: Append) -> Appended:
+        starts = _branch_starts(request.messages) if request.batch else []
+        if not starts:
+            return await self._append_branch(replica, context_id, request)
+        # Each branch needs the window of its parent, so it is a command of its own.
+        messages = request.messages
+        part = replace(request, messages=messages[: starts[0]], recall=False)
+        whole = await self._append_branch(replica, context_id, part)
+        for start, end in pairwise([*starts, len(messages)]):
+            first, parent = messages[start], messages[start].parent or 0
+            if first.seq is not None:
+                parent = max(0, parent + whole.last_seq + 1 - first.seq)
+            key = request.key and f"{request.key} {start}"
+            part = Append(messages[start:end], True, None, whole.last_seq, key=key, parent=parent)
+            part = replace(part, recall=end == len(messages) and request.recall)
+            result = await self._append_branch(replica, context_id, part)
+            whole = replace(
+                whole,
+                last_seq=result.last_seq,
+                version=result.version,
+                token_estimate=whole.token_estimate + result.token_estimate,
+                forced=result.forced,
+                recall=result.recall,
+            )
+        return whole
+
+    async def _append_branch(self, replica: Replica, context_id: str, request: Append) -> Appended:
+        """Append messages of which each follows the one before."""
+        attempt = partial(self._try_append, replica, context_id, request, Retry())
+        return await self.proposer.repeat(context_id, attempt)
+
+    async def _try_append(
+        self, replica: Replica, context_id: str, request: Append, retry: Retry
+    ) -> Appended:
+        create = (
+            defaults_for(request.model, self.defaults, request.model_family)
+            if request.create
+            else None
+        )
+        config = await self._find_config(replica, context_id, create)
+        messages = await self.preparer.make(
+            request.messages,
+            config.tokenizer,
+            request.key is not None,
+            config.model,
+            strategy_for(config.policy, replica.machine.policies),
+        )
+        context = replica.machine.contexts.get(context_id)
+        if context is not None and context.meta.has_cut_bounds:
+            only_id = messages[0].id if len(messages) == 1 else None
+            await count_open_cuts(
+                replica, context_id, self.preparer, self.now_ms(), self.rules, only_id
+            )
+        command = AppendMessages(
+            context_id,
+            self.now_ms(),
+            self.rules,
+            messages,
+            request.batch,
+            request.if_version,
+            request.if_seq,
+            create,
+            _key_use(request, messages),
+            basis=model_basis(config),
+        )
+        if _may_name_parent(request, context):
+            command = await self._with_parent(replica, command, request, retry)
+        if request.recall or recall_for(config.policy, replica.machine.policies):
+            command = await self.recaller.with_candidates(replica, command, request)
+        appended = await self.propose(replica, command, retry)
+        if appended.recall is not None:
+            self.recaller.counts.add(appended.recall)
+        if create is None:
+            return appended
+        context = replica.context(context_id)
+        if context is None:
+            raise not_found(context_id)
+        config = context.meta.config
+        return replace(appended, budget=(config.token_budget, config.tokenizer))
+
+    async def _find_config(
+        self, replica: Replica, context_id: str, create: Defaults | None
+    ) -> Config:
+        """The configuration of a context, or of the new one that `create` describes. The policy of
+        a new one is counted with its tokenizer."""
+        context = replica.machine.contexts.get(context_id) or replica.context(context_id)
+        if context is None and create is None:
+            # "Not found" must be linearizable too.
+            await replica.read_barrier()
+            context = replica.context(context_id)
+        if context is not None:
+            return context.meta.config
+        if create is None:
+            raise not_found(context_id)
+        command = PutConfig(context_id, 0, self.rules, create)
+        config = first_config(command, replica.machine.policies)
+        await count_policy(replica, config.policy.ref, config.tokenizer, self.now_ms())
+        return config
+
+    async def _with_parent(
+        self, replica: Replica, command: AppendMessages, request: Append, retry: Retry
+    ) -> AppendMessages:
+        """The command with the window of the branch on which its messages go."""
+        await replica.read_barrier()
+        context = replica.context(command.context_id)
+        if context is None:
+            if request.parent or request.replaces is not None:
+                raise MessageNotFound("The context has no messages yet; append the first one.")
+            return replace(command, parent=None if request.parent is None else NewHead(0))
+        command = _with_window_basis(command, context)
+        if (seq := await self._find_parent(replica, context, request)) is None:
+            return command
+        first_id = request.messages[0].id
+        # A client's retry and the next form of the open message switch nothing.
+        if not retry.is_needed and first_id and id_rows(context, [first_id], replica.store):
+            return replace(command, parent=NewHead(seq))
+        return replace(command, parent=await read_new_head(self.loader, replica, context, seq))
+
+    async def _find_parent(self, replica: Replica, context: Context, request: Append) -> int | None:
+        """The message that the first one of the request follows; None for the head."""
+        meta, first = context.meta, request.messages[0]
+        if request.replaces is not None:
+            return meta.tree.parent(find_seq(replica, context, request.replaces))
+        if request.parent is not None:
+            return find_seq(replica, context, request.parent, lowest=0)
+        if first.parent is not None and first.seq in (None, meta.last_seq + 1):
+            return find_seq(replica, context, first.parent, lowest=0)
+        answered = first.window_version
+        if answered is not None and answered < meta.tree.switched_version:
+            # An answer stays with its question, although the user has left that branch.
+            with suppress(VersionGone):
+                past = await read_past_window(self.histories, replica, context, answered)
+                if past.head_seq and past.head_seq not in meta.branch:
+                    return past.head_seq
+        return None
+
+    async def propose(
+        self, replica: Replica, command: AppendMessages | GrowMessage, retry: Retry
+    ) -> Appended:
+        """Propose the command, with the calls that an earlier attempt lacked. If it raises `Stale`,
+        `retry` is ready for the next attempt."""
+        if retry.calls and (context := replica.context(command.context_id)) is not None:
+            command, meta = _with_window_basis(command, context), context.meta
+            parent = command.parent if isinstance(command, AppendMessages) else None
+            is_new = parent is not None and parent.extents is not None
+            branch = meta.tree.branch(parent.seq if parent and is_new else meta.head_seq)
+            found = await self.loader.calls(replica, context, branch, retry.calls)
+            command = replace(command, found=found)
+        context = replica.machine.contexts.get(command.context_id)
+        if context is not None and (context.plan is None or context.plan.strategy.recent_turns):
+            command = await self._with_eviction_order(replica, context, command)
+        try:
+            return cast(Appended, accepted(await replica.propose(command)))
+        except Stale as stale:
+            retry.is_needed, retry.calls = True, stale.details.get("calls", retry.calls)
+            raise
+
+    async def _with_eviction_order(
+        self, replica: Replica, context: Context, command: AppendMessages | GrowMessage
+    ) -> AppendMessages | GrowMessage:
+        """The command with the order that the strategy `semantic` needs, if turns may leave."""
+        plan = replica.machine.live_plan(context, self.rules.window_items_max)
+        if not plan.strategy.recent_turns:
+            return command
+        messages = command.messages if isinstance(command, AppendMessages) else (command.message,)
+        tokens = sum([message.tokens + MESSAGE_OVERHEAD_TOKENS for message in messages])
+        if isinstance(command, GrowMessage):
+            seq = context.meta.open_seq
+            tokens -= sum([item.tokens for item in context.window.recent if item.is_message(seq)])
+        elif command.recall is not None and command.recall.quotes:
+            tokens += command.recall.tokens_max
+        if not may_overflow(context, plan, tokens, len(messages)):
+            return command
+        order = await eviction_order(context, plan, messages, self.embeddings)
+        return replace(command, eviction_order=order)
+
+
+def _with_window_basis(command: Command, context: Context) -> Command:
+    """The command for which old messages will be read. It keeps the model for which its new
+    messages were counted, and the window of an earlier read."""
+    assert command.basis is not None
+    window = command.basis.window or window_basis(context).window
+    return replace(command, basis=replace(command.basis, window=window))
+
+
+def _branch_starts(messages: Sequence[NewMessage]) -> list[int]:
+    """The positions of the messages that name another parent than the one before them. Raises
+    `InvalidRequest` for a parent that does not come before its message."""
+    starts = []
+    for position, (before, message) in enumerate(pairwise(messages), 1):
+        if message.parent is None or message.parent == before.seq:
+            continue
+        if message.seq is not None and message.parent >= message.seq:
+            field = f"messages[{position}].parent"
+            raise InvalidRequest(f"{field} must be less than the seq of its message.", field=field)
+        if message.seq is None or message.seq - 1 == before.seq:
+            starts.append(position)
+    return starts
+
+
+def _may_name_parent(request: Append, context: Context | None) -> bool:
+    first = request.messages[0]
+    if request.parent is not None or request.replaces is not None or first.parent is not None:
+        return True
+    answered = first.window_version
+    return (
+        answered is not None
+        and context is not None
+        and answered < context.meta.tree.switched_version
+    )
+
+
+def _key_use(request: Append, prepared_messages: Sequence[PreparedMessage]) -> KeyUse | None:
+    if request.key is None:
+        return None
+    options = [request.batch, request.if_version, request.if_seq, request.parent, request.replaces]
+    content = encode_json(options) + b"".join(prepared.digest for prepared in prepared_messages)
+    return key_use(request.key, content)

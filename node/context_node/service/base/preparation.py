@@ -1,0 +1,282 @@
+"""Turns messages into prepared messages: counts their tokens and brings them into the form of the
+log."""
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+import msgspec
+
+from context_node import formats, tokens
+from context_node.admission.scheduler import next_slice, thread_job
+from context_node.contexts.api.requests import NewMessage
+from context_node.contexts.api.usage import UNKNOWN_MODEL
+from context_node.contexts.compaction.compactor_configs import Compression
+from context_node.contexts.compaction.plan import Strategy
+from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY
+from context_node.contexts.shard.commands import Recount
+from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
+from context_node.contexts.window.cuts import WHOLE_TOKENS_MAX, all_cuts, cut_texts
+from context_node.contexts.window.identifiers import count_identifiers, count_pair
+from context_node.contexts.window.items import LIVE, FileRef, Item, recounted
+from context_node.contexts.window.media import without_media
+from context_node.contexts.window.parts import (
+    Compressed,
+    encode_json,
+    output_field,
+    shown_part,
+    with_compressed,
+    with_short_arguments,
+)
+from context_node.formats.file_members import typed_files
+from context_node.formats.outputs import may_hold_media
+from context_node.service.base.compression import compressed
+
+STEP_MESSAGES_MAX = 32
+"""Number of short messages that are prepared in one step, in about a millisecond."""
+
+Result = TypeVar("Result")
+
+
+class MessagePreparer:
+    """Makes prepared messages. One client cannot stall the others: long messages are counted in at
+    most `counting_threads` threads, and long batches and recounts in slices."""
+
+    def __init__(self, counting_threads: int) -> None:
+        self._free = asyncio.Semaphore(counting_threads)
+
+    async def make(
+        self,
+        messages: Sequence[NewMessage],
+        tokenizer: str,
+        has_key: bool = True,
+        model: str = "",
+        strategy: Strategy = DEFAULT_STRATEGY,
+    ) -> tuple[PreparedMessage, ...]:
+        """The messages as prepared messages. `has_key`: whether the request has an idempotency
+        key. `strategy` may ask for compressed results, and for the costs of identifiers."""
+        if len(messages) <= STEP_MESSAGES_MAX and not are_long(messages, tokenizer):
+            return prepare_all(messages, tokenizer, has_key, model, strategy)
+        if len(messages) > 1 and tokens.is_loaded(tokenizer):
+            # A thread would wait for the interpreter's lock after each new word.
+            half = len(messages) // 2
+            first = await self.make(messages[:half], tokenizer, has_key, model, strategy)
+            await next_slice()
+            return first + await self.make(messages[half:], tokenizer, has_key, model, strategy)
+        return await self.in_thread(
+            partial(prepare_all, messages, tokenizer, has_key, model, strategy)
+        )
+
+    async def in_thread(self, count: Callable[[], Result]) -> Result:
+        """Run a long count in one of the threads."""
+        async with thread_job(), self._free:
+            return await asyncio.to_thread(count)
+
+    async def recount(
+        self, items: Sequence[Item], tokenizer: str, model: str, keeps_given: bool = True
+    ) -> tuple[Recount, ...]:
+        """New part costs for items of a window. With `keeps_given`, a message with a `token_count`
+        from its client gets none."""
+        recounts = []
+        for item in tuple(items):
+            message = msgspec.json.decode(item.original)
+            work = partial(_recount, item, message, tokenizer, model, keeps_given)
+            if tokens.is_loaded(tokenizer) and not tokens.needs_thread(message["parts"]):
+                recounts.append(work())
+                await next_slice()
+            else:
+                async with thread_job(), self._free:
+                    recounts.append(await asyncio.to_thread(work))
+        return tuple(recounts)
+
+
+def are_long(messages: Sequence[NewMessage], tokenizer: str) -> bool:
+    """Whether the messages take so long to count that a thread must do it. The first use of a
+    tokenizer loads it, which takes up to 0.5 s."""
+    if not tokens.is_loaded(tokenizer):
+        return True
+    characters = 0
+    for message in messages:
+        for part in message.parts:
+            if part["type"] != "text" or type(text := part.get("text")) is not str:
+                return tokens.needs_thread([part for message in messages for part in message.parts])
+            characters += len(text)
+    return characters > tokens.THREAD_CHARS_MIN
+
+
+def prepare_all(
+    messages: Sequence[NewMessage],
+    tokenizer: str,
+    has_key: bool,
+    model: str = "",
+    strategy: Strategy = DEFAULT_STRATEGY,
+) -> tuple[PreparedMessage, ...]:
+    """As `MessagePreparer.make`, at once and in this thread."""
+    return tuple([_prepare(message, tokenizer, has_key, model, strategy) for message in messages])
+
+
+def _prepare(
+    message: NewMessage, tokenizer: str, has_key: bool, model: str, strategy: Strategy
+) -> PreparedMessage:
+    """A client's `token_count` wins over the server's count and is spread over the parts."""
+    if message.usage is not None and not message.usage.model:
+        named = msgspec.structs.replace(message.usage, model=model or UNKNOWN_MODEL)
+        message = msgspec.structs.replace(message, usage=named)
+    parts = message.parts
+    outputs = arguments = None
+    forms: Sequence[Compressed | None] = ()
+    for part in parts:
+        if part["type"] != "text":
+            if strategy.compress and message.token_count is None and not message.open:
+                parts, forms = _compress(tokenizer, parts, model, strategy.compress)
+            outputs = tokens.count_outputs(tokenizer, parts, model)
+            arguments = _count_arguments(tokenizer, parts, model)
+            parts = [shown_part(part) for part in parts]
+            break
+    counted = tokens.count_parts(tokenizer, parts, model)
+    beside: Mapping[int, int] = {}
+    if message.source is not None:
+        stored = {"role": message.role, "parts": message.parts, "source": message.source}
+        beside = add_sent_beside(counted, stored, tokenizer, model)
+    counts = counted
+    if message.token_count is not None:
+        counts = tokens.distribute(message.token_count, counted)
+    cuts = _count_cuts(tokenizer, parts, counted, counts, beside, model)
+    bare = () if outputs is None else count_bare(tokenizer, parts, beside, model)
+    needs_digest = has_key or message.id is not None
+    prepared = prepare_message(message, counts, outputs, arguments, needs_digest, cuts, bare, forms)
+    if strategy.identifiers:
+        prepared = _with_identifier_tokens(prepared, message, tokenizer)
+    if not message.file_key:
+        return prepared
+    found = typed_files(b"{%b}" % prepared.fields, message.file_key)
+    files = tuple([FileRef(stub.digest, stub.size_bytes, mime) for stub, mime in found])
+    return msgspec.structs.replace(prepared, files=files)
+
+
+def _with_identifier_tokens(
+    prepared: PreparedMessage, message: NewMessage, tokenizer: str
+) -> PreparedMessage:
+    count = partial(tokens.count_text, tokenizer)
+    marks = [
+        msgspec.structs.replace(
+            mark, identifier_tokens=count_identifiers(part, message.role, count)
+        )
+        for part, mark in zip(message.parts, prepared.marks, strict=True)
+    ]
+    return msgspec.structs.replace(prepared, marks=tuple(marks))
+
+
+def _compress(
+    tokenizer: str, parts: Sequence[Mapping[str, Any]], model: str, compression: Compression
+) -> tuple[Sequence[Mapping[str, Any]], Sequence[Compressed | None]]:
+    """The parts as a window has them, and `Mark.compressed` of each."""
+    shown, forms = list(parts), list[Compressed | None]([None] * len(parts))
+    for position, part in enumerate(parts):
+        new = compressed(part, compression, partial(tokens.count_text, tokenizer))
+        if new is not part:
+            before, after = (tokens.count_part(tokenizer, each, model) for each in (part, new))
+            if after < before:
+                output = encode_json(new[output_field(new)])
+                shown[position], forms[position] = new, Compressed(output, before - after)
+    return shown, forms
+
+
+def count_bare(
+    tokenizer: str, parts: Sequence[Mapping[str, Any]], beside: Mapping[int, int], model: str
+) -> tuple[int, ...]:
+    """`Mark.bare_tokens` of each part; nothing if none has media."""
+    costs = [0] * len(parts)
+    for position, part in enumerate(parts):
+        output = part.get("output", part.get("content"))
+        if part["type"] == "text" or (type(output) is str and not may_hold_media(output)):
+            continue
+        if (bare := without_media(part)) is not part:
+            (cost,) = tokens.count_parts(tokenizer, [bare], model)
+            costs[position] = cost + beside.get(position, 0)
+    return tuple(costs) if any(costs) else ()
+
+
+def _count_cuts(
+    tokenizer: str,
+    parts: Sequence[Mapping[str, Any]],
+    counted: Sequence[int],
+    costs: Sequence[int],
+    beside: Mapping[int, int],
+    model: str,
+) -> tuple[tuple[int, ...], ...]:
+    """For each part, the costs of its cuts; nothing if all parts are short. Where a client has
+    given `costs` other than those `counted`, the cuts follow in proportion."""
+    if max(costs, default=0) <= WHOLE_TOKENS_MAX:
+        return ()
+    costs_by_part = []
+    for position, (part, count, cost) in enumerate(zip(parts, counted, costs, strict=True)):
+        sizes = _cut_sizes(tokenizer, part, model) if cost > WHOLE_TOKENS_MAX and count else []
+        staying = beside.get(position, 0)
+        costs_by_part.append(tuple(-(-(size + staying) * cost // count) for size in sizes))
+    return tuple(costs_by_part)
+
+
+def _cut_sizes(tokenizer: str, part: Mapping[str, Any], model: str) -> list[int]:
+    """The tokens of each of `all_cuts`, with the markup of a message, which any part may have to
+    carry."""
+    sizes = (sum(tokens.count_parts(tokenizer, [cut], model)) for cut in all_cuts(part))
+    texts = cut_texts(part) if tokens.is_plain_text(tokenizer, part, model) else []
+    if len(texts) < 2:
+        return list(sizes)
+    # The cuts differ only in their text, so the rest of the part is made and counted once.
+    counts = [tokens.count_text(tokenizer, text) for text in texts]
+    rest = next(sizes) - counts[0]
+    return [rest + count for count in counts]
+
+
+def add_sent_beside(
+    counts: list[int], message: Mapping[str, Any], tokenizer: str, model: str
+) -> dict[int, int]:
+    """Add the cost of what goes back to a model because it came with the message. Returns the share
+    that stays when a part is cut, by position."""
+    staying: dict[int, int] = {}
+    for position, sent, replaced in formats.sent_beside(message):
+        if isinstance(sent, str):
+            more = tokens.count_text(tokenizer, sent) - tokens.count_text(tokenizer, replaced)
+        else:
+            more = tokens.count_part(tokenizer, {**sent, "type": ""}, model)
+            staying[position] = staying.get(position, 0) + more
+        counts[position] += max(0, more)
+    return staying
+
+
+def _count_arguments(
+    tokenizer: str, parts: Sequence[Mapping[str, Any]], model: str
+) -> dict[int, int]:
+    """What shortening the arguments of a call saves, by position, where it saves anything."""
+    saved = {}
+    for index, part in enumerate(parts):
+        short = with_short_arguments(part) if part["type"] != "text" else part
+        if short is not part:
+            before, after = (tokens.count_part(tokenizer, each, model) for each in (part, short))
+            saved[index] = max(0, before - after)
+    return saved
+
+
+def _recount(
+    item: Item, message: dict[str, Any], tokenizer: str, model: str, keeps_given: bool
+) -> Recount:
+    if item.identifiers:
+        count = partial(tokens.count_text, tokenizer)
+        pairs = [count_pair(each.key, each.value, count) for each in item.identifiers]
+        return Recount(item.kind, item.seq, tuple([cost for pair in pairs for cost in pair]))
+    # Only the server's count has an overhead.
+    is_given = message["token_count"] == sum(mark.tokens for mark in item.marks)
+    if keeps_given and is_given and item.counts is None and item.tokens:
+        return Recount(item.kind, item.seq, ())
+    parts = [shown_part(part) for part in with_compressed(message, item.marks)["parts"]]
+    counts = tokens.count_parts(tokenizer, parts, model)
+    beside = add_sent_beside(counts, message, tokenizer, model)
+    cuts = _count_cuts(tokenizer, parts, counts, counts, beside, model)
+    bare = count_bare(tokenizer, parts, beside, model)
+    is_same = item.kind == LIVE and recounted(item.marks, counts, cuts, bare) == item.marks
+    if is_same and not is_given and item.counts is None:
+        return Recount(item.kind, item.seq, ())  # The record can keep the message in a range.
+    return Recount(item.kind, item.seq, tuple(counts), cuts, bare)

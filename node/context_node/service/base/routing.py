@@ -1,0 +1,209 @@
+"""Declares where an operation runs, and takes it there.
+
+    class Writes:
+        router: OperationRouter | None
+
+        @write(On.SHARD_LEADER)
+        async def report_usage(self, context_id: str, request: Usage) -> ContextView: ...
+
+That is the whole declaration. If the operation must run on another node, the router sends the
+arguments there and returns the result, both as MessagePack of the annotated types. So every
+parameter has a type that msgspec can decode, and none is keyword-only. Nodes of two versions call
+each other: the name and the parameters of a released operation never change.
+
+A method without a decorator runs on the node that is asked. A call from another node is handled or
+refused, never forwarded again. A write whose response was lost is never sent again (P13). A call
+names the client for which it is made, and passes admission control as that client's request.
+"""
+
+import inspect
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from contextlib import nullcontext
+from dataclasses import dataclass
+from enum import Enum, auto
+from functools import partial, wraps
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, get_type_hints
+
+from context_node.admission.scheduler import Admission, Caller, next_caller
+from context_node.cluster.endpoint import Endpoint
+from context_node.cluster.members import Members
+from context_node.cluster.reports import Reports
+from context_node.cluster.rpc import RemoteCall
+from context_node.cluster.shard_map import ShardMap
+from context_node.contexts.api.errors import Unavailable
+from context_node.replication.replica import Replica
+from context_node.replication.shard_directory import ShardDirectory
+from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader, shard_for
+
+
+class On(Enum):
+    """Where an operation runs."""
+
+    SHARD_LEADER = auto()
+    """On the leader of the shard that the first argument names: a context id, or a shard number."""
+    SHARD_REPLICA = auto()
+    """On this node if it has a working replica of that shard, and otherwise on the leader."""
+    SYSTEM_LEADER = auto()
+    """As `SHARD_LEADER`, for the system group."""
+    SYSTEM_REPLICA = auto()
+    """As `SHARD_REPLICA`, for the system group."""
+    NODE = auto()
+    """On the node whose number is the first argument."""
+
+
+class Routed(Protocol):
+    """An object with operations."""
+
+    router: "OperationRouter | None"
+    """None on a node without a cluster."""
+
+
+Self = TypeVar("Self", bound=Routed)
+P = ParamSpec("P")
+Result = TypeVar("Result")
+Method = Callable[Concatenate[Self, P], Coroutine[Any, Any, Result]]
+
+
+def read(on: On) -> Callable[[Method[Self, P, Result]], Method[Self, P, Result]]:
+    """Declare an operation that changes nothing. If its response is lost between two nodes, it
+    raises `Unavailable`."""
+    return lambda method: _declare(method, on, is_write=False)
+
+
+def write(on: On) -> Callable[[Method[Self, P, Result]], Method[Self, P, Result]]:
+    """Declare an operation that changes something. If its response is lost between two nodes, it
+    raises `OutcomeUnknown`. It may raise `NotShardLeader` only before it has an effect, because
+    it then runs again on the new leader."""
+    return lambda method: _declare(method, on, is_write=True)
+
+
+@dataclass(frozen=True, slots=True)
+class _Operation:
+    on: On
+    call: RemoteCall[*tuple[Any, ...], Any]
+    method: Callable[..., Awaitable[Any]]
+    """Runs it on this node."""
+
+
+_OPERATIONS: defaultdict[str, list[_Operation]] = defaultdict(list)
+"""All that are declared, by the name of their class."""
+
+
+def _declare(method: Method[Self, P, Result], on: On, *, is_write: bool) -> Method[Self, P, Result]:
+    name, signature = f"service.{method.__name__}", inspect.signature(method)
+    types = {"caller": Caller | None, **get_type_hints(method)}
+    operation = _Operation(on, RemoteCall(name, types, is_write=is_write), method)
+    _OPERATIONS[method.__qualname__.partition(".")[0]].append(operation)
+    count = len(signature.parameters) - 1
+
+    @wraps(method)
+    async def routed(self: Self, /, *args: P.args, **kwargs: P.kwargs) -> Result:
+        if self.router is None:
+            return await method(self, *args, **kwargs)
+        arguments: tuple[Any, ...] = args
+        if len(arguments) < count:  # the wire has no keywords and no defaults
+            bound = signature.bind(self, *args, **kwargs)
+            bound.apply_defaults()
+            arguments = bound.args[1:]
+        return cast(Result, await self.router.run(operation, self, arguments))
+
+    return routed
+
+
+class OperationRouter:
+    """Runs each operation on the node of a cluster that its declaration names."""
+
+    def __init__(
+        self,
+        shards: ShardDirectory,
+        members: Members,
+        reports: Reports,
+        endpoint: Endpoint,
+        admission: Admission,
+    ) -> None:
+        self._admission = admission
+        self._shards = shards
+        self._members = members
+        self._reports = reports
+        self._endpoint = endpoint
+
+    async def run(self, operation: _Operation, group: Routed, arguments: tuple[Any, ...]) -> Any:
+        """The result of an operation. Raises its errors, and those of `Endpoint.call_leader`."""
+        if operation.on is On.NODE:
+            return await self._endpoint.call(arguments[0], operation.call, None, *arguments)
+        shard = self._shard(operation, arguments)
+        replica = self._shards.held(shard)
+        needs_leader = operation.on in (On.SHARD_LEADER, On.SYSTEM_LEADER)
+        if replica is not None and (replica.leads if needs_leader else _has_state(replica)):
+            try:
+                return await operation.method(group, *arguments)
+            except NotShardLeader:
+                pass  # its leadership is being transferred; the operation had no effect
+            except Unavailable:
+                # A partitioned replica serves local reads, but gets no read index for others.
+                if needs_leader or not _is_partitioned(replica):
+                    raise
+        return await self._endpoint.call_leader(shard, operation.call, next_caller(), *arguments)
+
+    def serve(self, groups: Iterable[Routed]) -> None:
+        """Run the operations that other nodes send on these groups."""
+        for group in groups:
+            for operation in _OPERATIONS[type(group).__name__]:
+                self._endpoint.serve(operation.call, partial(self._handle, operation, group))
+
+    async def _handle(
+        self, operation: _Operation, group: Routed, caller: Caller | None, *arguments: Any
+    ) -> Any:
+        with nullcontext() if caller is None else await self._admission.admit_call(caller):
+            if operation.on is not On.NODE:
+                self._endpoint.require_leader(self._shard(operation, arguments))
+            return await operation.method(group, *arguments)
+
+    def _shard(self, operation: _Operation, arguments: tuple[Any, ...]) -> int:
+        if operation.on in (On.SYSTEM_LEADER, On.SYSTEM_REPLICA):
+            return SYSTEM_SHARD
+        key: str | int = arguments[0]
+        return shard_for(key, self._shards.count) if isinstance(key, str) else key
+
+    @property
+    def number(self) -> int:
+        """The number of this node."""
+        return self._members.number
+
+    @property
+    def node_id(self) -> str:
+        """The id of this node for clients; empty until it has joined."""
+        return self._members.public_id()
+
+    def shard_map(self) -> ShardMap:
+        """The leaders of all shards, as far as this node knows."""
+        return self._reports.shard_map()
+
+    @property
+    def wait_s_max(self) -> float:
+        """How long an operation on another node may wait, so that its call does not time out."""
+        return self._endpoint.timeout_s / 2
+
+    def can_read(self, context_id: str) -> bool:
+        """Whether this node's replica serves linearizable reads of a context."""
+        replica = self._shards.held(shard_for(context_id, self._shards.count))
+        return replica is not None and _has_state(replica) and not _is_partitioned(replica)
+
+    def leader_name(self, context_id: str) -> str:
+        """The name of the node that leads a context's shard, as far as this node knows."""
+        shard = shard_for(context_id, self._shards.count)
+        return self._members.node_name(self._reports.find_leader(shard))
+
+    def other_leaders(self) -> list[int]:
+        """The numbers of the other nodes that lead shards of contexts."""
+        leaders = {self._reports.find_leader(shard) for shard in range(self._shards.count)}
+        return sorted(leaders - {0, self._members.number})
+
+
+def _has_state(replica: Replica) -> bool:
+    return replica.is_healthy and not replica.is_installing and replica.applied_index > 0
+
+
+def _is_partitioned(replica: Replica) -> bool:
+    return replica.is_partitioned and not replica.is_only_voter

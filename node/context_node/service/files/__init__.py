@@ -1,0 +1,1 @@
+"""Stores and serves the files of messages."""

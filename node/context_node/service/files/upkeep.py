@@ -1,0 +1,197 @@
+"""The background work for files: ends abandoned uploads, and keeps the object storage in step.
+
+Contents always arrive through the log. The leader of a shard then copies each to the object
+storage and logs its name, and only then do replicas delete its chunks. So an append never waits
+for the object storage, and a broken upload never reaches it.
+
+Invariant: an object is deleted only if the log will never need it.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from hashlib import sha256
+
+from context_node.backup.destination import Destination
+from context_node.backup.errors import BackupError, BackupFailed
+from context_node.contexts.api.errors import ApiError, accepted
+from context_node.contexts.shard.file_state import EndUpload, MoveFile
+from context_node.replication.replica import Replica
+from context_node.replication.shard_directory import ShardDirectory
+from context_node.replication.shards import SYSTEM_SHARD
+from context_node.service.files.bucket import object_name, parse_name
+from context_node.service.files.contents import read_content
+from context_node.service.files.files import PIECE_BYTES
+from context_node.storage.errors import StorageError
+
+logger = logging.getLogger("contextstore.files")
+
+UPLOAD_IDLE_S = 30.0
+"""An upload that has had no chunk for between one and two such intervals is ended."""
+
+MOVE_INTERVAL_S = 1.0
+FAILURE_PAUSE_S = 10.0
+MOVES_PER_TURN = 16
+SHARDS_AT_ONCE = 3
+"""Each holds one content in memory."""
+
+SECOND_SEARCH_S = 120.0
+SEARCH_INTERVAL_S = 3_600.0
+"""A leader searches for orphans when its term begins, again after `SECOND_SEARCH_S` for late puts
+of its predecessor, and then at this interval."""
+
+
+class IdleUploads:
+    """Ends the uploads of requests that have died, for example with their node."""
+
+    def __init__(self, shards: ShardDirectory, now_ms: Callable[[], int]) -> None:
+        self._shards = shards
+        self._now_ms = now_ms
+        self._seen: dict[bytes, int] = {}
+        """By upload, the number of its chunks at the last check."""
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(UPLOAD_IDLE_S)
+            await self.check()
+
+    async def check(self) -> None:
+        """End those uploads in shards led here that have not advanced since the last check."""
+        before, self._seen = self._seen, {}
+        for replica in [one for one in self._shards.all() if one.machine.uploads and one.leads]:
+            for name, upload in list(replica.machine.uploads.items()):
+                self._seen[name] = sum(upload.chunks.values())
+                if before.get(name) == self._seen[name]:
+                    with suppress(ApiError):
+                        await replica.propose(EndUpload(self._now_ms(), name, upload.context_id))
+
+
+@dataclass(slots=True)
+class _Led:
+    """What the mover knows of a shard that this node leads in `term`."""
+
+    term: int
+    search_at_s: float = 0.0
+    searches: int = 0
+    moved_index: int = 0
+    """The database had nothing to move at this entry."""
+
+
+class FileMover:
+    """Moves contents to the object storage, and deletes objects that no file needs."""
+
+    def __init__(
+        self,
+        shards: ShardDirectory,
+        bucket: Destination,
+        cluster_id: Callable[[], str],
+        now_ms: Callable[[], int],
+        random_bytes: Callable[[int], bytes],
+    ) -> None:
+        self._shards = shards
+        self._bucket = bucket
+        self._cluster_id = cluster_id
+        self._now_ms = now_ms
+        self._random_bytes = random_bytes
+        self._led: dict[int, _Led] = {}
+        self._round = asyncio.Lock()
+
+    async def run(self) -> None:
+        while True:
+            has_worked = await self.round()
+            await asyncio.sleep(MOVE_INTERVAL_S if has_worked else FAILURE_PAUSE_S)
+
+    async def round(self) -> bool:
+        """Give each shard a turn. Returns False after a failure of the object storage."""
+        replicas = iter([one for one in self._shards.all() if one.shard != SYSTEM_SHARD])
+        errors: list[BackupError] = []
+
+        async def take_turns() -> None:
+            for replica in replicas:
+                try:
+                    await self._turn(replica)
+                except (ApiError, StorageError):
+                    self._led.pop(replica.shard, None)  # It may have left an orphan.
+                except BackupError as error:
+                    self._led.pop(replica.shard, None)
+                    errors.append(error)
+
+        async with self._round, asyncio.TaskGroup() as group:
+            for _ in range(SHARDS_AT_ONCE):
+                group.create_task(take_turns())
+        if errors:
+            logger.warning(
+                "the object storage of files failed",
+                extra={"event": "file_storage_failed", "reason": str(errors[0])},
+            )
+        return not errors
+
+    async def _turn(self, replica: Replica) -> None:
+        # Every replica deletes what it has dropped, in case the leader fails first.
+        dropped = replica.store.dropped_objects
+        for name in list(dropped):
+            await self._bucket.delete(name)
+            with suppress(ValueError):
+                dropped.remove(name)
+        if not replica.leads or replica.machine.restore.is_running:
+            return
+        term = replica.group.status().term
+        led = self._led.get(replica.shard)
+        if led is None or led.term != term:
+            led = self._led[replica.shard] = _Led(term)
+        if (now_s := asyncio.get_running_loop().time()) >= led.search_at_s:
+            await self._delete_orphans(replica, term)
+            led.search_at_s = now_s + (SEARCH_INTERVAL_S if led.searches else SECOND_SEARCH_S)
+            led.searches += 1
+        if led.moved_index != replica.stored_index:
+            found = replica.store.files.to_move(MOVES_PER_TURN)
+            if not found:
+                led.moved_index = replica.stored_index
+                return
+            damaged = [
+                digest
+                for digest, size in found
+                if not await self._move(replica, term, digest, size)
+            ]
+            await replica.stored()
+            if damaged:
+                raise BackupFailed(f"The file {damaged[0].hex()} does not match its hash here.")
+
+    async def _move(self, replica: Replica, term: int, digest: bytes, size: int) -> bool:
+        """Returns False if the content is damaged."""
+        pieces, hashed = [], sha256()
+        for start in range(0, size, PIECE_BYTES):
+            stop = min(size, start + PIECE_BYTES)
+            piece = await read_content(replica, self._bucket, digest, start, stop)
+            if piece is None:
+                return True  # It has lost its last holder.
+            pieces.append(piece)
+            await asyncio.to_thread(hashed.update, piece)
+        if hashed.digest() != digest:
+            return False
+        name = object_name(self._folder(replica), digest, term, self._random_bytes(6))
+        await self._bucket.put(name, await asyncio.to_thread(b"".join, pieces))
+        if replica.leads and replica.group.status().term == term:
+            accepted(await replica.propose(MoveFile(self._now_ms(), digest, name)))
+        else:
+            replica.store.dropped_objects.append(name)
+        return True
+
+    async def _delete_orphans(self, replica: Replica, term: int) -> None:
+        """Delete the objects of this and earlier terms that the shard does not name. A name is
+        proposed only in its own term, so none of them can follow the empty command here."""
+        accepted(await replica.propose(EndUpload(self._now_ms(), b"", "")))
+        await replica.stored()
+        async for file in self._bucket.files(self._folder(replica)):
+            name = parse_name(file.path)
+            if not replica.is_healthy:
+                return
+            if name is None or name.term > term:
+                continue
+            if replica.store.files.object_name(name.digest) != file.path:
+                await self._bucket.delete(file.path)
+
+    def _folder(self, replica: Replica) -> str:
+        return f"{self._cluster_id()}/{replica.shard}"

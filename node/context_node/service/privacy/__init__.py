@@ -1,0 +1,1 @@
+"""Erasing messages and users, retention, and the audit trail."""

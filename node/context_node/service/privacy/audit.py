@@ -1,0 +1,91 @@
+"""Records calls in the system group, and reads the audit events of all groups as one list."""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from context_node.admission.scheduler import next_slice
+from context_node.contexts.api.errors import ApiError, accepted
+from context_node.contexts.shard.audit import AuditEvent, AuditFilter, NoteCall
+from context_node.replication.audit_log import log_event
+from context_node.replication.shard_directory import ShardDirectory
+from context_node.replication.shards import SYSTEM_SHARD
+from context_node.service.base.routing import On, OperationRouter, read, write
+from context_node.storage.state.audit import NumberedEvent, newest_first, read_events
+
+logger = logging.getLogger("contextstore.audit")
+
+NUMBER_MAX = 2**63 - 1
+STORE_TIMEOUT_S = 2.0
+
+
+class AuditPosition(NamedTuple):
+    """Orders the events of all groups."""
+
+    at_ms: int
+    shard: int
+    number: int
+
+
+class AuditPage(NamedTuple):
+    """Events, the newest first. `next` starts the next page; None at the end."""
+
+    events: list[AuditEvent]
+    next: AuditPosition | None
+
+
+@dataclass(kw_only=True, eq=False)
+class Audit:
+    """The operations of the audit trail."""
+
+    shards: ShardDirectory
+    router: OperationRouter | None
+    now_ms: Callable[[], int]
+
+    async def record_call(self, event: AuditEvent) -> None:
+        """Log a call, and store it if the system group takes it in time. It never fails:
+        administrators must be able to repair a cluster without quorum."""
+        log_event(event)
+        try:
+            async with asyncio.timeout(STORE_TIMEOUT_S):
+                await self.note_call(event)
+        except (ApiError, TimeoutError):
+            fields = {"action": event.action, "request_id": event.actor.request_id}
+            logger.warning(
+                "an audit event may be only in this log",
+                extra={"event": "audit_not_stored", **fields},
+            )
+
+    @write(On.SYSTEM_LEADER)
+    async def note_call(self, event: AuditEvent) -> None:
+        """Store the event of a call."""
+        system = self.shards.replica(SYSTEM_SHARD)
+        accepted(await system.propose(NoteCall(self.now_ms(), event)))
+
+    async def audit(
+        self, wanted: AuditFilter, before: AuditPosition | None, limit: int
+    ) -> AuditPage:
+        """The newest `limit` of the selected events before a position."""
+        at_ms, last_shard, number = before or (NUMBER_MAX, 0, 0)
+        found: list[tuple[AuditPosition, AuditEvent]] = []
+        for shard in (*range(self.shards.count), SYSTEM_SHARD):
+            await next_slice()
+            below = number if shard == last_shard else NUMBER_MAX if shard < last_shard else 0
+            events = await self.shard_audit(shard, wanted, (at_ms, below), limit + 1)
+            found += [(AuditPosition(event.at_ms, shard, at), event) for at, event in events]
+            found = sorted(found, key=lambda one: one[0], reverse=True)[: limit + 1]
+        following = found[limit - 1][0] if len(found) > limit else None
+        return AuditPage([event for _, event in found[:limit]], following)
+
+    @read(On.SHARD_REPLICA)
+    async def shard_audit(
+        self, shard: int, wanted: AuditFilter, before: tuple[int, int], limit: int
+    ) -> list[NumberedEvent]:
+        """`newest_first` of one group."""
+        replica = self.shards.replica(shard)
+        await replica.read_barrier()
+        if replica.machine.changes.audit:
+            await replica.stored()
+        return read_events(replica.store.query(*newest_first(wanted, before, limit)))

@@ -1,0 +1,184 @@
+"""Purges idle contexts and deletes expired idempotency keys, in the shards that this node leads.
+
+The leader only finds candidates, in its own database, which wakes no quiesced shard. The state
+machine decides, so a write that is earlier in the log keeps its context.
+
+Contexts with their own retention have an index. For the retention of the cluster or of a policy,
+the leader follows the index by last write with a cursor. So it reads a context once, when it has
+been idle for that long.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from context_node.contexts.api.errors import ApiError, accepted
+from context_node.contexts.shard.audit import Actor
+from context_node.contexts.shard.commands import Purge, PurgeEverywhere, Rules
+from context_node.contexts.shard.context import read_meta
+from context_node.contexts.shard.retention import (
+    WATCH_MS,
+    ForgetKeys,
+    WatchRetention,
+    retention_ms,
+)
+from context_node.replication.replica import Replica
+from context_node.replication.shard_directory import ShardDirectory
+from context_node.service.base.purges import purge_all
+from context_node.storage.errors import StorageError
+from context_node.storage.state import expiry
+from context_node.storage.state.rows import ContextRow
+
+ROUND_S = 2.0
+"""Pause after a round over all shards that has left nothing to do."""
+
+STEP_PAUSE_S = 0.01
+"""Pause after a step that has left more, so that clients come first."""
+
+CONTEXTS_PER_STEP = 100
+KEYS_PER_STEP = 2_000
+
+KEY_SCANS_PER_TTL = 24
+"""How often the keys of a shard are read in the time for which a key is remembered."""
+
+FIRST_KEY_SCAN_S = 60.0
+"""Maximum time from the start of a leadership to its first scan."""
+
+_RETENTION = Actor(cause="retention")
+
+
+@dataclass(slots=True)
+class _Progress:
+    """How far a leader is in one shard."""
+
+    term: int
+    key_scan_at_s: float
+    """Loop time of the next scan of the keys."""
+    key_ordinal: int = 0
+    """Where that scan continues."""
+    settings: object = None
+    """The retentions and the hold for which `cursors` are valid."""
+    cursors: dict[int, expiry.UpdatePosition] = field(default_factory=dict)
+    """By duration: the last context that was read."""
+
+
+class Expiry:
+    """`default` is the retention of the cluster; empty without one."""
+
+    def __init__(
+        self,
+        shards: ShardDirectory,
+        rules: Rules,
+        default: str,
+        *,
+        has_archive: bool,
+        now_ms: Callable[[], int],
+    ) -> None:
+        self._shards = shards
+        self._rules = rules
+        self._default = default
+        self._has_archive = has_archive
+        self._now_ms = now_ms
+        self._loop = asyncio.get_running_loop()
+        self._key_scan_s = rules.keys_ttl_ms / 1000 / KEY_SCANS_PER_TTL
+        self._progress: dict[int, _Progress] = {}
+
+    async def run(self) -> None:
+        """Run rounds until cancelled."""
+        while True:
+            if not await self.round():
+                await asyncio.sleep(ROUND_S)
+
+    async def round(self) -> bool:
+        """Take one step in each shard. Returns whether more is to be done."""
+        has_more = False
+        for shard in range(self._shards.count):
+            replica = self._shards.held(shard)
+            if replica is None or not replica.leads or replica.applied_term != replica.group.term:
+                continue
+            with suppress(
+                ApiError, StorageError
+            ):  # The next round, or the next leader, repeats it.
+                if await self._step(replica):
+                    has_more = True
+                    await asyncio.sleep(STEP_PAUSE_S)
+        return has_more
+
+    async def _step(self, replica: Replica) -> bool:
+        replica.machine.check_serves()
+        progress = self._progress.get(replica.shard)
+        if progress is None or progress.term != replica.group.term:
+            first_s = self._loop.time() + min(self._key_scan_s, FIRST_KEY_SCAN_S)
+            progress = self._progress[replica.shard] = _Progress(replica.group.term, first_s)
+        has_contexts = await self._expire_contexts(replica, progress)
+        return await self._forget_keys(replica, progress) or has_contexts
+
+    async def _expire_contexts(self, replica: Replica, progress: _Progress) -> bool:
+        machine = replica.machine
+        named = {
+            name: policy.record.retention
+            for name, policy in machine.policies.items()
+            if policy.record.retention
+        }
+        durations = {ms for one in (self._default, *named.values()) if (ms := retention_ms(one))}
+        is_used = bool(durations) or expiry.has_own_retention(replica.store)
+        if is_used or machine.retention.watched_at_ms or machine.retention.default != self._default:
+            await self._watch(replica, is_used)
+        if not is_used:
+            return False
+        state, now_ms = machine.retention, self._now_ms()
+        if progress.settings != (settings := (named, state.default, state.held_at_ms)):
+            progress.settings, progress.cursors = settings, {}
+
+        rows = expiry.expired_by_own(replica.store, now_ms, state.held_at_ms, CONTEXTS_PER_STEP)
+        has_more = await self._purge(replica, rows, now_ms) == CONTEXTS_PER_STEP
+        for duration_ms in sorted(durations):
+            if state.held_until_ms(duration_ms) > now_ms:
+                continue
+            upto_ms = now_ms - duration_ms
+            if machine.changes.contexts:  # The cursor must not pass a write that is not stored.
+                upto_ms = min(upto_ms, replica.store.applied().clock_ms - 1)
+            after = progress.cursors.get(duration_ms, (0, ""))
+            if rows := expiry.idle_contexts(replica.store, after, upto_ms, CONTEXTS_PER_STEP):
+                await self._purge(replica, rows, now_ms)
+                progress.cursors[duration_ms] = rows[-1].updated_at, rows[-1].id
+                has_more |= len(rows) == CONTEXTS_PER_STEP
+        return has_more
+
+    async def _watch(self, replica: Replica, is_used: bool) -> None:
+        """Log this node's time and the cluster's retention, if that is due."""
+        state, now_ms = replica.machine.retention, self._now_ms()
+        is_due = not is_used or abs(now_ms - state.watched_at_ms) >= WATCH_MS
+        if is_due or state.default != self._default:
+            accepted(await replica.propose(WatchRetention(now_ms, self._default, is_used)))
+
+    async def _purge(self, replica: Replica, rows: Sequence[ContextRow], now_ms: int) -> int:
+        """Purge those of the contexts that have expired. Returns the number of candidates. Raises
+        an `ApiError` if one may be left."""
+        commands = []
+        for row in rows:
+            meta = read_meta(row.record)
+            if replica.machine.has_expired(meta, now_ms):
+                kind = PurgeEverywhere if self._has_archive or meta.archived_seq else Purge
+                commands.append(kind(row.id, now_ms, self._rules, _RETENTION, if_expired=True))
+        if commands:
+            await purge_all(replica, commands)
+            await replica.stored()  # or the next step would find them again
+        return len(commands)
+
+    async def _forget_keys(self, replica: Replica, progress: _Progress) -> bool:
+        if self._loop.time() < progress.key_scan_at_s:
+            return False
+        keys = expiry.next_keys(replica.store, progress.key_ordinal, KEYS_PER_STEP)
+        if keys is None:
+            progress.key_scan_at_s, progress.key_ordinal = self._loop.time() + self._key_scan_s, 0
+            return False
+        now_ms = self._now_ms()
+        before_ms = now_ms - self._rules.keys_ttl_ms + 1
+        if keys.oldest_at_ms < before_ms:
+            command = ForgetKeys(now_ms, before_ms, progress.key_ordinal, keys.last)
+            accepted(await replica.propose(command))
+            await replica.stored()  # so that no flush deletes more than one slice
+        progress.key_ordinal = keys.last + 1
+        return True

@@ -1,0 +1,241 @@
+"""Erases one message of a context, and all copies of it.
+
+Forks share the rows of their source, so one command erases a message in all of them. After a
+restore they may have rows of their own, also in other shards. Their lineage finds those.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import cast
+
+import msgspec
+from msgspec.structs import replace
+
+from context_node.admission.scheduler import next_slice
+from context_node.contexts.api.errors import (
+    ArchiveUnavailable,
+    ContextNotFound,
+    Unprocessable,
+    accepted,
+)
+from context_node.contexts.api.requests import ListContexts
+from context_node.contexts.api.results import Rewritten
+from context_node.contexts.apply.basis import window_basis
+from context_node.contexts.apply.checks import check_seq, check_whole
+from context_node.contexts.apply.erased_windows import (
+    Loss,
+    returning_ranges,
+    window_left,
+)
+from context_node.contexts.shard.audit import NO_ACTOR, Actor
+from context_node.contexts.shard.branches import Branch
+from context_node.contexts.shard.commands import Basis, EraseMessage, Recount, Rules, StoredMessage
+from context_node.contexts.shard.context import Context, ContextMeta
+from context_node.contexts.shard.erasures import erased_seqs
+from context_node.contexts.shard.lineage import ancestor_mark, appender_mark
+from context_node.contexts.shard.list_filter import Family, ListFilter, family_of
+from context_node.contexts.shard.shard_state import not_found
+from context_node.replication.command_needs import found_for
+from context_node.replication.replica import Replica
+from context_node.replication.shard_directory import ShardDirectory
+from context_node.service.base.lookups import find_context
+from context_node.service.base.proposals import Proposer
+from context_node.service.base.routing import On, OperationRouter, read, write
+from context_node.service.reads.lists import find_positions, stored_meta
+from context_node.service.windows.loader import WindowLoader
+
+FORKS_PER_SLICE = 100
+"""Number of forks that are examined before other requests may run."""
+
+
+class Original(msgspec.Struct, frozen=True, array_like=True):
+    """Names one message in all forks of a family."""
+
+    root_id: str
+    mark: bytes
+    """See `appender_mark`."""
+    seq: int
+
+
+class Holder(msgspec.Struct, frozen=True, array_like=True):
+    """A context that has a message."""
+
+    id: str
+    incarnation: int
+    is_appender: bool
+    """Whether the message was appended to it."""
+    is_erased: bool
+
+
+@dataclass(kw_only=True, eq=False)
+class MessageErasures:
+    """The erasure of single messages."""
+
+    shards: ShardDirectory
+    router: OperationRouter | None
+    loader: WindowLoader
+    proposer: Proposer
+    rules: Rules
+    now_ms: Callable[[], int]
+
+    async def erase_message(self, context_id: str, seq: int, actor: Actor = NO_ACTOR) -> Rewritten:
+        """Make a message a tombstone, in this context and in all forks and sources that have it.
+        When this returns, no read has its text; its bytes leave the files and the archive soon
+        after. A repeat changes nothing, or completes a call that failed.
+
+        Raises `ContextNotFound`, `MessageNotFound`, `Unavailable` while any shard is, and
+        `Unprocessable` if the message comes from a context outside the prefix of the `actor`."""
+        original, own = await self.find_original(context_id, seq)
+        if actor.prefix and not own.is_appender:
+            _check_prefix(await self._holders(original), actor.prefix, seq)
+        result = await self.erase_shared(context_id, own.incarnation, seq, actor)
+        for holder in await self._holders(original):
+            if not holder.is_erased:
+                with suppress(ContextNotFound):
+                    await self.erase_shared(holder.id, holder.incarnation, seq, actor)
+        return result
+
+    @read(On.SHARD_REPLICA)
+    async def find_original(self, context_id: str, seq: int) -> tuple[Original, Holder]:
+        """Message `seq` of a context. Raises `MessageNotFound`."""
+        _, context = await find_context(self.shards, context_id)
+        check_whole(context)
+        meta = context.meta
+        check_seq(meta, seq)
+        mark = appender_mark(context_id, meta.created_at_ms, meta.lineage, seq)
+        original = Original(family_of(context_id, meta).root_id, mark, seq)
+        return original, _holder(context_id, meta, original)
+
+    async def _holders(self, original: Original) -> list[Holder]:
+        """All contexts that have a message."""
+        shards = range(self.shards.count)
+        asked = [self.find_holders(shard, original) for shard in shards]
+        holders = []
+        for found in await asyncio.gather(*asked, return_exceptions=True):
+            if isinstance(found, BaseException):
+                raise found
+            holders += found
+        return holders
+
+    @read(On.SHARD_REPLICA)
+    async def find_holders(self, shard: int, original: Original) -> list[Holder]:
+        """The contexts of one shard that have a message."""
+        replica = self.shards.replica(shard)
+        await replica.read_barrier()
+        replica.machine.check_serves()
+        forks = ListFilter(ListContexts(status="any"), Family(original.root_id, None))
+        holders = _holders_among(replica, [original.root_id], original)
+        after = None
+        while found := find_positions(replica, forks, after, FORKS_PER_SLICE):
+            holders += _holders_among(replica, [name for _, name in found], original)
+            after = found[-1]
+            await next_slice()
+        return holders
+
+    @write(On.SHARD_LEADER)
+    async def erase_shared(
+        self, context_id: str, incarnation: int, seq: int, actor: Actor
+    ) -> Rewritten:
+        """Erase a message in a context, and in all that share its row."""
+        replica, context = await find_context(self.shards, context_id)
+        check_whole(context)
+        attempt = partial(self._erase_message, replica, context_id, incarnation, seq, actor)
+        return await self.proposer.repeat(context_id, attempt)
+
+    async def erase_restored(
+        self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor
+    ) -> None:
+        """Repeat an erasure for a restore, unless the context or the message is gone."""
+        attempt = partial(self._erase_message, replica, context_id, incarnation, seq, actor)
+        with suppress(ContextNotFound):
+            await self.proposer.repeat(context_id, attempt)
+
+    async def _erase_message(
+        self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor
+    ) -> Rewritten:
+        await replica.stored()
+        context = replica.context(context_id)
+        if context is None or context.meta.incarnation != incarnation:
+            raise not_found(context_id)
+        check_seq(context.meta, seq)
+        basis = window_basis(context)
+        archived = await self._archived_copies(replica, context, Loss.of(context, seq))
+        command = EraseMessage(
+            context_id, self.now_ms(), self.rules, incarnation, seq, archived, actor, basis
+        )
+        command = replace(command, recounts=await self._recounts(replica, command))
+        return cast(Rewritten, accepted(await replica.propose(command)))
+
+    async def _archived_copies(
+        self, replica: Replica, context: Context, loss: Loss
+    ) -> tuple[StoredMessage, ...]:
+        """The trimmed messages that may return to the window. An erasure never fails because of the
+        archive."""
+        meta = context.meta
+        if not meta.trimmed_seq or (on_branch := loss.on(meta.branch)) is None:
+            return ()
+        if not (ranges := returning_ranges(context, on_branch)):
+            return ()
+        found: dict[int, StoredMessage] = {}
+        with suppress(ArchiveUnavailable):
+            for wanted in (meta.branch.between(1, meta.prompt_seq), ranges):
+                trimmed = Branch(Branch(wanted).between(1, meta.trimmed_seq))
+                for row in await self.loader.newest(replica, context, trimmed):
+                    found[row.seq] = loss.left(row)
+        return tuple(found[seq] for seq in sorted(found))
+
+    async def _recounts(
+        self, replica: Replica, command: EraseMessage
+    ) -> dict[str, tuple[Basis, tuple[Recount, ...]]]:
+        """`EraseMessage.recounts`. The state machine reads most returning messages itself, so the
+        leader makes each new window beforehand to count it."""
+        recounts = {}
+        found = found_for(command, replica.context, replica.store)
+        for name in [each.id for each in found.sharing if each.meta.recounted_seq]:
+            await replica.stored()
+            if (context := replica.context(name)) is None:
+                continue
+            basis, items = window_basis(context), []
+            if (loss := Loss.of(context, command.seq).on(context.meta.branch)) is not None:
+                assert found.rows is not None
+                plan = replica.machine.live_plan(context, self.rules.window_items_max)
+                archived = command.archived if name == command.context_id else ()
+                items = window_left(context, loss, plan, found.rows, archived)
+            recounts[name] = basis, await self.loader.recounts(context, items)
+        return recounts
+
+
+def _holders_among(replica: Replica, ids: list[str], original: Original) -> list[Holder]:
+    holders = []
+    for context_id in ids:
+        context = replica.machine.contexts.get(context_id)
+        meta = stored_meta(replica, context_id) if context is None else context.meta
+        if (
+            meta is not None
+            and original.seq <= meta.last_seq
+            and original.mark
+            == appender_mark(context_id, meta.created_at_ms, meta.lineage, original.seq)
+        ):
+            holders.append(_holder(context_id, meta, original))
+    return holders
+
+
+def _holder(context_id: str, meta: ContextMeta, original: Original) -> Holder:
+    is_appender = ancestor_mark(context_id, meta.created_at_ms) == original.mark
+    is_erased = original.seq in erased_seqs(meta.erasures)
+    return Holder(context_id, meta.incarnation, is_appender, is_erased)
+
+
+def _check_prefix(holders: list[Holder], prefix: str, seq: int) -> None:
+    """A tenant must not change a template of which it has a fork (S6). Its own messages go from all
+    forks, whoever made those."""
+    deciding = [each for each in holders if each.is_appender] or holders
+    if not all(each.id.startswith(prefix) for each in deciding):
+        raise Unprocessable(
+            f"Message {seq} comes from a context that this API key cannot use. Erase it with a key"
+            " without a prefix, or purge this fork.",
+            seq=seq,
+        )

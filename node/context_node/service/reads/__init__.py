@@ -1,0 +1,1 @@
+"""Reads of contexts, their messages, lists and totals."""

@@ -1,0 +1,172 @@
+"""Reads of contexts: configuration, pages and exports.
+
+Messages are returned as the bytes in which they were stored.
+"""
+
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, replace
+
+from context_node.contexts.api.errors import ContextNotFound, MessageNotFound
+from context_node.contexts.api.requests import Shown
+from context_node.contexts.api.views import ContextView, Page
+from context_node.contexts.apply.checks import check_seq
+from context_node.contexts.shard.branches import Branch, Tree
+from context_node.contexts.shard.context import Context, ContextMeta
+from context_node.contexts.shard.shard_state import not_found
+from context_node.contexts.window.ranges import Range
+from context_node.replication.replica import Replica
+from context_node.replication.shard_directory import ShardDirectory
+from context_node.service.base.history import HistoryReader
+from context_node.service.base.lookups import describe_context, find_context
+from context_node.service.base.routing import On, OperationRouter, read
+from context_node.service.contexts.patched_metadata import with_patches
+
+PAGE_BYTES_MAX = 16 << 20
+"""Size of messages at which a page ends early. A page has at least one message."""
+
+EXPORT_BYTES = 1 << 20
+"""Size at which a chunk of an export ends."""
+
+
+@dataclass(kw_only=True, eq=False)
+class Reads:
+    """The read operations on contexts. Each raises `ContextNotFound` for an unknown context.
+    `local`: see `find_context`."""
+
+    shards: ShardDirectory
+    router: OperationRouter | None
+    histories: HistoryReader
+
+    @read(On.SHARD_REPLICA)
+    async def get_context(self, context_id: str, local: int | None = None) -> ContextView:
+        """A context's configuration and counters."""
+        return describe_context(
+            *await find_context(self.shards, context_id, local, for_view=True), has_preamble=True
+        )
+
+    @read(On.SHARD_REPLICA)
+    async def page(
+        self,
+        context_id: str,
+        from_seq: int | None,
+        limit: int,
+        descending: bool,
+        local: int | None = None,
+        branch: Shown = "active",
+    ) -> Page:
+        """Up to `limit` messages of a branch from `from_seq` on. A negative `from_seq` counts from
+        the end; None is the first message, or the newest if `descending`."""
+        replica, context = await find_context(self.shards, context_id, local)
+        shown = shown_branch(context.meta, branch)
+        start = from_seq
+        if start is None:
+            start = shown.head if descending else 1
+        elif start < 0:
+            start = shown.before(shown.head + 1, -start)[0][0] if shown.head else 1
+        ranges = shown.before(start + 1, limit) if descending else shown.after(start - 1, limit)
+        return await self._page(replica, context, branch, shown, ranges, descending)
+
+    @read(On.SHARD_REPLICA)
+    async def tail(
+        self,
+        context_id: str,
+        offset: int,
+        limit: int,
+        local: int | None = None,
+        branch: Shown = "active",
+    ) -> Page:
+        """The `limit` messages before the newest `offset` ones, oldest first."""
+        replica, context = await find_context(self.shards, context_id, local)
+        shown = shown_branch(context.meta, branch)
+        skipped = shown.before(shown.head + 1, offset)
+        ranges = shown.before(skipped[0][0] if skipped else shown.head + 1, limit)
+        page = await self._page(replica, context, branch, shown, ranges, True)
+        return replace(page, messages=page.messages[::-1])
+
+    async def _page(
+        self,
+        replica: Replica,
+        context: Context,
+        branch: Shown,
+        shown: Branch,
+        ranges: list[Range],
+        descending: bool,
+    ) -> Page:
+        """The page with these ranges of `shown`, up to `PAGE_BYTES_MAX`. Raises `ContextNotFound`
+        if the context is purged during the read."""
+        meta = context.meta
+        tree, last_seq = meta.tree, meta.last_seq
+        head_seq = meta.head_seq if branch == "all" else shown.head
+        rows = await self.histories.read_ranges(
+            replica, context, ranges, bytes_max=PAGE_BYTES_MAX, descending=descending
+        )
+        if not rows:
+            if ranges:
+                raise not_found(context.id)
+            return Page([], last_seq, None, head_seq, None, None, {})
+        oldest, newest = sorted((rows[0][0], rows[-1][0]))
+        older, newer = shown.before(oldest, 1), shown.after(newest, 1)
+        following = older if descending else newer
+        return Page(
+            [body for _, body in with_patches(replica, context, rows)],
+            last_seq,
+            following[0][0] if following else None,
+            head_seq,
+            oldest if older else None,
+            newest if newer else None,
+            tree.siblings(sorted([seq for seq, _ in rows])),
+        )
+
+    @read(On.SHARD_REPLICA)
+    async def find_seq(self, context_id: str, message_id: str, local: int | None = None) -> int:
+        """The seq of the message with this client id. Raises `MessageNotFound`."""
+        replica, context = await find_context(self.shards, context_id, local)
+        fresh = context.fresh_ids.get(message_id)
+        if fresh is not None:
+            return fresh.seq
+        stored = replica.store.message_ids(context.ordinal, [message_id], context.meta.sources)
+        if stored:
+            return stored[message_id].seq
+        raise MessageNotFound("No message of this context has this id.", id=message_id)
+
+    async def export(self, context_id: str, has_all: bool = True) -> AsyncIterator[bytes]:
+        """The whole history as JSON Lines, in chunks, up to the newest message at the start;
+        without `has_all` only its active branch. An error is raised instead of the first chunk,
+        also if the archive would provide it. Ends if the context is purged, also if a new one gets
+        its id."""
+        view = await self.get_context(context_id)
+        first, last = 1, view.last_seq if has_all else view.head_seq
+        while first <= last:
+            try:
+                messages, newest = await self.export_chunk(
+                    context_id, int(view.incarnation), first, last, has_all
+                )
+            except ContextNotFound:
+                return
+            first = newest + 1
+            yield b"".join([line for message in messages for line in (message, b"\n")])
+
+    @read(On.SHARD_REPLICA)
+    async def export_chunk(
+        self, context_id: str, incarnation: int, first: int, last: int, has_all: bool
+    ) -> tuple[list[bytes], int]:
+        """The first `EXPORT_BYTES` of the messages [first, last] of this incarnation, and the seq
+        of the last of them. Without `has_all`, only messages of the branch that ends at `last`."""
+        replica, context = await find_context(self.shards, context_id)
+        if context.meta.incarnation != incarnation:
+            raise not_found(context_id)
+        ranges = (Tree() if has_all else context.meta.tree).branch(last).between(first, last)
+        rows = await self.histories.read_ranges(replica, context, ranges, bytes_max=EXPORT_BYTES)
+        if not rows:
+            if replica.context(context_id) is context:
+                raise AssertionError(f"messages {first} to {last} are missing")
+            raise not_found(context_id)  # it was purged during the read
+        return [body for _, body in with_patches(replica, context, rows)], rows[-1][0]
+
+
+def shown_branch(meta: ContextMeta, branch: Shown) -> Branch:
+    """The messages that a read pages through. Raises `MessageNotFound`."""
+    if isinstance(branch, int):
+        check_seq(meta, branch)
+        return meta.tree.branch(meta.tree.newest_leaf(branch, meta.last_seq))
+    return Tree().branch(meta.last_seq) if branch == "all" else meta.branch

@@ -1,0 +1,1 @@
+"""Searches in histories, and the recall of old messages for a question."""

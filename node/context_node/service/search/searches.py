@@ -1,0 +1,357 @@
+"""Searches in one context, and in many contexts over all shards.
+
+A search in many contexts takes two steps. Each shard counts the words in its part of them, and
+names its best messages. Their scores follow from the sum of these counts, so that they can be
+compared. Then only the results are read for their snippets.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from context_node.admission.scheduler import in_thread, next_slice
+from context_node.contexts.api.errors import ArchiveUnavailable, Unprocessable
+from context_node.contexts.api.requests import ListContexts, Shown
+from context_node.contexts.api.searches import Coverage, Hit, Hits, SearchContexts, least_coverage
+from context_node.contexts.shard.context import Context, ContextMeta, read_meta
+from context_node.contexts.shard.erasures import erased_seqs
+from context_node.contexts.shard.list_filter import ListFilter, Position
+from context_node.replication.replica import Replica
+from context_node.replication.shard_directory import ShardDirectory
+from context_node.search import ranking
+from context_node.search.snippets import CHUNK_CHARS, snippet
+from context_node.search.texts import message_text
+from context_node.search.words import query_words
+from context_node.service.base.history import HistoryReader
+from context_node.service.base.lookups import find_context
+from context_node.service.base.routing import On, OperationRouter, read
+from context_node.service.reads.lists import Lists, find_positions
+from context_node.service.reads.reads import shown_branch
+from context_node.service.search.searcher import Searcher, best_sums, word_weights
+from context_node.service.search.word_matches import Searched, WordCounts, match_words, pause
+
+if TYPE_CHECKING:
+    from context_node.embeddings.embeddings import Embeddings
+
+CONTEXTS_MAX: Final = 10_000
+"""Each shard searches its share of this many contexts: those with the newest messages."""
+
+COMPARED_CONTEXTS_MAX, COMPARED_MESSAGES_MAX = 1_000, 200_000
+"""Each shard compares the vectors of its share of these, in the newest contexts."""
+
+SPARE_CANDIDATES: Final = 7
+"""A shard names this many messages of a context more than are wanted, because it knows only its own
+counts."""
+
+ARCHIVE_WAIT_S: Final = 2.0
+"""Maximum time that one search waits for the snippets of trimmed messages."""
+
+_CONTEXTS_PER_SLICE: Final = 100
+_SCORE_DIGITS: Final = 4
+
+SEARCH_IS_OFF = "Search is turned off on this node; start it without --no-search-index."
+
+
+class Candidate(NamedTuple):
+    """A message with words of the query, or with a close meaning."""
+
+    context_id: str
+    incarnation: int
+    last_message_at_ms: int
+    seq: int
+    stems: list[str]
+    size: int
+    closeness: float = 0
+
+
+class ShardMatches(msgspec.Struct, frozen=True, array_like=True):
+    """The first step of one shard."""
+
+    counts: WordCounts
+    candidates: list[Candidate]
+    is_complete: bool
+    embeddings: Coverage = "off"
+
+
+class _Chosen(NamedTuple):
+    """A context of a search."""
+
+    id: str
+    incarnation: int
+    last_message_at_ms: int
+    searched: Searched
+    meta: ContextMeta
+
+
+class _Header(msgspec.Struct):
+    role: str
+    inserted_at: str
+
+
+_decode_header = msgspec.json.Decoder(_Header).decode
+
+
+@dataclass(kw_only=True, eq=False)
+class Searches:
+    """The operations that search. Each raises `Unprocessable` on a node without the index."""
+
+    lists: Lists
+    shards: ShardDirectory
+    router: OperationRouter | None
+    histories: HistoryReader
+    searcher: Searcher
+    embeddings: "Embeddings | None"
+
+    @read(On.SHARD_REPLICA)
+    async def search(
+        self, context_id: str, text: str, limit: int, branch: Shown = "active"
+    ) -> Hits:
+        """The best `limit` messages of a branch, with all acknowledged writes (H5). Raises
+        `ContextNotFound`."""
+        self._check_search_is_on()
+        replica, context = await find_context(self.shards, context_id)
+        shown = shown_branch(context.meta, branch)
+        scores, weights, coverage = await self.searcher.matches(replica, context, text, shown)
+        best = [(context, seq, score) for seq, score in ranking.best(scores, limit)]
+        hits = await self._hits(replica, best, weights, ARCHIVE_WAIT_S)
+        return Hits(hits, not replica.store.is_index_due, coverage)
+
+    async def search_contexts(self, request: SearchContexts) -> Hits:
+        """The best messages of many contexts, with all acknowledged writes (H5)."""
+        indexes = await self.lists.read_indexes()
+        counts, is_complete = WordCounts(), True
+        candidates: list[tuple[int, Candidate]] = []
+        coverages: set[Coverage] = set()
+        for shard, index in enumerate(indexes):
+            found = await self.search_shard(shard, index, request)
+            counts.add(found.counts)
+            candidates += [(shard, each) for each in found.candidates]
+            is_complete &= found.is_complete
+            coverages.add(found.embeddings)
+            await next_slice()
+        weights = word_weights(counts)
+        best = await _best_candidates(
+            [each for _, each in candidates], weights, counts.messages, request
+        )
+        by_shard: dict[int, list[tuple[Candidate, float]]] = {}
+        for number, score in best:
+            shard, candidate = candidates[number]
+            by_shard.setdefault(shard, []).append((candidate, score))
+        hits: dict[tuple[str, int], Hit] = {}
+        loop = asyncio.get_running_loop()
+        until = loop.time() + ARCHIVE_WAIT_S
+        for shard, own in by_shard.items():
+            wait_s = max(0.0, until - loop.time())
+            for hit in await self.read_hits(shard, indexes[shard], own, weights, wait_s):
+                hits[hit.context_id, hit.seq] = hit
+        order = [(candidates[at][1].context_id, candidates[at][1].seq) for at, _ in best]
+        return Hits(
+            [hits[key] for key in order if key in hits], is_complete, least_coverage(coverages)
+        )
+
+    @read(On.SHARD_REPLICA)
+    async def search_shard(self, shard: int, index: int, request: SearchContexts) -> ShardMatches:
+        """The counts and the best messages of one shard at `index` or later."""
+        self._check_search_is_on()
+        replica = await self.lists.replica_at(shard, index)
+        count = -(-CONTEXTS_MAX // self.shards.count)
+        chosen, has_all = await _choose_contexts(replica, request, count)
+        histories = [each.searched for each in chosen]
+        counts = await match_words(replica, histories, query_words(request.text))
+        close, coverage = await self._close_messages(chosen, request.text)
+        candidates = await _candidates(replica, chosen, counts, close, request)
+        return ShardMatches(
+            counts, candidates, has_all and not replica.store.is_index_due, coverage
+        )
+
+    async def _close_messages(
+        self, chosen: Sequence[_Chosen], text: str
+    ) -> tuple[dict[str, dict[int, float]], Coverage]:
+        """By context and seq, the closeness of the messages whose meaning is near the text."""
+        if (embeddings := self.embeddings) is None:
+            return {}, "off"
+        close: dict[str, dict[int, float]] = {}
+        coverage: Coverage = "complete"
+        left = COMPARED_MESSAGES_MAX // self.shards.count
+        for each in chosen:
+            left -= each.searched.messages
+            if close and (left < 0 or len(close) * self.shards.count >= COMPARED_CONTEXTS_MAX):
+                return close, "partial"
+            close[each.id], own = await embeddings.related(
+                each.id, each.meta, each.searched.branch, text
+            )
+            coverage = least_coverage((coverage, own))
+            if own == "unavailable":
+                break
+        return close, coverage
+
+    @read(On.SHARD_REPLICA)
+    async def read_hits(
+        self,
+        shard: int,
+        index: int,
+        scored: list[tuple[Candidate, float]],
+        weights: dict[str, float],
+        archive_wait_s: float,
+    ) -> list[Hit]:
+        """Those of the messages that still exist, with their snippets."""
+        replica = await self.lists.replica_at(shard, index)
+        wanted = []
+        for candidate, score in scored:
+            await pause(replica)
+            context = replica.context(candidate.context_id)
+            if context is not None and context.meta.incarnation == candidate.incarnation:
+                wanted.append((context, candidate.seq, score))
+        return await self._hits(replica, wanted, weights, archive_wait_s)
+
+    def _check_search_is_on(self) -> None:
+        if not self.searcher.is_on:
+            raise Unprocessable(SEARCH_IS_OFF)
+
+    async def _hits(
+        self,
+        replica: Replica,
+        scored: Sequence[tuple[Context, int, float]],
+        weights: Mapping[str, float],
+        archive_wait_s: float,
+    ) -> list[Hit]:
+        """Read each (context, seq, score), except those that are erased or purged by now."""
+        until = asyncio.get_running_loop().time() + archive_wait_s
+        hits = []
+        for context, seq, score in scored:
+            await pause(replica)
+            hit = Hit(context.id, seq, round(score, _SCORE_DIGITS))
+            if (present := _holder(replica, context, seq)) is None:
+                continue
+            with suppress(ArchiveUnavailable, TimeoutError):
+                async with asyncio.timeout_at(until if seq <= present.cold_seq else None):
+                    rows = await self.histories.read(replica, present, seq, seq, bytes_max=1)
+                for _, body in rows:
+                    is_long = len(body) > CHUNK_CHARS
+                    hit = (
+                        await in_thread(_with_snippet, hit, body, weights)
+                        if is_long
+                        else _with_snippet(hit, body, weights)
+                    )
+            hits.append((context, hit))
+        await pause(replica)
+        return [hit for context, hit in hits if _holder(replica, context, hit.seq) is not None]
+
+
+async def _choose_contexts(
+    replica: Replica, request: SearchContexts, count: int
+) -> tuple[list[_Chosen], bool]:
+    """The `count` contexts of a search with the newest messages, and whether those are all."""
+    wanted = ListFilter(
+        ListContexts(request.prefix, "active", request.metadata, "-last_message_at")
+    )
+    chosen: dict[str, _Chosen] = {}
+    after: Position | None = None
+    while True:
+        await pause(replica)
+        positions = find_positions(replica, wanted, after, _CONTEXTS_PER_SLICE)
+        for _, context_id in positions:
+            if len(chosen) == count:
+                return list(chosen.values()), False
+            chosen[context_id] = _chosen(replica, context_id)
+        if len(positions) < _CONTEXTS_PER_SLICE:
+            return list(chosen.values()), True
+        after = positions[-1]
+
+
+def _chosen(replica: Replica, context_id: str) -> _Chosen:
+    """It loads no context."""
+    if (context := replica.machine.contexts.get(context_id)) is not None:
+        ordinal, meta, tail = context.ordinal, context.meta, context.tail
+    else:
+        row = replica.store.context_by_id(context_id)
+        assert row is not None, "a list has just found it"
+        ordinal, meta, tail = row.ordinal, read_meta(row.record), []
+    searched = Searched(ordinal, meta, meta.branch, tail)
+    return _Chosen(context_id, meta.incarnation, meta.last_message_at_ms, searched, meta)
+
+
+async def _candidates(
+    replica: Replica,
+    chosen: Iterable[_Chosen],
+    counts: WordCounts,
+    close: Mapping[str, Mapping[int, float]],
+    request: SearchContexts,
+) -> list[Candidate]:
+    """The best messages of the shard's best contexts, by its own `counts`."""
+    ranked, weights = [], word_weights(counts)
+    for context in chosen:
+        count = min(request.per_context, request.limit) + SPARE_CANDIDATES
+        sums = await best_sums(context.searched, weights, count)
+        if near := close.get(context.id):
+            joined = ranking.with_meanings(sums, near, counts.messages, ranking.LISTED_CLOSENESS)
+            sums = dict(ranking.best(joined, count))
+        if sums:
+            ranked.append((context, sums))
+    ranked.sort(key=lambda each: -max(each[1].values()))  # Of equal ones the newer stay first.
+    found = []
+    for context, sums in ranked[: request.limit + SPARE_CANDIDATES]:
+        searched = context.searched
+        having = {stem: sums.keys() & seqs for stem, seqs in searched.seqs.items()}
+        for seq, size in sorted((await searched.sizes(replica, sums)).items()):
+            stems = [stem for stem in weights if seq in having.get(stem, ())]
+            closeness = close.get(context.id, {}).get(seq, 0)
+            found.append(Candidate(*context[:3], seq, stems, size, closeness))
+    return found
+
+
+async def _best_candidates(
+    candidates: Sequence[Candidate],
+    weights: Mapping[str, float],
+    messages: int,
+    request: SearchContexts,
+) -> list[tuple[int, float]]:
+    """(position, score) of the results, the best first. Of equal ones the newer is better."""
+    sums = {}
+    for number, each in enumerate(candidates):
+        sums[number] = sum([weights[stem] for stem in each.stems])
+        await next_slice()
+    scores = ranking.bm25(sums, {number: each.size for number, each in enumerate(candidates)})
+    close = {number: each.closeness for number, each in enumerate(candidates) if each.closeness}
+    scores = ranking.with_meanings(scores, close, messages)
+    await next_slice()
+    ordered = sorted(
+        (
+            -score,
+            -(each := candidates[number]).last_message_at_ms,
+            each.context_id,
+            -each.seq,
+            number,
+        )
+        for number, score in scores.items()
+    )
+    taken = Counter[str]()
+    best = []
+    for negative, _, context_id, _, number in ordered:
+        taken[context_id] += 1
+        if taken[context_id] <= request.per_context:
+            best.append((number, -negative))
+            if len(best) == request.limit:
+                break
+    return best
+
+
+def _holder(replica: Replica, context: Context, seq: int) -> Context | None:
+    """The context as it is now; None if it was purged, or the message erased."""
+    present = replica.context(context.id)
+    if present is None or present.ordinal != context.ordinal:
+        return None
+    return None if seq in erased_seqs(present.meta.erasures) else present
+
+
+def _with_snippet(hit: Hit, body: bytes, weights: Mapping[str, float]) -> Hit:
+    header = _decode_header(body)
+    text, highlights = snippet(message_text(body), weights)
+    return Hit(
+        hit.context_id, hit.seq, hit.score, header.role, text, highlights, header.inserted_at
+    )

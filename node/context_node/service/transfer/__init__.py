@@ -1,0 +1,1 @@
+"""Backups, and restores from a backup or from the archive."""

@@ -1,0 +1,140 @@
+"""Reads old messages for a window: the one way from the history back to the model.
+
+A rebuild, a pin, a late tool result, an erasure, a switch of the branch and a fork all return
+messages to a window. They get them here: from memory, the database or the archive, without what was
+erased, and counted for the context's present model (W1, H8). Their commands carry a `window_basis`
+from before the read.
+
+The history keeps the counts that a message got at its append. They are those of another model if
+its seq is at most `ContextMeta.recounted_seq`.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from context_node.admission.scheduler import next_slice
+from context_node.contexts.api.errors import ArchiveUnavailable
+from context_node.contexts.apply.erased_windows import RETURNING_BYTES_MAX
+from context_node.contexts.apply.evicted_units import UNIT_REACH, find_unit, newest_callers
+from context_node.contexts.apply.recounts import recounted_items
+from context_node.contexts.apply.rewrites import restored_item
+from context_node.contexts.shard.branches import Branch, count_in
+from context_node.contexts.shard.commands import FoundCall, Recount, StoredMessage
+from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.shard_state import not_found
+from context_node.contexts.window.extents import Extent, restore_items, to_extents
+from context_node.contexts.window.items import LIVE, MARKER, Item, recent_info
+from context_node.replication.replica import Replica
+from context_node.service.base.history import HistoryReader
+
+ROWS_PER_READ = 16
+ROWS_PER_SEARCH = 50
+
+CALL_REACH = 1_000
+"""Number of the newest messages in which the call of a late result is searched."""
+
+CALLS_MAX = 16
+"""Maximum number of calls that one append brings back. The results of others stay in the history
+only."""
+
+Recounter = Callable[[Sequence[Item], str, str], Awaitable[tuple[Recount, ...]]]
+"""Counts items for a tokenizer and a model."""
+
+
+class WindowLoader:
+    """Reads for the contexts on one node. Methods raise `ArchiveUnavailable` unless they say
+    otherwise."""
+
+    def __init__(self, histories: HistoryReader, recount: Recounter, items_max: int) -> None:
+        self.histories = histories
+        self._recount = recount
+        self._items_max = items_max
+
+    async def newest(
+        self, replica: Replica, context: Context, branch: Branch
+    ) -> list[StoredMessage]:
+        """The newest of these messages, ascending: enough to fill a window. The caller awaits
+        `Replica.stored` first. Raises `ContextNotFound` after a purge."""
+        messages: list[StoredMessage] = []
+        tokens = size = 0
+        end = branch.head + 1
+        while (
+            (ranges := branch.before(end, ROWS_PER_READ))
+            and tokens <= context.meta.config.token_budget
+            and len(messages) < self._items_max
+            and size < RETURNING_BYTES_MAX
+        ):
+            rows = await self.histories.stored_ranges(replica, context, ranges)
+            if len(rows) < count_in(ranges):
+                raise not_found(context.id)
+            messages[:0] = rows = await self._counted(context, rows)
+            tokens += sum(restored_item(row).tokens for row in rows)
+            size += sum(len(row.body) for row in rows)
+            end = ranges[0][0]
+            await next_slice()
+        return messages
+
+    async def unit(
+        self, replica: Replica, context: Context, branch: Branch, seq: int, call_id: str = ""
+    ) -> tuple[StoredMessage, ...]:
+        """`find_unit` on a branch. The caller awaits `Replica.stored` first."""
+        ranges = branch.around(seq, UNIT_REACH)
+        around = await self.histories.stored_ranges(replica, context, ranges)
+        return tuple(await self._counted(context, find_unit(around, seq, call_id)))
+
+    async def calls(
+        self, replica: Replica, context: Context, branch: Branch, call_ids: Sequence[str]
+    ) -> tuple[FoundCall, ...]:
+        """The units of calls that left the window, for their late results.
+
+        Searches the newest `CALL_REACH` messages of the branch. A call that is not found there, or
+        only in an archive that cannot be read, has an empty unit: an append never fails because of
+        the archive.
+        """
+        await replica.stored()
+        units: dict[str, tuple[StoredMessage, ...]] = dict.fromkeys(call_ids, ())
+        searched = Branch(branch.before(branch.head + 1, CALL_REACH))
+        wanted, end = set(call_ids[:CALLS_MAX]), branch.head + 1
+        with suppress(ArchiveUnavailable):
+            while wanted and (ranges := searched.before(end, ROWS_PER_SEARCH)):
+                rows = await self.histories.stored_ranges(replica, context, ranges)
+                for call_id, seq in newest_callers(rows, wanted).items():
+                    units[call_id] = await self.unit(replica, context, branch, seq, call_id)
+                    wanted.remove(call_id)
+                end = ranges[0][0]
+        return tuple(FoundCall(call_id, unit) for call_id, unit in units.items())
+
+    async def counted_extents(
+        self, context: Context, extents: list[Extent], rows: Iterable[StoredMessage]
+    ) -> list[Extent]:
+        """An earlier window with the counts of the present model. `rows` are its messages."""
+        if not context.meta.recounted_seq:
+            return extents
+        items = items_at(extents, {row.seq: row for row in rows})
+        return to_extents(recounted_items(items, await self.recounts(context, items)))
+
+    async def recounts(self, context: Context, items: Iterable[Item]) -> tuple[Recount, ...]:
+        """New counts for those of the items that another model may have counted."""
+        meta = context.meta
+        old = [
+            item
+            for item in items
+            if item.kind != MARKER and (item.kind != LIVE or item.seq <= meta.recounted_seq)
+        ]
+        if not meta.recounted_seq or not old:
+            return ()
+        return await self._recount(old, meta.config.tokenizer, meta.config.model)
+
+    async def _counted(self, context: Context, rows: list[StoredMessage]) -> list[StoredMessage]:
+        old = [restored_item(row) for row in rows if row.seq <= context.meta.recounted_seq]
+        recounts = {each.seq: each for each in await self.recounts(context, old)}
+        return [replace(row, recount=recounts.get(row.seq)) for row in rows] if recounts else rows
+
+
+def items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]) -> list[Item]:
+    """The items of a window, from its extents and its messages by seq."""
+    return restore_items(
+        extents, {seq: (row.body, recent_info(row.info)) for seq, row in rows.items()}
+    )
