@@ -19,7 +19,6 @@ import msgspec
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
 from context_node.contexts.apply.machine import Machine
-from context_node.contexts.compaction.compactor_configs import Compression
 from context_node.contexts.compaction.plan import Strategy
 from context_node.contexts.shard.commands import (
     AppendMessages,
@@ -30,9 +29,10 @@ from context_node.contexts.shard.commands import (
 )
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.window.items import Item
-from context_node.contexts.window.parts import saved_tokens
 from context_node.http.handlers.new_messages import new_messages
 from context_node.http.limits import HttpLimits
+from context_node.messages.compression import Compression
+from context_node.messages.parts import saved_tokens
 from context_node.service.base.preparation import prepare_all
 from context_node.tokens import DEFAULT_TOKENIZER, count_text
 from support.formats.datasets import read_conversations, tau_bench

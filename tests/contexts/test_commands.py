@@ -66,8 +66,8 @@ from context_node.contexts.shard.restore_state import BeginRestore, EndRestore, 
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
 from context_node.contexts.window.extents import Unchanged
 from context_node.contexts.window.items import Info, info_decoder, info_encoder
-from context_node.contexts.window.parts import CALL, TEXT, Mark
 from context_node.contexts.window.preambles import Sizes
+from context_node.messages.parts import CALL, TEXT, Mark
 
 PREPARED = PreparedMessage(
     "user", b'"role":"user"', 9, (Mark(TEXT, "text", 5),), b"d" * 16, "m", True, 8, True

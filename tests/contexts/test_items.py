@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from context_node import tokens
-from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.window.items import (
     MARKER_TOKENS,
     MESSAGE_OVERHEAD_TOKENS,
@@ -19,7 +18,7 @@ from context_node.contexts.window.items import (
     live_item,
     marker_item,
 )
-from context_node.contexts.window.parts import (
+from context_node.messages.parts import (
     CALL,
     CALL_AND_RESULT,
     COSTLY_SEQ,
@@ -33,6 +32,7 @@ from context_node.contexts.window.parts import (
     part_kind,
     shown_part,
 )
+from context_node.messages.shapes import FormatError
 from support.contexts.window_messages import Message, prepare_one
 
 CALL_IDS = [
@@ -254,9 +254,9 @@ class TestParts:
     def test_s1_a_part_with_a_missing_or_invalid_field_is_refused(
         self, part: dict[str, Any], field: str
     ) -> None:
-        with pytest.raises(InvalidRequest) as caught:
+        with pytest.raises(FormatError) as caught:
             check_part(part, "p")
-        assert caught.value.details["field"] == field
+        assert caught.value.field == field
 
     @pytest.mark.parametrize(
         ("part", "shown"),

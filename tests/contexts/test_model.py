@@ -30,7 +30,7 @@ from context_node.contexts.shard.commands import (
     Tombstone,
 )
 from context_node.contexts.window.items import LIVE, MARKER, SUMMARY, Item
-from context_node.contexts.window.parts import Mark
+from context_node.messages.parts import Mark
 from support.contexts import window_rules
 from support.contexts.random_commands import random_messages
 from support.contexts.reference import Entry, Model, Refused, read

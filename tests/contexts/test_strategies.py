@@ -4,7 +4,7 @@ before they can reach the log (S1)."""
 import pytest
 
 from context_node.contexts.window.items import PLACEHOLDER_TOKENS
-from context_node.contexts.window.parts import PLACEHOLDER_TEXT
+from context_node.messages.parts import PLACEHOLDER_TEXT
 from support.contexts.window_messages import (
     Message,
     assistant,

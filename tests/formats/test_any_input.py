@@ -8,9 +8,8 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from context_node.contexts.api.errors import InvalidRequest
-from context_node.contexts.window.parts import check_part
 from context_node.formats import FORMATS, FormatError, read, write_history, write_window
+from context_node.messages.parts import check_part
 from formats.test_anthropic import MESSAGES as ANTHROPIC_MESSAGES
 from formats.test_history import MESSAGES
 from formats.test_openai import MESSAGES as OPENAI_MESSAGES
@@ -53,7 +52,7 @@ def is_stored(parts: list[Any]) -> bool:
     try:
         for part in parts:
             check_part(part)
-    except InvalidRequest:
+    except FormatError:
         return False
     return True
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from context_node.file_stubs import BEGINNING_CHARS, KEY_CHARS, Measures, Spelling, Stub
 from context_node.formats import FORMATS, ProviderWindow, write_window
+from context_node.messages.file_stubs import BEGINNING_CHARS, KEY_CHARS, Measures, Spelling, Stub
 from support.formats.stored_messages import stored
 
 TABLE = b64encode(b"city,degrees\nOslo,4").decode()

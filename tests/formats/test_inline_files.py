@@ -7,8 +7,8 @@ from random import Random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from context_node.file_stubs import written
-from context_node.formats.inline_files import MEDIA_CHARS_MIN, OTHER_CHARS_MIN, find_files
+from context_node.messages.file_stubs import written
+from context_node.messages.inline_files import MEDIA_CHARS_MIN, OTHER_CHARS_MIN, find_files
 
 PNG = b"\x89PNG"
 AROUND = st.lists(

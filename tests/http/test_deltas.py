@@ -16,10 +16,10 @@ import pytest
 from context_node import tokens
 from context_node.cli.reading.follow import events
 from context_node.contexts.shard.commands import encode_command
-from context_node.contexts.window.cuts import all_cuts
 from context_node.contexts.window.items import info_decoder
 from context_node.contexts.window.window import Window
 from context_node.http.limits import HttpLimits
+from context_node.messages.cuts import all_cuts
 from context_node.replication.command_needs import id_rows, open_message
 from context_node.replication.replica import Replica
 from context_node.server.node import Node

@@ -14,9 +14,9 @@ import pytest
 from context_node import formats
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.window import items
-from context_node.file_stubs import SIGN
 from context_node.http.handlers import media
 from context_node.http.limits import HttpLimits
+from context_node.messages.file_stubs import SIGN
 from context_node.service.base.preparation import prepare_all
 from context_node.service.windows import window_reads
 from context_node.tokens.measures import measure

@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from context_node import formats
 from context_node.contexts.shard.branches import Branch
+from context_node.messages.texts import message_text
 from context_node.search import ranking
 from context_node.search.snippets import SNIPPET_CHARS, snippet
-from context_node.search.texts import message_text
 from context_node.search.words import QUERY_WORDS_MAX, query_words, stems
 
 BASE64 = "iVBORw0KGgo" + "NOISE" * 60

@@ -13,7 +13,7 @@ import pytest
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.api.requests import Append, Fork, PutContext
 from context_node.contexts.api.searches import SearchContexts
-from context_node.search.texts import message_text
+from context_node.messages.texts import message_text
 from context_node.search.words import stems
 from context_node.service import searches, word_matches
 from context_node.service.service import Service

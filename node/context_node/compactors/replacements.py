@@ -12,10 +12,9 @@ from typing import Any
 from context_node import formats, tokens
 from context_node.compactors.errors import RunError
 from context_node.compactors.scheduler import CompactorRun
-from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
-from context_node.contexts.window.parts import check_part
+from context_node.messages.parts import check_part
 
 MESSAGES_MAX = 1_000
 PARTS_MAX = 256
@@ -64,9 +63,7 @@ def _read(message: Any, field: str) -> NewMessage:
         if _ROLE.fullmatch(read.role) is None or not 1 <= len(read.parts) <= PARTS_MAX:
             raise RunError("invalid", f"{field} needs a role and 1 to {PARTS_MAX} parts.")
         for index, part in enumerate(read.parts):
-            check_part(part, f"{field}.parts[{index}]")
-    except InvalidRequest as error:
-        raise RunError("invalid", str(error)) from None
+            check_part(part, f"parts[{index}]")
     except formats.FormatError as error:
         raise RunError("invalid", f"{field} is not a message. {error}") from None
     except ValueError:

@@ -18,9 +18,9 @@ from context_node.contexts.window.extents import (
     to_extents,
 )
 from context_node.contexts.window.items import Item
-from context_node.contexts.window.parts import encode_json
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
 from context_node.contexts.window.window import Window
+from context_node.messages.parts import encode_json
 
 
 @dataclass(frozen=True, slots=True)

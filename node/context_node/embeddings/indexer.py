@@ -28,10 +28,10 @@ from context_node.contexts.shard.shard_state import Event
 from context_node.embeddings.model import Model, is_same_model, model_input
 from context_node.embeddings.options import EmbeddingCounters
 from context_node.embeddings.store import Progress, Row, VectorStore
+from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import shard_for
-from context_node.search.texts import message_text
 from context_node.storage.errors import StorageError
 from context_node.storage.worker import Worker
 

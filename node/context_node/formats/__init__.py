@@ -5,8 +5,8 @@
     client.chat.completions.create(model="gpt-5.2", messages=window.body["messages"])
 
 `read` gives what the store keeps, `write_history` gives back what came in, and `write_window` what
-a provider accepts, in four steps: `intake` replaces what the model does not take, `pieces` reads
-the parts of all dialects into one shape, `arrangement` puts them into turns by the rules of
+a provider accepts, in four steps: `intake` replaces what the model does not take, `messages.pieces`
+reads the parts of all dialects into one shape, `arrangement` puts them into turns by the rules of
 `acceptance`, and `dialects` writes them. `begin` gives the same writer for a window that grows.
 
 Everything here is a function of its arguments: no I/O, clock or randomness.
@@ -16,17 +16,6 @@ from typing import Any
 
 from context_node.formats.dialects import langchain, openai
 from context_node.formats.history import trace_history, with_metadata, write_history
-from context_node.formats.messages import (
-    NO_ID,
-    FormatError,
-    Incoming,
-    Message,
-    Part,
-    ProviderWindow,
-    object_or_empty,
-    parse_message,
-    string_or_empty,
-)
 from context_node.formats.originals import counted_members
 from context_node.formats.recognition import recognise
 from context_node.formats.registry import (
@@ -38,6 +27,17 @@ from context_node.formats.registry import (
 )
 from context_node.formats.source import build_source, rebuild_original
 from context_node.formats.writer import Step, Writer, Written, begin, write_window
+from context_node.messages.shapes import (
+    NO_ID,
+    FormatError,
+    Incoming,
+    Message,
+    Part,
+    ProviderWindow,
+    object_or_empty,
+    parse_message,
+    string_or_empty,
+)
 
 __all__ = [
     "FORMATS",

@@ -14,23 +14,8 @@ from context_node.formats import acceptance
 from context_node.formats.acceptance import ModelRules
 from context_node.formats.arrivals import Arrivals
 from context_node.formats.calls import MARKER_ADDED, Calls, give, result_for
-from context_node.formats.messages import Message, Part, compact, string_or_empty
 from context_node.formats.names import plain_name
 from context_node.formats.originals import report_lost_members
-from context_node.formats.pieces import (
-    CALL,
-    CUT_TEXT,
-    MARKER_TEXT,
-    NO_OUTPUT_TEXT,
-    OTHER,
-    REASONING,
-    RESULT,
-    TEXT,
-    Piece,
-    Signature,
-    contents,
-    to_pieces,
-)
 from context_node.formats.seams import CrossesSeam, LastTurn, Seam
 from context_node.formats.templates import for_template
 from context_node.formats.turns import (
@@ -44,6 +29,21 @@ from context_node.formats.turns import (
     Turn,
     is_hosted,
 )
+from context_node.messages.pieces import (
+    CALL,
+    CUT_TEXT,
+    MARKER_TEXT,
+    NO_OUTPUT_TEXT,
+    OTHER,
+    REASONING,
+    RESULT,
+    TEXT,
+    Piece,
+    Signature,
+    contents,
+    to_pieces,
+)
+from context_node.messages.shapes import Message, Part, compact, string_or_empty
 
 _SPEAKERS = {"system": SYSTEM, "developer": SYSTEM, "assistant": ASSISTANT, "model": ASSISTANT}
 _APPROVALS = ("tool-approval-request", "tool-approval-response")

@@ -6,10 +6,10 @@ window asks it to read the result, and many providers refuse a window that ends 
 
 from collections.abc import Sequence
 
-from context_node.formats.messages import Message
-from context_node.formats.pieces import TEXT, Piece
 from context_node.formats.seams import CrossesSeam, Seam
 from context_node.formats.turns import ASSISTANT, SYSTEM, USER, Omissions, Turn
+from context_node.messages.pieces import TEXT, Piece
+from context_node.messages.shapes import Message
 
 
 class Arrivals:

@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from context_node.formats.acceptance import CACHE_MARKS_MAX
-from context_node.formats.messages import Message
 from context_node.formats.seams import ChangesWindow
+from context_node.messages.shapes import Message
 
 HELD_MESSAGES_MAX = 64
 """A message with a mark is not settled until so many follow it, or enough newer marks."""

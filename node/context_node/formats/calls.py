@@ -1,10 +1,10 @@
 """Finds the call that a result answers."""
 
 from context_node.formats.acceptance import ANY_ID, OWN_ID, ModelRules, request_id, tool_name
-from context_node.formats.messages import NO_ID, Message, string_or_empty
-from context_node.formats.pieces import CALL, DENIED_TEXT, MARKER_TEXT, RESULT, Piece
 from context_node.formats.seams import CrossesSeam, Seam
 from context_node.formats.turns import ASSISTANT, Omissions, Turn
+from context_node.messages.pieces import CALL, DENIED_TEXT, MARKER_TEXT, RESULT, Piece
+from context_node.messages.shapes import NO_ID, Message, string_or_empty
 
 MARKER_ADDED = "a marker for a missing result added"
 _RENAMED = "call id changed"

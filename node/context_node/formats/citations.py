@@ -10,10 +10,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from context_node.formats.media import parse_media
-from context_node.formats.messages import Message, Part, object_or_empty, string_or_empty
-from context_node.formats.pieces import TEXT, Piece
 from context_node.formats.seams import Counts
+from context_node.messages.media import parse_media
+from context_node.messages.pieces import TEXT, Piece
+from context_node.messages.shapes import Message, Part, object_or_empty, string_or_empty
 
 NOTE = " [citation left out]"
 

@@ -7,8 +7,6 @@ from typing import Any, NamedTuple
 from context_node.formats.acceptance import HISTORY
 from context_node.formats.arrangement import Target, arrange
 from context_node.formats.dialects import ai_sdk
-from context_node.formats.messages import FormatError, Message
-from context_node.formats.pieces import CALL, RESULT, Piece, to_pieces
 from context_node.formats.registry import (
     DIALECTS,
     LISTS,
@@ -21,6 +19,8 @@ from context_node.formats.registry import (
 from context_node.formats.seams import Seam
 from context_node.formats.source import rebuild_original
 from context_node.formats.turns import Arrangement, Omissions, Turn
+from context_node.messages.pieces import CALL, RESULT, Piece, to_pieces
+from context_node.messages.shapes import FormatError, Message
 
 
 class Traced(NamedTuple):

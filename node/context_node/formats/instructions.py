@@ -5,9 +5,9 @@ It is arranged like a stored message, so the model's rules for system text apply
 
 from typing import Any
 
-from context_node.formats.messages import FormatError, Message
-from context_node.formats.pieces import TEXT
 from context_node.formats.turns import SYSTEM, Arrangement
+from context_node.messages.pieces import TEXT
+from context_node.messages.shapes import FormatError, Message
 
 
 def check_instructions(instructions: str | list[dict[str, Any]]) -> None:

@@ -18,17 +18,17 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from context_node.file_stubs import base64_chars
 from context_node.formats.arrangement import Target
 from context_node.formats.citations import Citations
 from context_node.formats.dialects.anthropic import input_object
-from context_node.formats.media import Media, is_media, relabelled, text_in
 from context_node.formats.media_rules import Load, MediaRules
-from context_node.formats.messages import Message, Part, object_or_empty, string_or_empty
-from context_node.formats.outputs import may_hold_media
-from context_node.formats.pieces import CALL, OTHER, RESULT, Piece, contents, to_pieces
 from context_node.formats.seams import ChangesWindow
 from context_node.formats.turns import Omissions, is_hosted, left_out
+from context_node.messages.file_stubs import base64_chars
+from context_node.messages.media import Media, is_media, relabelled, text_in
+from context_node.messages.outputs import may_hold_media
+from context_node.messages.pieces import CALL, OTHER, RESULT, Piece, contents, to_pieces
+from context_node.messages.shapes import Message, Part, object_or_empty, string_or_empty
 
 Measure = Callable[[Media], int]
 """The longer side of an inline image in pixels, or the pages of an inline PDF; 0 if unknown."""

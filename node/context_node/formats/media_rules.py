@@ -13,13 +13,13 @@ from collections.abc import Callable
 from math import inf
 from typing import NamedTuple
 
-from context_node.file_stubs import base64_chars
 from context_node.formats.acceptance import MISTRAL_MODELS, model_named
 from context_node.formats.arrangement import MAKERS, Target
-from context_node.formats.media import BEDROCK_FORMATS, IMAGE_TYPES, PDF, Media
-from context_node.formats.messages import object_or_empty
-from context_node.formats.pieces import Piece
 from context_node.formats.turns import ASSISTANT
+from context_node.messages.file_stubs import base64_chars
+from context_node.messages.media import BEDROCK_FORMATS, IMAGE_TYPES, PDF, Media
+from context_node.messages.pieces import Piece
+from context_node.messages.shapes import object_or_empty
 
 MB = 2**20
 

@@ -8,10 +8,10 @@ step that changes a piece must report it, or the change is not sent.
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any
 
-from context_node.formats.messages import Message, Part
-from context_node.formats.pieces import CALL, MEDIA, RESULT, TEXT, Piece, contents
 from context_node.formats.source import added_members
 from context_node.formats.turns import Omissions
+from context_node.messages.pieces import CALL, MEDIA, RESULT, TEXT, Piece, contents
+from context_node.messages.shapes import Message, Part
 
 STORE_MEMBERS = frozenset(
     {

@@ -4,35 +4,16 @@ A window counts nothing for the messages that such a summary stands for, because
 ignores them. No other provider would, so it does not get them.
 """
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 from context_node.formats.acceptance import model_named
 from context_node.formats.arrangement import MAKERS, Target
-from context_node.formats.messages import Message, object_or_empty
 from context_node.formats.seams import ChangesWindow, Seam
 from context_node.formats.turns import Omissions
+from context_node.messages.parts import SUMMARY_TYPES, summary_provider
+from context_node.messages.shapes import Message
 
-_KINDS = ("compaction", "custom")
-"""The types of parts, other than text, that may be a summary."""
 _FORMATS = {"anthropic": "anthropic", "openai": "openai-responses"}
-
-
-def summary_provider(part: Mapping[str, Any]) -> str:
-    """anthropic or openai if the part is that provider's summary, else "". Claude's block has no
-    content if its compaction failed."""
-    match part["type"]:
-        case "compaction" if "content" in part:
-            return "anthropic" if part["content"] else ""
-        case "compaction":
-            return "openai"
-        case "custom":  # This and the next are the AI SDK's.
-            return "openai" if part.get("kind") == "openai.compaction" else ""
-        case "text" if len(part) > 2 and part["text"]:
-            options = object_or_empty(part.get("providerMetadata") or part.get("providerOptions"))
-            is_block = object_or_empty(options.get("anthropic")).get("type") == "compaction"
-            return "anthropic" if is_block else ""
-    return ""
 
 
 def as_model_reads(
@@ -80,7 +61,9 @@ def _newest_summary(messages: Sequence[Message]) -> tuple[int, int] | None:
         found = None
         for position, part in enumerate(messages[index]["parts"]):
             kind = part["type"]
-            if (len(part) > 2 if kind == "text" else kind in _KINDS) and summary_provider(part):
+            if (len(part) > 2 if kind == "text" else kind in SUMMARY_TYPES) and summary_provider(
+                part
+            ):
                 found = index, position
         if found:
             return found

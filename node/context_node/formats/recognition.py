@@ -6,7 +6,7 @@ A shape that several formats share means the same in all of them, and gets the f
 from collections.abc import Iterator
 from typing import Any
 
-from context_node.formats.messages import FormatError
+from context_node.messages.shapes import FormatError
 
 _LANGCHAIN_TYPES = frozenset({"ai", "human", "system", "tool", "function", "chat"})
 _RESPONSES_ITEMS = frozenset(

@@ -13,14 +13,14 @@ from context_node.formats.dialects import (
     openai,
     responses,
 )
-from context_node.formats.messages import (
+from context_node.formats.originals import request_members
+from context_node.formats.source import rebuild_original
+from context_node.formats.turns import Arrangement, Omissions
+from context_node.messages.shapes import (
     FormatError,
     Message,
     ParsedMessage,
 )
-from context_node.formats.originals import request_members
-from context_node.formats.source import rebuild_original
-from context_node.formats.turns import Arrangement, Omissions
 
 
 class Dialect(Protocol):

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from context_node.formats.messages import Message
+from context_node.messages.shapes import Message
 
 
 class CrossesSeam(Exception):

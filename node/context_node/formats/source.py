@@ -13,8 +13,8 @@ from zlib import crc32
 
 import msgspec
 
-from context_node.file_stubs import by_digests
-from context_node.formats.messages import Message
+from context_node.messages.file_stubs import by_digests
+from context_node.messages.shapes import Message
 
 Rebuild = Callable[[Message, str | None], dict[str, Any]]
 

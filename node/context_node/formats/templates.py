@@ -12,9 +12,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from msgspec.structs import replace
 
 from context_node.formats.acceptance import ModelRules
-from context_node.formats.messages import Message, compact
 from context_node.formats.originals import report_lost_members
-from context_node.formats.pieces import (
+from context_node.formats.seams import CrossesSeam, LastTurn, Seam
+from context_node.formats.turns import ASSISTANT, SYSTEM, USER, Omissions, Turn, left_out
+from context_node.messages.pieces import (
     CALL,
     MEDIA_TEXT,
     REASONING,
@@ -22,8 +23,7 @@ from context_node.formats.pieces import (
     Piece,
     text_and_media,
 )
-from context_node.formats.seams import CrossesSeam, LastTurn, Seam
-from context_node.formats.turns import ASSISTANT, SYSTEM, USER, Omissions, Turn, left_out
+from context_node.messages.shapes import Message, compact
 
 RECEIVED_TEXT = "[results received]"
 """The model's answer to results if a user speaks next."""

@@ -17,8 +17,8 @@ from typing import Any
 import msgspec
 
 from context_node.formats.acceptance import tool_name
-from context_node.formats.messages import FormatError, object_or_empty
 from context_node.formats.turns import Omissions
+from context_node.messages.shapes import FormatError, object_or_empty
 
 Json = dict[str, Any]
 

@@ -6,9 +6,9 @@ from typing import Any
 import msgspec
 
 from context_node.formats.cache_marks import Marked
-from context_node.formats.messages import Message
-from context_node.formats.pieces import RESULT, Piece
 from context_node.formats.seams import CrossesSeam, Seam
+from context_node.messages.pieces import RESULT, Piece
+from context_node.messages.shapes import Message
 
 SYSTEM, USER, ASSISTANT = "system", "user", "assistant"
 

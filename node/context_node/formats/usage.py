@@ -8,7 +8,7 @@ the reasoning.
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from context_node.formats.messages import FormatError, object_or_empty
+from context_node.messages.shapes import FormatError, object_or_empty
 
 INPUT_FIELDS: dict[str, tuple[str, ...]] = {
     # OpenAI Chat Completions and its followers. Gateways repeat Anthropic's fields beside it.

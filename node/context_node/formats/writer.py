@@ -31,18 +31,18 @@ from context_node.formats.dialects import (
 )
 from context_node.formats.instructions import instructions_message, take_instructions
 from context_node.formats.intake import Intake, Measure, Taken
-from context_node.formats.messages import (
-    Message,
-    ProviderWindow,
-    compact,
-)
 from context_node.formats.names import plain_name
-from context_node.formats.pieces import CALL, Piece, to_pieces
 from context_node.formats.provider_summaries import as_model_reads
 from context_node.formats.registry import DIALECTS, LISTS, PARTS, find_dialect, sent_original
 from context_node.formats.seams import ChangesWindow, CrossesSeam, Seam, find_seams
 from context_node.formats.tools import count_marks, write_tools
 from context_node.formats.turns import Arrangement, Entry, Omissions
+from context_node.messages.pieces import CALL, Piece, to_pieces
+from context_node.messages.shapes import (
+    Message,
+    ProviderWindow,
+    compact,
+)
 
 
 class Written(msgspec.Struct, frozen=True):

@@ -1,6 +1,6 @@
-"""The parts of a search that need no storage: texts, words, scores and snippets.
+"""The parts of a search that need no storage: words, scores and snippets.
 
-    found = words.stems(texts.message_text(body))     # what the index has of a message
+    found = words.stems(message_text(body))           # what the index has of a message
     wanted = words.query_words("Which trains?")       # {"which": "Which", "train": "trains"}
 
 `storage/state/search_index.py` stores the words, and `service/search/searcher.py` runs a search.

@@ -36,8 +36,8 @@ from context_node.contexts.shard.commands import (
     PolicySpec,
     PutPolicyCommand,
 )
-from context_node.contexts.window.parts import encode_json
 from context_node.contexts.window.preambles import Preamble, check_room
+from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader

@@ -8,7 +8,7 @@ its length. The arguments of a call stay text, because a model gets them as such
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from context_node.file_stubs import base64_chars
+from context_node.messages.file_stubs import base64_chars
 from context_node.tokens.media import MEDIA_TYPES
 
 ENCRYPTED_CHARS_PER_TOKEN: Final = 5

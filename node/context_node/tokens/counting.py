@@ -18,10 +18,10 @@ from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
-from context_node.file_stubs import SIGN, base64_chars, find_stubs, with_notes
-from context_node.formats.outputs import DATA_FIELDS, may_hold_media
-from context_node.formats.pieces import CALL, RESULT, Piece, contents, to_pieces
-from context_node.formats.provider_summaries import summary_provider
+from context_node.messages.file_stubs import SIGN, base64_chars, find_stubs, with_notes
+from context_node.messages.outputs import DATA_FIELDS, may_hold_media
+from context_node.messages.parts import UNSEEN_TYPES, summary_provider
+from context_node.messages.pieces import CALL, RESULT, Piece, contents, to_pieces
 from context_node.tokens.binary import ENCRYPTED_CHARS_PER_TOKEN, may_have_binary, separate
 from context_node.tokens.encodings import short_counter, token_counter
 from context_node.tokens.estimates import ESTIMATES
@@ -53,8 +53,6 @@ SUMMARY_FRAME_TOKENS: Final = 80
 
 REASONING_TYPES: Final = frozenset({"reasoning", "thinking"})
 
-UNSEEN_TYPES: Final = ("step-start", "source-", "data-")
-"""Prefixes of the types that no SDK sends to a model. They cost nothing."""
 
 # A position where a token of all encodings ends: after a letter or digit, and before a
 # blank or a mark that is no letter, digit, combining mark or apostrophe. (After "x", 's may belong

@@ -11,7 +11,7 @@ import logging
 import time
 from typing import Final
 
-from context_node.file_stubs import Measures
+from context_node.messages.file_stubs import Measures
 from context_node.tokens.encodings import token_counter
 
 READ_S: Final = 0.2

@@ -4,8 +4,8 @@ from base64 import b64decode
 from hashlib import blake2b
 from typing import Final
 
-from context_node.file_stubs import parse_stub
-from context_node.formats.media import Media
+from context_node.messages.file_stubs import parse_stub
+from context_node.messages.media import Media
 from context_node.tokens.files import image_size, pdf_pages
 
 MEASURES_MAX: Final = 16_384

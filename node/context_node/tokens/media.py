@@ -11,9 +11,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 from urllib.parse import unquote
 
-from context_node.file_stubs import Measures, Stub, parse_stub
-from context_node.formats.file_members import media_type
-from context_node.formats.media import PDF, Media, parse_media, text_in
+from context_node.messages.file_members import media_type
+from context_node.messages.file_stubs import Measures, Stub, parse_stub
+from context_node.messages.media import PDF, Media, parse_media, text_in
 from context_node.tokens.files import Size, duration_s, image_size, pdf_pages
 from context_node.tokens.rates import NO_MODEL, Rates, find_rates
 

@@ -19,8 +19,8 @@ from typing import Any
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.shard.commands import Rules
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
-from context_node.contexts.window.parts import Compressed, encode_json
-from context_node.service.base.compression import minified
+from context_node.messages.compression import minified
+from context_node.messages.parts import Compressed, encode_json
 
 RULES = Rules()
 

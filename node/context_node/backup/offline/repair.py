@@ -32,9 +32,9 @@ from context_node.contexts.shard.file_state import Upload, chunk_count
 from context_node.contexts.shard.sources import message_ranges
 from context_node.contexts.window.extents import Extent, Unchanged, held_ranges
 from context_node.contexts.window.items import Info, info_decoder, info_encoder, timestamp
-from context_node.contexts.window.parts import TEXT, Mark, encode_json
 from context_node.contexts.window.preambles import NO_PREAMBLE, encode_preamble
-from context_node.file_stubs import find_stubs
+from context_node.messages.file_stubs import find_stubs
+from context_node.messages.parts import TEXT, Mark, encode_json
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageCorrupt
 from context_node.storage.sqlite import connect

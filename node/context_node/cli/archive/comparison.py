@@ -12,8 +12,8 @@ import msgspec
 
 from context_node.archive.reader import ArchiveReader, MessageRow
 from context_node.cli.remote.client import Client, RetriesExhausted, context_path
-from context_node.file_stubs import file_keys, split_at_stubs, written
-from context_node.formats.file_members import for_clients
+from context_node.messages.file_members import for_clients
+from context_node.messages.file_stubs import file_keys, split_at_stubs, written
 from context_node.service.contexts.patched_metadata import patched_body
 
 T = TypeVar("T")

@@ -39,8 +39,8 @@ from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.previews import note_question
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
 from context_node.contexts.window.items import SYSTEM_ROLES, Info, Item, info_encoder, live_item
-from context_node.contexts.window.parts import PROVIDER_SUMMARY
 from context_node.contexts.window.window import Window
+from context_node.messages.parts import PROVIDER_SUMMARY
 
 
 def append(

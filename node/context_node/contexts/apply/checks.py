@@ -19,8 +19,8 @@ from context_node.contexts.shard.commands import AppendMessages, SwitchBranch
 from context_node.contexts.shard.context import ACTIVE, RESTORING, Context, ContextMeta
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.window.items import SYSTEM_ROLES
-from context_node.contexts.window.parts import CALL, CALL_AND_RESULT, RESULT
 from context_node.contexts.window.window import Window
+from context_node.messages.parts import CALL, CALL_AND_RESULT, RESULT
 
 WAITING_CALLS_MAX = 1_000
 """Maximum number of a context's tool calls that wait for their results, revision 1."""

@@ -12,9 +12,9 @@ from context_node.contexts.apply.rewrites import restored_item
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.window.items import LIVE, MARKER, Item, edited, info_decoder
-from context_node.contexts.window.parts import CALL, CALL_AND_RESULT, RESULT
 from context_node.contexts.window.units import Unit, is_undisturbed, link
 from context_node.contexts.window.window import Window
+from context_node.messages.parts import CALL, CALL_AND_RESULT, RESULT
 
 UNIT_REACH = 256
 """Messages before and after a message that are searched for its calls and results."""

@@ -24,7 +24,7 @@ from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
-from context_node.contexts.window.parts import encode_json
+from context_node.messages.parts import encode_json
 
 
 def patch_message(

@@ -27,8 +27,8 @@ from context_node.contexts.window.blocks import (
     without_blocks,
 )
 from context_node.contexts.window.items import LIVE, RECALLED, SYSTEM_ROLES, Item
-from context_node.contexts.window.parts import CALL, CALL_AND_RESULT, RESULT, TEXT
 from context_node.contexts.window.window import Window
+from context_node.messages.parts import CALL, CALL_AND_RESULT, RESULT, TEXT
 
 BLOCK_SHARE_MAX = 0.75
 """Maximum share of a new block in the room that the floor leaves. The rest is for the latest turns,

@@ -49,8 +49,8 @@ from context_node.contexts.window.items import (
     info_encoder,
     live_item,
 )
-from context_node.contexts.window.parts import encode_json
 from context_node.contexts.window.window import Window
+from context_node.messages.parts import encode_json
 
 _TEMPORARY_CONFIG = Config(
     token_budget=8_192,

@@ -11,6 +11,7 @@ from typing import Any, Literal
 import msgspec
 
 from context_node.contexts.api.errors import InvalidPolicy
+from context_node.messages.compression import Compression
 
 _NAME = re.compile(r"[A-Za-z0-9_-][A-Za-z0-9._-]{0,252}")
 _URL = re.compile(
@@ -23,9 +24,6 @@ _URL = re.compile(
 """Replicas must accept the same URLs (W5), and `urllib.parse` differs between Python releases."""
 URL_CHARS_MAX = 2_048
 TEXT_CHARS_MAX = 16_000
-
-Compression = Literal["json", "toon"]
-"""Minified JSON, or the smaller of that and TOON."""
 
 
 class StrategyConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

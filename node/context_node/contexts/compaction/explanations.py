@@ -15,8 +15,8 @@ import msgspec
 from context_node.contexts.compaction.plan import Outcome
 from context_node.contexts.window.extents import Edited, Extent, Identifiers, Marker, Recalled
 from context_node.contexts.window.items import LIVE, MARKER, SUMMARY, Item
-from context_node.contexts.window.parts import saved_tokens
 from context_node.contexts.window.ranges import Range, merged, without
+from context_node.messages.parts import saved_tokens
 
 State = Literal[
     "here",

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from math import ceil
 from typing import NamedTuple, Protocol
 
-from context_node.contexts.compaction.compactor_configs import Compactor, Compression
+from context_node.contexts.compaction.compactor_configs import Compactor
 from context_node.contexts.compaction.eviction import Goal, evict
 from context_node.contexts.compaction.identifier_lists import (
     LIST_SHARE,
@@ -35,6 +35,7 @@ from context_node.contexts.window.provider_summaries import discounted
 from context_node.contexts.window.ranges import Range
 from context_node.contexts.window.units import Analysis, analyse
 from context_node.contexts.window.window import Window
+from context_node.messages.compression import Compression
 
 
 class Edit(Protocol):

@@ -6,8 +6,8 @@ from context_node.contexts.compaction.fitting import fit
 from context_node.contexts.compaction.plan import Plan, is_above_trigger, share
 from context_node.contexts.compaction.selection import GAIN_MIN, choose_range, items_in
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, Item, summary_item
-from context_node.contexts.window.parts import TEXT, Mark
 from context_node.contexts.window.window import Window
+from context_node.messages.parts import TEXT, Mark
 
 SUMMARY = b""""role":"user","parts":[{"type":"text","text":"[A summary of these messages]"}],\
 "metadata":{},"token_count":%d"""

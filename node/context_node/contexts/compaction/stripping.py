@@ -4,8 +4,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 from context_node.contexts.window.items import LIVE, Item, edited
-from context_node.contexts.window.parts import REASONING
 from context_node.contexts.window.units import Analysis
+from context_node.messages.parts import REASONING
 
 PartPosition = tuple[int, int]
 """The position of an item, and that of one of its parts."""

@@ -28,8 +28,8 @@ from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
 from context_node.contexts.shard.splices import Splice
 from context_node.contexts.window.blocks import Quote
 from context_node.contexts.window.extents import Extent
-from context_node.contexts.window.parts import Mark
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleChange, Sizes
+from context_node.messages.parts import Mark
 
 
 class Rules(msgspec.Struct, frozen=True, gc=False, array_like=True):

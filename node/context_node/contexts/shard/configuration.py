@@ -14,7 +14,7 @@ from context_node.contexts.compaction.plan import derived_trigger
 from context_node.contexts.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
 from context_node.contexts.shard.context import Config
 from context_node.contexts.shard.policies import Policy, default_policy, strategy_for
-from context_node.contexts.window.parts import encode_json
+from context_node.messages.parts import encode_json
 
 
 def first_config(command: PutConfig, policies: dict[str, Policy]) -> Config:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.window.items import Info, info_decoder, info_encoder
-from context_node.contexts.window.parts import PROVIDER_SUMMARY, encode_json, mark_part
+from context_node.messages.parts import PROVIDER_SUMMARY, encode_json, mark_part
 
 ERASED_DIGEST: Final = bytes(16)
 """Takes the place of the digest of a message id or an idempotency key, which would confirm a guess

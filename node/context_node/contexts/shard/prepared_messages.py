@@ -11,7 +11,8 @@ import msgspec
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.api.usage import TokenUsage
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, FileRef
-from context_node.contexts.window.parts import (
+from context_node.messages.file_stubs import by_digests, key_member
+from context_node.messages.parts import (
     CALL_AND_RESULT,
     Compressed,
     Mark,
@@ -20,7 +21,6 @@ from context_node.contexts.window.parts import (
     mark_part,
     saved_tokens,
 )
-from context_node.file_stubs import by_digests, key_member
 
 
 class PreparedMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):

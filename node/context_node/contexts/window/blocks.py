@@ -18,8 +18,8 @@ from itertools import groupby, pairwise
 import msgspec
 
 from context_node.contexts.window.items import LIVE, RECALLED, SYSTEM_ROLES, Item, stored_block
-from context_node.contexts.window.parts import encode_json
 from context_node.contexts.window.ranges import merged
+from context_node.messages.parts import encode_json
 
 OPENING = (
     "<recalled>\n"

@@ -23,8 +23,8 @@ from context_node.contexts.window.items import (
     stored_block,
     stored_summary,
 )
-from context_node.contexts.window.parts import Mark
 from context_node.contexts.window.ranges import Range, merged
+from context_node.messages.parts import Mark
 
 BodyWithInfo = tuple[bytes, Info]
 """(body as JSON, decoded info) of a message of the history."""

@@ -17,15 +17,16 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from context_node.contexts.window.parts import (
+from context_node.messages.file_stubs import SIGN
+from context_node.messages.parts import (
     CALL,
     CALL_AND_RESULT,
-    OUTPUT_FIELDS,
     RESULT,
     TEXT,
+    has_typed_output,
+    output_field,
     part_kind,
 )
-from context_node.file_stubs import SIGN
 
 HEADING = "[Values from earlier messages, for reference]"
 HEADING_TOKENS = 28
@@ -147,8 +148,8 @@ def _in_part(part: Mapping[str, Any], role: str) -> Iterator[Found]:
     if kind in (CALL, CALL_AND_RESULT):
         yield from _in_json(part.get("input"))
     if kind in (RESULT, CALL_AND_RESULT):
-        output = next((part[name] for name in OUTPUT_FIELDS if name in part), None)
-        if part["type"] == "tool-result" and type(output) is dict:
+        output = part.get(output_field(part))
+        if type(output) is dict and has_typed_output(part):
             output = output.get("value", output)
         for found in _in_json(output):
             yield found._replace(is_output=True)

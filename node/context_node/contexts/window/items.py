@@ -11,10 +11,11 @@ from typing import Any
 
 import msgspec
 
-from context_node.contexts.window.cuts import cut_part, cut_source
 from context_node.contexts.window.identifiers import Identifier, list_text, list_tokens
-from context_node.contexts.window.media import without_media
-from context_node.contexts.window.parts import (
+from context_node.messages.cuts import cut_part, cut_source
+from context_node.messages.file_stubs import file_keys, inline_bytes, may_have_files
+from context_node.messages.media_notes import without_media
+from context_node.messages.parts import (
     CALL,
     CALL_AND_RESULT,
     PLACEHOLDER_TEXT,
@@ -23,13 +24,13 @@ from context_node.contexts.window.parts import (
     RESULT,
     TEXT,
     Mark,
+    has_typed_output,
     output_field,
     saved_tokens,
     shown_part,
     with_compressed,
     with_short_arguments,
 )
-from context_node.file_stubs import file_keys, inline_bytes, may_have_files
 
 LIVE, SUMMARY, MARKER = range(3)
 """A message of the history; an item that a rewrite put in place of others; the replacement for a
@@ -443,10 +444,8 @@ def _edited_body(
 
 def _with_placeholder(part: Mapping[str, Any], seq: int) -> Mapping[str, Any]:
     name = output_field(part)
-    is_ui_part = "state" in part
-    typed = part["type"] == "tool-result" and not is_ui_part and isinstance(part.get(name), dict)
     text = PLACEHOLDER_TEXT.format(seq)
-    return {**part, name: {"type": "text", "value": text} if typed else text}
+    return {**part, name: {"type": "text", "value": text} if has_typed_output(part) else text}
 
 
 def marker_item(call_seq: int, call_id: str) -> Item:

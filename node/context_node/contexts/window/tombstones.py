@@ -15,9 +15,9 @@ from context_node.contexts.window.items import (
     edited,
     marker_item,
 )
-from context_node.contexts.window.parts import CALL, CALL_AND_RESULT, RESULT
 from context_node.contexts.window.units import link
 from context_node.contexts.window.window import Window
+from context_node.messages.parts import CALL, CALL_AND_RESULT, RESULT
 
 
 def without_erased(items: Sequence[Item], seq: int) -> list[Item]:

@@ -19,7 +19,7 @@ from context_node.contexts.window.items import (
     SYSTEM_ROLES,
     Item,
 )
-from context_node.contexts.window.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT, Mark
+from context_node.messages.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT, Mark
 
 
 class Bond(msgspec.Struct, eq=False):

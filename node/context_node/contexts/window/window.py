@@ -33,7 +33,6 @@ from context_node.contexts.window.items import (
     marker_item,
     window_bytes,
 )
-from context_node.contexts.window.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT
 from context_node.contexts.window.units import (
     Bond,
     OpenCall,
@@ -44,6 +43,7 @@ from context_node.contexts.window.units import (
     take_call,
     take_waiting,
 )
+from context_node.messages.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT
 
 
 @dataclass(slots=True)

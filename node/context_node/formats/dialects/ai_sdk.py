@@ -11,30 +11,7 @@ from typing import Any
 
 from context_node.formats.acceptance import BETWEEN, ModelRules
 from context_node.formats.dialects.anthropic import input_object
-from context_node.formats.media import Media, parse_media
-from context_node.formats.messages import (
-    Message,
-    ParsedMessage,
-    Part,
-    compact,
-    object_or_empty,
-    objects,
-    require_text,
-)
 from context_node.formats.originals import report_joined, request_members
-from context_node.formats.outputs import split_media
-from context_node.formats.pieces import (
-    CALL,
-    MARKER_TEXT,
-    OTHER,
-    REASONING,
-    TEXT,
-    Piece,
-    Signature,
-    is_known_type,
-    is_placeholder,
-    text_and_media,
-)
 from context_node.formats.seams import Seam
 from context_node.formats.turns import (
     ASSISTANT,
@@ -46,6 +23,29 @@ from context_node.formats.turns import (
     is_hosted,
     left_out,
     system_before_user,
+)
+from context_node.messages.media import Media, parse_media
+from context_node.messages.outputs import split_media
+from context_node.messages.pieces import (
+    CALL,
+    MARKER_TEXT,
+    OTHER,
+    REASONING,
+    TEXT,
+    Piece,
+    Signature,
+    is_known_type,
+    is_placeholder,
+    text_and_media,
+)
+from context_node.messages.shapes import (
+    Message,
+    ParsedMessage,
+    Part,
+    compact,
+    object_or_empty,
+    objects,
+    require_text,
 )
 
 _PLAIN_PARTS = frozenset({"text", "reasoning", "custom", "steering-message", "step-start"})

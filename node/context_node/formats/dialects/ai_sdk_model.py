@@ -9,31 +9,12 @@ from typing import Any
 from context_node.formats.acceptance import BETWEEN, ModelRules
 from context_node.formats.dialects.ai_sdk import provider_metadata
 from context_node.formats.dialects.anthropic import input_object
-from context_node.formats.media import Media
-from context_node.formats.messages import (
-    Message,
-    ParsedMessage,
-    Part,
-    object_or_empty,
-    objects,
-    require_text,
-    string_or_empty,
-)
 from context_node.formats.originals import (
     has_foreign_media,
     is_as_it_came,
     report_joined,
     request_members,
     sole_original,
-)
-from context_node.formats.pieces import (
-    CALL,
-    REASONING,
-    TEXT,
-    Piece,
-    contents,
-    is_placeholder,
-    text_and_media,
 )
 from context_node.formats.seams import CrossesSeam
 from context_node.formats.turns import (
@@ -45,6 +26,25 @@ from context_node.formats.turns import (
     Turn,
     left_out,
     system_before_user,
+)
+from context_node.messages.media import Media
+from context_node.messages.pieces import (
+    CALL,
+    REASONING,
+    TEXT,
+    Piece,
+    contents,
+    is_placeholder,
+    text_and_media,
+)
+from context_node.messages.shapes import (
+    Message,
+    ParsedMessage,
+    Part,
+    object_or_empty,
+    objects,
+    require_text,
+    string_or_empty,
 )
 
 _PLAIN_OUTPUTS = frozenset({"text", "json", "error-text", "error-json", "execution-denied"})

@@ -10,32 +10,12 @@ from typing import Any, NamedTuple
 
 from context_node.formats.acceptance import ANYWHERE, CACHE_MARKS_MAX, ModelRules
 from context_node.formats.cache_marks import Marked, count_controls
-from context_node.formats.media import IMAGE_TYPES, Media, decoded_text
-from context_node.formats.messages import (
-    Message,
-    ParsedMessage,
-    Part,
-    decoded_object,
-    objects,
-    require_text,
-    string_or_empty,
-)
 from context_node.formats.originals import (
     has_foreign_media,
     is_as_it_came,
     report_joined,
     request_members,
     sole_original,
-)
-from context_node.formats.pieces import (
-    CALL,
-    MEDIA,
-    OTHER,
-    REASONING,
-    RESULT,
-    TEXT,
-    Piece,
-    contents,
 )
 from context_node.formats.seams import CrossesSeam, Seam
 from context_node.formats.turns import (
@@ -46,6 +26,26 @@ from context_node.formats.turns import (
     Turn,
     left_out,
     system_before_user,
+)
+from context_node.messages.media import IMAGE_TYPES, Media, decoded_text
+from context_node.messages.pieces import (
+    CALL,
+    MEDIA,
+    OTHER,
+    REASONING,
+    RESULT,
+    TEXT,
+    Piece,
+    contents,
+)
+from context_node.messages.shapes import (
+    Message,
+    ParsedMessage,
+    Part,
+    decoded_object,
+    objects,
+    require_text,
+    string_or_empty,
 )
 
 _MEMBERS = {

@@ -15,32 +15,11 @@ from typing import Any
 from context_node.formats.acceptance import CACHE_MARKS_MAX, ModelRules
 from context_node.formats.cache_marks import Marked
 from context_node.formats.dialects.anthropic import input_object
-from context_node.formats.media import BEDROCK_FORMATS, Media
-from context_node.formats.messages import (
-    FormatError,
-    Message,
-    ParsedMessage,
-    Part,
-    compact,
-    decoded_object,
-    object_or_empty,
-    objects,
-    require_text,
-    string_or_empty,
-)
 from context_node.formats.originals import (
     has_foreign_media,
     report_joined,
     report_lost_members,
     request_members,
-)
-from context_node.formats.pieces import (
-    CALL,
-    MEDIA_TEXT,
-    REASONING,
-    TEXT,
-    Piece,
-    contents,
 )
 from context_node.formats.seams import CrossesSeam
 from context_node.formats.turns import (
@@ -52,6 +31,27 @@ from context_node.formats.turns import (
     Omissions,
     Turn,
     left_out,
+)
+from context_node.messages.media import BEDROCK_FORMATS, Media
+from context_node.messages.pieces import (
+    CALL,
+    MEDIA_TEXT,
+    REASONING,
+    TEXT,
+    Piece,
+    contents,
+)
+from context_node.messages.shapes import (
+    FormatError,
+    Message,
+    ParsedMessage,
+    Part,
+    compact,
+    decoded_object,
+    object_or_empty,
+    objects,
+    require_text,
+    string_or_empty,
 )
 
 """Of a request. Bedrock refuses more."""

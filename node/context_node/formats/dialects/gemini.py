@@ -14,33 +14,12 @@ import msgspec
 
 from context_node.formats.acceptance import ANYWHERE, ModelRules
 from context_node.formats.dialects.anthropic import input_object
-from context_node.formats.media import Media
-from context_node.formats.messages import (
-    FormatError,
-    Message,
-    ParsedMessage,
-    Part,
-    compact,
-    decoded_object,
-    object_or_empty,
-    objects,
-    require_text,
-)
 from context_node.formats.originals import (
     is_as_it_came,
     report_joined,
     request_members,
     sole_original,
     without_nulls,
-)
-from context_node.formats.pieces import (
-    CALL,
-    MEDIA,
-    REASONING,
-    RESULT,
-    TEXT,
-    Piece,
-    text_and_media,
 )
 from context_node.formats.seams import CrossesSeam
 from context_node.formats.turns import (
@@ -51,6 +30,27 @@ from context_node.formats.turns import (
     Omissions,
     Turn,
     left_out,
+)
+from context_node.messages.media import Media
+from context_node.messages.pieces import (
+    CALL,
+    MEDIA,
+    REASONING,
+    RESULT,
+    TEXT,
+    Piece,
+    text_and_media,
+)
+from context_node.messages.shapes import (
+    FormatError,
+    Message,
+    ParsedMessage,
+    Part,
+    compact,
+    decoded_object,
+    object_or_empty,
+    objects,
+    require_text,
 )
 
 MODEL = "model"

@@ -8,8 +8,26 @@ from typing import Any
 
 from context_node.formats.acceptance import ModelRules
 from context_node.formats.dialects.responses import reasoning_item
-from context_node.formats.media import Media
-from context_node.formats.messages import (
+from context_node.formats.originals import is_as_it_came, report_joined, sole_original
+from context_node.formats.turns import (
+    ASSISTANT,
+    SYSTEM,
+    USER,
+    Arrangement,
+    Omissions,
+    Turn,
+    left_out,
+)
+from context_node.messages.media import Media
+from context_node.messages.pieces import (
+    CALL,
+    REASONING,
+    SHORTENED_TEXT,
+    TEXT,
+    Piece,
+    contents,
+)
+from context_node.messages.shapes import (
     NO_ID,
     FormatError,
     Message,
@@ -21,24 +39,6 @@ from context_node.formats.messages import (
     object_or_empty,
     objects,
     require_text,
-)
-from context_node.formats.originals import is_as_it_came, report_joined, sole_original
-from context_node.formats.pieces import (
-    CALL,
-    REASONING,
-    SHORTENED_TEXT,
-    TEXT,
-    Piece,
-    contents,
-)
-from context_node.formats.turns import (
-    ASSISTANT,
-    SYSTEM,
-    USER,
-    Arrangement,
-    Omissions,
-    Turn,
-    left_out,
 )
 
 _ROLES = {"human": USER, "ai": ASSISTANT, "system": SYSTEM, "tool": "tool", "function": "tool"}

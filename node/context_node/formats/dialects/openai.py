@@ -12,7 +12,35 @@ from typing import Any
 
 from context_node.formats.acceptance import MISTRAL_MODELS, ModelRules
 from context_node.formats.dialects.gemini import SKIPPED_SIGNATURE
-from context_node.formats.messages import (
+from context_node.formats.originals import (
+    RESPONSE_MEMBERS,
+    SIGNATURE_LOST,
+    is_as_it_came,
+    report_joined,
+    request_members,
+    sole_original,
+    unknown_members,
+    without_nulls,
+)
+from context_node.formats.turns import (
+    ASSISTANT,
+    SYSTEM,
+    USER,
+    Arrangement,
+    Omissions,
+    Turn,
+    left_out,
+)
+from context_node.messages.pieces import (
+    CALL,
+    MEDIA_TEXT,
+    REASONING,
+    RESULT,
+    TEXT,
+    Piece,
+    text_and_media,
+)
+from context_node.messages.shapes import (
     FormatError,
     Message,
     ParsedMessage,
@@ -24,34 +52,6 @@ from context_node.formats.messages import (
     objects,
     require_text,
     string_or_empty,
-)
-from context_node.formats.originals import (
-    RESPONSE_MEMBERS,
-    SIGNATURE_LOST,
-    is_as_it_came,
-    report_joined,
-    request_members,
-    sole_original,
-    unknown_members,
-    without_nulls,
-)
-from context_node.formats.pieces import (
-    CALL,
-    MEDIA_TEXT,
-    REASONING,
-    RESULT,
-    TEXT,
-    Piece,
-    text_and_media,
-)
-from context_node.formats.turns import (
-    ASSISTANT,
-    SYSTEM,
-    USER,
-    Arrangement,
-    Omissions,
-    Turn,
-    left_out,
 )
 
 _REASONING_FIELDS = ("reasoning_content", "reasoning")

@@ -10,30 +10,11 @@ from typing import Any, NamedTuple
 
 from context_node.formats.acceptance import ModelRules
 from context_node.formats.dialects.openai import arguments_style, arguments_text, arguments_value
-from context_node.formats.messages import (
-    FormatError,
-    Message,
-    ParsedMessage,
-    Part,
-    call_id_in,
-    object_or_empty,
-    objects,
-    require_text,
-)
 from context_node.formats.originals import (
     has_foreign_media,
     is_as_it_came,
     sole_original,
     without_nulls,
-)
-from context_node.formats.pieces import (
-    CALL,
-    MEDIA,
-    REASONING,
-    TEXT,
-    Piece,
-    contents,
-    is_placeholder,
 )
 from context_node.formats.seams import Seam
 from context_node.formats.turns import (
@@ -44,6 +25,25 @@ from context_node.formats.turns import (
     Omissions,
     Turn,
     left_out,
+)
+from context_node.messages.pieces import (
+    CALL,
+    MEDIA,
+    REASONING,
+    TEXT,
+    Piece,
+    contents,
+    is_placeholder,
+)
+from context_node.messages.shapes import (
+    FormatError,
+    Message,
+    ParsedMessage,
+    Part,
+    call_id_in,
+    object_or_empty,
+    objects,
+    require_text,
 )
 
 _BLOCKS = {"input_text": "text", "output_text": "text", "refusal": "refusal"}

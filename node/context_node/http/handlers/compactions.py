@@ -11,8 +11,6 @@ from context_node import formats
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.api.requests import TakeRanges
 from context_node.contexts.api.views import TakenRange
-from context_node.file_stubs import file_keys, inline_bytes
-from context_node.formats.file_members import for_clients
 from context_node.http import tenants
 from context_node.http.auth import require
 from context_node.http.environment import ENVIRONMENT, Environment
@@ -25,6 +23,8 @@ from context_node.http.requests import (
 from context_node.http.responses import MethodNotAllowed, json_response
 from context_node.http.schema.compactions import CompactionsQuery
 from context_node.http.schema.formatted import check_format
+from context_node.messages.file_members import for_clients
+from context_node.messages.file_stubs import file_keys, inline_bytes
 from context_node.security.key_format import Scope
 from context_node.service.files.inlining import RANGE_FILE_BYTES_MAX
 

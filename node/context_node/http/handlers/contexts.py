@@ -20,7 +20,6 @@ from context_node.contexts.api.requests import (
 )
 from context_node.contexts.api.views import CompactionView, ContextView
 from context_node.contexts.shard import retention
-from context_node.formats.messages import FormatError
 from context_node.formats.usage import input_tokens, is_summed
 from context_node.http import tenants
 from context_node.http.environment import ENVIRONMENT
@@ -58,6 +57,7 @@ from context_node.http.schema.responses import (
     RestoreResponse,
 )
 from context_node.http.schema.usage import UsageSum
+from context_node.messages.shapes import FormatError
 from context_node.security.key_format import Identity, Scope
 from context_node.service.base.models import about_model
 from context_node.service.contexts.writes import GENERATED_ID_BYTES

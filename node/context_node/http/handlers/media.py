@@ -16,11 +16,11 @@ from aiohttp import web
 from context_node.admission.scheduler import in_thread
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.views import Page
-from context_node.file_stubs import SIGN, file_keys, inline_bytes, may_have_files
-from context_node.formats.file_members import for_clients
 from context_node.http.environment import ENVIRONMENT
 from context_node.http.responses import json_response
 from context_node.http.schema.formatted import history_as
+from context_node.messages.file_members import for_clients
+from context_node.messages.file_stubs import SIGN, file_keys, inline_bytes, may_have_files
 from context_node.service.service import Service
 
 logger = logging.getLogger("contextstore.http")

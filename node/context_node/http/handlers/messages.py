@@ -12,7 +12,6 @@ from context_node.contexts.api.errors import ApiError, InvalidRequest
 from context_node.contexts.api.requests import Append, NewMessage, ReadWindow, Shown
 from context_node.contexts.api.results import ErrorResult
 from context_node.contexts.api.views import Page
-from context_node.file_stubs import file_keys
 from context_node.http.auth import require
 from context_node.http.environment import ENVIRONMENT, Environment
 from context_node.http.handlers.media import exported, media_response, with_fitting_files
@@ -43,6 +42,7 @@ from context_node.http.schema.queries import (
     local_version,
 )
 from context_node.http.schema.searches import SearchQuery
+from context_node.messages.file_stubs import file_keys
 from context_node.security.key_format import Scope
 
 logger = logging.getLogger("contextstore.http")

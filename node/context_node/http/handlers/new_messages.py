@@ -7,11 +7,12 @@ import msgspec
 
 from context_node.contexts.api.errors import InvalidRequest, TooLarge, Unprocessable
 from context_node.contexts.api.requests import NewMessage
-from context_node.contexts.window.parts import check_part
 from context_node.http.limits import HttpLimits
 from context_node.http.schema.bodies import MessageBody
 from context_node.http.schema.client_messages import parse_message, text_message
 from context_node.http.schema.usage import parse_usage
+from context_node.messages.parts import check_part
+from context_node.messages.shapes import FormatError
 
 ROLES = frozenset({"user", "assistant", "system", "developer", "tool"})
 ROLE_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz_")
@@ -84,7 +85,10 @@ def new_message(body: MessageBody, field: str, body_bytes: int, limits: HttpLimi
     for index, part in enumerate(parts):
         # Fast path: most parts are plain text. They need no field name for errors.
         if part.get("type") != "text" or type(part.get("text")) is not str:
-            check_part(part, f"{field}.parts[{index}]")
+            try:
+                check_part(part, f"{field}.parts[{index}]")
+            except FormatError as error:
+                raise InvalidRequest(str(error), field=error.field) from None
     if metadata and body_bytes > limits.metadata_bytes_max:
         check_metadata(metadata, f"{field}.metadata", limits.metadata_bytes_max)
     if body_bytes > limits.message_bytes_max:

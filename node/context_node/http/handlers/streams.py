@@ -25,7 +25,6 @@ from context_node.contexts.api.errors import (
     Unavailable,
 )
 from context_node.contexts.api.views import Frame
-from context_node.file_stubs import file_keys
 from context_node.http.auth import chosen_protocols
 from context_node.http.environment import ENVIRONMENT, Environment, Slot
 from context_node.http.handlers.media import metadata_keys, with_media
@@ -41,6 +40,7 @@ from context_node.http.schema.formatted import check_format, message_as
 from context_node.http.schema.queries import NoQuery, StreamQuery
 from context_node.http.schema.responses import TicketResponse
 from context_node.http.tickets import EventIds, Ticket, seq_in
+from context_node.messages.file_stubs import file_keys
 from context_node.security.key_format import Scope
 from context_node.service.service import Service
 from context_node.service.streams.streams import FrameSource

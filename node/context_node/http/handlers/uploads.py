@@ -20,7 +20,14 @@ from aiohttp import web
 from context_node.admission.scheduler import in_thread, next_slice
 from context_node.contexts.api.errors import FileNotFound, TooLarge, Unprocessable
 from context_node.contexts.api.requests import NewMessage
-from context_node.file_stubs import (
+from context_node.formats import FormatError
+from context_node.http.environment import ENVIRONMENT
+from context_node.http.handlers.new_messages import read_message
+from context_node.http.limits import HttpLimits
+from context_node.http.requests import read_append_body
+from context_node.http.schema import json_body
+from context_node.messages.file_members import Member, find_references, put_stub, read_as_text
+from context_node.messages.file_stubs import (
     BEGINNING_CHARS,
     KEY_CHARS,
     STUB_CHARS,
@@ -31,14 +38,7 @@ from context_node.file_stubs import (
     without_keys,
     written,
 )
-from context_node.formats import FormatError
-from context_node.formats.file_members import Member, find_references, put_stub, read_as_text
-from context_node.formats.inline_files import MEDIA_CHARS_MIN, find_files
-from context_node.http.environment import ENVIRONMENT
-from context_node.http.handlers.new_messages import read_message
-from context_node.http.limits import HttpLimits
-from context_node.http.requests import read_append_body
-from context_node.http.schema import json_body
+from context_node.messages.inline_files import MEDIA_CHARS_MIN, find_files
 from context_node.service.service import Service
 from context_node.tokens.files import measure_content
 

@@ -11,10 +11,10 @@ from ipaddress import ip_address
 
 from aiohttp import web
 
-from context_node.file_stubs import inline_bytes
 from context_node.http.environment import ENVIRONMENT
 from context_node.http.handlers.media import inline_response
 from context_node.http.responses import json_response
+from context_node.messages.file_stubs import inline_bytes
 
 JOINED_BYTES_MAX = 64 * 1024
 """Pieces are joined up to this size: a copy costs less than another call of the kernel."""

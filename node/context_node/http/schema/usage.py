@@ -9,9 +9,9 @@ import msgspec
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.api.usage import COUNT_MAX, MODEL_CHARACTERS_MAX, TokenUsage
 from context_node.formats.dialects.langchain import message_members
-from context_node.formats.messages import object_or_empty
 from context_node.formats.usage import read_counts
 from context_node.http.schema.fields import Count
+from context_node.messages.shapes import object_or_empty
 
 
 class UsageSum(msgspec.Struct, frozen=True):

@@ -26,7 +26,7 @@ from context_node.contexts.window.items import (
     edited,
     info_encoder,
 )
-from context_node.contexts.window.parts import encode_json
+from context_node.messages.parts import encode_json
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory

@@ -15,10 +15,10 @@ from context_node.contexts.compaction.plan import Plan, share
 from context_node.contexts.shard.context import BodyRow, Context
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.window.items import LIVE, Item
-from context_node.contexts.window.parts import RESULT
 from context_node.contexts.window.units import analyse
+from context_node.messages.parts import RESULT
+from context_node.messages.texts import message_text
 from context_node.search.relatedness import shared_words
-from context_node.search.texts import message_text
 
 if TYPE_CHECKING:
     from context_node.embeddings.embeddings import Embeddings

@@ -17,8 +17,9 @@ from context_node import formats, tokens
 from context_node.contexts.api.errors import InvalidRequest, TooLarge, Unprocessable
 from context_node.contexts.api.requests import Delta, NewMessage, Part
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
-from context_node.contexts.window.cuts import WHOLE_TOKENS_MAX, cut_bounds, part_frame
-from context_node.contexts.window.parts import (
+from context_node.messages.cuts import WHOLE_TOKENS_MAX, cut_bounds, part_frame
+from context_node.messages.file_stubs import STUB_CHARS, parse_stub
+from context_node.messages.parts import (
     REASONING,
     TEXT,
     Mark,
@@ -28,7 +29,6 @@ from context_node.contexts.window.parts import (
     shown_part,
     with_short_arguments,
 )
-from context_node.file_stubs import STUB_CHARS, parse_stub
 from context_node.service.base.preparation import add_sent_beside, count_bare
 
 FORMS_BYTES_MAX = 16 << 20
@@ -86,7 +86,10 @@ class OpenForm:
                 ) from None
         parts, metadata, source = self._read(delta.message_id)
         for index, part in enumerate(parts):
-            check_part(part, f"message.parts[{index}]")
+            try:
+                check_part(part, f"message.parts[{index}]")
+            except formats.FormatError as error:
+                raise InvalidRequest(str(error), field=error.field) from None
         if len(encode_json(metadata)) > delta.metadata_bytes_max:
             raise _too_large("message.metadata", delta.metadata_bytes_max)
         return NewMessage(

@@ -12,16 +12,18 @@ from context_node import formats, tokens
 from context_node.admission.scheduler import next_slice, thread_job
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.api.usage import UNKNOWN_MODEL
-from context_node.contexts.compaction.compactor_configs import Compression
 from context_node.contexts.compaction.plan import Strategy
 from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY
 from context_node.contexts.shard.commands import Recount
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
-from context_node.contexts.window.cuts import WHOLE_TOKENS_MAX, all_cuts, cut_texts
 from context_node.contexts.window.identifiers import count_identifiers, count_pair
 from context_node.contexts.window.items import LIVE, FileRef, Item, recounted
-from context_node.contexts.window.media import without_media
-from context_node.contexts.window.parts import (
+from context_node.messages.compression import Compression, compressed
+from context_node.messages.cuts import WHOLE_TOKENS_MAX, all_cuts, cut_texts
+from context_node.messages.file_members import typed_files
+from context_node.messages.media_notes import without_media
+from context_node.messages.outputs import may_hold_media
+from context_node.messages.parts import (
     Compressed,
     encode_json,
     output_field,
@@ -29,9 +31,6 @@ from context_node.contexts.window.parts import (
     with_compressed,
     with_short_arguments,
 )
-from context_node.formats.file_members import typed_files
-from context_node.formats.outputs import may_hold_media
-from context_node.service.base.compression import compressed
 
 STEP_MESSAGES_MAX = 32
 """Number of short messages that are prepared in one step, in about a millisecond."""

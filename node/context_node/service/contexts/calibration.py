@@ -9,7 +9,7 @@ of it.
 from collections.abc import Iterable, Iterator
 
 from context_node.contexts.window.items import Item
-from context_node.contexts.window.parts import CALL_AND_RESULT, OTHER, RESULT, Mark
+from context_node.messages.parts import CALL_AND_RESULT, OTHER, RESULT, Mark
 
 SUM_RATIO_MIN = 1.7
 """Two passes cost at least twice the window, which the store may have counted too high."""

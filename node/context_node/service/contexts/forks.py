@@ -21,7 +21,7 @@ from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.idempotency import key_use
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.items import info_decoder
-from context_node.contexts.window.parts import encode_json
+from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import shard_for

@@ -16,7 +16,7 @@ from context_node.contexts.shard.commands import PatchMessageMetadata, Rules
 from context_node.contexts.shard.context import BodyRow, Context
 from context_node.contexts.shard.idempotency import key_use
 from context_node.contexts.shard.shard_state import not_found
-from context_node.contexts.window.parts import encode_json
+from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.base.history import HistoryReader

@@ -52,7 +52,7 @@ from context_node.contexts.shard.idempotency import key_use
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.items import MARKER, SYSTEM_ROLES
-from context_node.contexts.window.parts import encode_json, shown_part
+from context_node.messages.parts import encode_json, shown_part
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.base.cut_counts import count_open_cuts

@@ -14,7 +14,8 @@ import msgspec
 
 from context_node.admission.scheduler import in_thread, next_slice
 from context_node.contexts.api.errors import FileNotFound, Unavailable
-from context_node.file_stubs import (
+from context_node.messages.file_members import for_clients
+from context_node.messages.file_stubs import (
     Speller,
     Stub,
     file_keys,
@@ -22,7 +23,6 @@ from context_node.file_stubs import (
     may_have_files,
     split_at_stubs,
 )
-from context_node.formats.file_members import for_clients
 from context_node.service.files.files import PIECE_BYTES, Files
 
 AHEAD_FILES_MAX = 4

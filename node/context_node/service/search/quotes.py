@@ -9,9 +9,7 @@ from context_node import tokens
 from context_node.contexts.shard.context import BodyRow, Config
 from context_node.contexts.window.blocks import CLOSING, OPENING, Quote, quote_line
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES
-from context_node.contexts.window.parts import PROVIDER_SUMMARY, part_kind
-from context_node.formats import pieces
-from context_node.formats.messages import compact
+from context_node.messages.texts import plain_text
 from context_node.search.excerpts import excerpt
 
 QUOTE_DIVISOR = 4
@@ -68,21 +66,3 @@ class Quoter:
 
     def _count(self, text: str) -> int:
         return tokens.count_text(self._config.tokenizer, text)
-
-
-def plain_text(message: dict[str, Any]) -> str:
-    """What a message says, with its calls and results as text. A file is only named. Reasoning is
-    left out, and so is a provider's summary, which has the text of other messages (H8)."""
-    said = []
-    for piece in pieces.to_pieces(message):
-        if piece.kind == pieces.TEXT and part_kind(piece.part) != PROVIDER_SUMMARY:
-            said.append(piece.text)
-        elif piece.kind == pieces.CALL:
-            value = piece.value if isinstance(piece.value, str) else compact(piece.value)
-            said.append(f"[called {piece.name}] {value}")
-        elif piece.kind == pieces.RESULT:
-            label = "error" if piece.is_error else "result"
-            said.append(f"[{label}] {pieces.text_and_media(piece)[0]}")
-        elif piece.kind == pieces.MEDIA:
-            said.append("[file]")
-    return "\n".join(said).strip()

@@ -21,11 +21,11 @@ from context_node.contexts.api.searches import Coverage, Hit, Hits, SearchContex
 from context_node.contexts.shard.context import Context, ContextMeta, read_meta
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.list_filter import ListFilter, Position
+from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.search import ranking
 from context_node.search.snippets import CHUNK_CHARS, snippet
-from context_node.search.texts import message_text
 from context_node.search.words import query_words
 from context_node.service.base.history import HistoryReader
 from context_node.service.base.lookups import find_context

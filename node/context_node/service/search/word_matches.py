@@ -16,8 +16,8 @@ from context_node.contexts.shard.changes import SEQ_BITS, SEQ_MASK, rowid
 from context_node.contexts.shard.context import ContextMeta, MessageRow
 from context_node.contexts.shard.sources import message_ranges, owner_of
 from context_node.contexts.window.ranges import Range
+from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
-from context_node.search.texts import message_text
 from context_node.search.words import stems
 
 ROWS_PER_WORD_MAX: Final = 10_000

@@ -10,8 +10,8 @@ import msgspec
 
 from context_node import formats
 from context_node.contexts.api.views import Frame
-from context_node.contexts.window.parts import encode_json
-from context_node.file_stubs import SIGN, may_have_files
+from context_node.messages.file_stubs import SIGN, may_have_files
+from context_node.messages.parts import encode_json
 
 _decode = msgspec.json.Decoder().decode
 

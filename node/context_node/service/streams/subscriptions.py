@@ -21,7 +21,7 @@ from context_node.contexts.api.views import Frame
 from context_node.contexts.shard.branches import count_in
 from context_node.contexts.shard.context import BodyRow, ContextMeta
 from context_node.contexts.shard.shard_state import Event
-from context_node.contexts.window.parts import encode_json
+from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
 from context_node.service.streams.message_frames import MessageFrames
 

@@ -5,7 +5,7 @@ from context_node.contexts.compaction.explanations import Explanation
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.past_windows import RewriteRecord, read_rewrite
-from context_node.contexts.window.parts import encode_json
+from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
 
 REWRITES_MAX = 20_000

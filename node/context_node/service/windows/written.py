@@ -16,8 +16,8 @@ import msgspec
 
 from context_node import formats
 from context_node.admission.scheduler import in_thread, next_slice
-from context_node.file_stubs import file_keys, inline_bytes, may_have_files
-from context_node.formats.file_members import for_clients
+from context_node.messages.file_members import for_clients
+from context_node.messages.file_stubs import file_keys, inline_bytes, may_have_files
 from context_node.service.base.models import about_model
 from context_node.service.windows.elements import Elements
 from context_node.service.windows.patches import Array, Document, Member, member

@@ -18,7 +18,7 @@ from typing import Any, Final
 import apsw
 import msgspec
 
-from context_node.search.texts import message_text
+from context_node.messages.texts import message_text
 from context_node.search.words import TOKENIZER, folded
 from context_node.storage.state.packing import unpack
 from context_node.storage.state.rows import StateChanges

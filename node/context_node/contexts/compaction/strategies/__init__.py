@@ -16,7 +16,6 @@ import msgspec
 from context_node.contexts.api.errors import InvalidPolicy
 from context_node.contexts.compaction.compactor_configs import (
     COMPACTORS,
-    Compression,
     StrategyConfig,
 )
 from context_node.contexts.compaction.plan import Strategy
@@ -24,6 +23,7 @@ from context_node.contexts.compaction.strategies.clear_media import ClearMedia
 from context_node.contexts.compaction.strategies.clear_tool_results import ClearToolResults
 from context_node.contexts.compaction.strategies.shorten_outputs import shorten_outputs
 from context_node.contexts.compaction.strategies.skip_parts import SkipParts
+from context_node.messages.compression import Compression
 
 T = TypeVar("T")
 

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from context_node.contexts.window.items import LIVE, MARKER, Item, cost, edited
-from context_node.contexts.window.parts import CALL, CALL_AND_RESULT, RESULT, Mark
 from context_node.contexts.window.units import Analysis
+from context_node.messages.parts import CALL, CALL_AND_RESULT, RESULT, Mark
 
 
 class _Position(NamedTuple):

@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from context_node.contexts.window.items import LIVE, MARKER, Item, edited
-from context_node.contexts.window.parts import CALL, CALL_AND_RESULT, REASONING, RESULT, Mark
 from context_node.contexts.window.units import Analysis, Unit
+from context_node.messages.parts import CALL, CALL_AND_RESULT, REASONING, RESULT, Mark
 
 
 @dataclass(frozen=True, slots=True)

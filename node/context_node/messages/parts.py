@@ -1,4 +1,4 @@
-"""Classifies parts for the window rules: calls, results, reasoning, text, and opaque parts.
+"""Classifies parts: calls, results, reasoning, text, summaries of providers, and opaque parts.
 
 A `Mark` contains everything that the window rules need from a part, so applying a command normally
 parses no message bodies. A mark depends on its part alone.
@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from context_node.contexts.api.errors import InvalidRequest
+from context_node.messages.shapes import FormatError, object_or_empty
 
 encode_json = msgspec.json.Encoder().encode
 """Encodes compact JSON, the form in which message bodies, metadata and configurations are
@@ -21,6 +21,8 @@ which contains the call and, once it has ended, the result. `PROVIDER_SUMMARY` i
 own compaction has made of all before it."""
 
 REASONING_TYPES = frozenset({"reasoning", "thinking", "redacted_thinking"})
+SUMMARY_TYPES = frozenset({"compaction", "custom"})
+"""The types, other than text, that may be a provider's summary."""
 UNSEEN_TYPES = ("step-start", "source-", "data-")
 """Prefixes of the types that no SDK sends to a model."""
 
@@ -107,11 +109,9 @@ def part_kind(part: Mapping[str, Any]) -> int:
     """The kind of a part. A UI part `tool-NAME` has a `state`, also if the tool is named `call`."""
     part_type: str = part["type"]
     if part_type == "text":
-        return PROVIDER_SUMMARY if len(part) > 2 and _is_compaction_text(part) else TEXT
-    if part_type == "compaction":  # Claude's has no content if it failed.
-        return PROVIDER_SUMMARY if part.get("content", True) else OTHER
-    if part_type == "custom" and part.get("kind") == "openai.compaction":
-        return PROVIDER_SUMMARY
+        return PROVIDER_SUMMARY if len(part) > 2 and summary_provider(part) else TEXT
+    if part_type in SUMMARY_TYPES:
+        return PROVIDER_SUMMARY if summary_provider(part) else OTHER
     if part_type.startswith("tool-") and "state" in part:
         return CALL_AND_RESULT
     if part_type in _CALL_FIELDS:
@@ -125,26 +125,35 @@ def part_kind(part: Mapping[str, Any]) -> int:
     return OTHER
 
 
-def _is_compaction_text(part: Mapping[str, Any]) -> bool:
-    """Whether a text is Claude's `compaction` block as the AI SDK has it."""
-    match part.get("providerMetadata") or part.get("providerOptions"):
-        case {"anthropic": {"type": "compaction"}}:
-            return bool(part["text"])
-    return False
+def summary_provider(part: Mapping[str, Any]) -> str:
+    """anthropic or openai if the part is that provider's summary, else "". Claude's block has no
+    content if its compaction failed."""
+    match part["type"]:
+        case "compaction" if "content" in part:
+            return "anthropic" if part["content"] else ""
+        case "compaction":
+            return "openai"
+        case "custom":  # This and the next are the AI SDK's.
+            return "openai" if part.get("kind") == "openai.compaction" else ""
+        case "text" if len(part) > 2 and part["text"]:
+            options = object_or_empty(part.get("providerMetadata") or part.get("providerOptions"))
+            is_block = object_or_empty(options.get("anthropic")).get("type") == "compaction"
+            return "anthropic" if is_block else ""
+    return ""
 
 
 def check_part(part: Mapping[str, Any], field: str = "part") -> None:
     """Refuse a part that the window rules cannot interpret.
 
     Checks `type`, the text of a text part, and the ids and names of calls and results; all other
-    content is free. Raises `InvalidRequest` that names `field`.
+    content is free. Raises `FormatError` that names `field`.
     """
     part_type = part.get("type")
     if not isinstance(part_type, str) or not part_type:
-        raise InvalidRequest(f"{field}.type must be a non-empty string.", field=f"{field}.type")
+        raise FormatError(f"{field}.type must be a non-empty string.", f"{field}.type")
     if part_type == "text":
         if not isinstance(part.get("text"), str):
-            raise InvalidRequest(f"{field}.text must be a string.", field=f"{field}.text")
+            raise FormatError(f"{field}.text must be a string.", f"{field}.text")
         return
     kind = part_kind(part)
     if kind == CALL:
@@ -166,9 +175,9 @@ def check_part(part: Mapping[str, Any], field: str = "part") -> None:
 def _need_string(part: Mapping[str, Any], name: str, field: str) -> None:
     value = part.get(name)
     if not isinstance(value, str) or not value:
-        raise InvalidRequest(
+        raise FormatError(
             f"{field}.{name} must be a non-empty string in a part of type {part['type']!r}.",
-            field=f"{field}.{name}",
+            f"{field}.{name}",
         )
 
 
@@ -264,6 +273,12 @@ def shown_part(part: Mapping[str, Any]) -> Mapping[str, Any]:
 def output_field(part: Mapping[str, Any]) -> str:
     """The field of a result that holds its output."""
     return next((field for field in OUTPUT_FIELDS if field in part), "output")
+
+
+def has_typed_output(part: Mapping[str, Any]) -> bool:
+    """Whether a result wraps its output in `{type, value}`, as the AI SDK's model messages do."""
+    is_result = part["type"] == "tool-result" and "state" not in part
+    return is_result and type(part.get(output_field(part))) is dict
 
 
 def with_compressed(message: dict[str, Any], marks: Sequence[Mark]) -> dict[str, Any]:

@@ -9,9 +9,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from context_node.formats.media import Media, is_media, parse_media
-from context_node.formats.messages import Message, Part, compact, object_or_empty, string_or_empty
-from context_node.formats.outputs import may_hold_media, split_media
+from context_node.messages.media import Media, is_media, parse_media
+from context_node.messages.outputs import may_hold_media, split_media
+from context_node.messages.shapes import Message, Part, compact, object_or_empty, string_or_empty
 
 TEXT, REASONING, CALL, RESULT, MEDIA, OTHER = range(6)
 """The kinds of piece. An `OTHER` is for one provider only: its own tools and controls."""

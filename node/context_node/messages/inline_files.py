@@ -17,8 +17,8 @@ from functools import cache
 from string import ascii_letters, digits
 from typing import Final, NamedTuple
 
-from context_node.file_stubs import BEGINNING_CHARS, TO_STANDARD, Spelling
-from context_node.formats.media import detect_mime
+from context_node.messages.file_stubs import BEGINNING_CHARS, TO_STANDARD, Spelling
+from context_node.messages.media import detect_mime
 
 MEDIA_CHARS_MIN: Final = 16 << 10
 """Length of base64 from which media is stored as a file."""

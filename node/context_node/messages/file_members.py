@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from context_node.file_stubs import (
+from context_node.messages.file_stubs import (
     Spelling,
     Stub,
     data_url_header,
@@ -23,9 +23,8 @@ from context_node.file_stubs import (
     parse_stub,
     without_keys,
 )
-from context_node.formats.media import detect_mime, is_media, text_in
-from context_node.formats.messages import FormatError, Message
-from context_node.formats.pieces import (
+from context_node.messages.media import detect_mime, is_media, text_in
+from context_node.messages.pieces import (
     CALL,
     MEDIA,
     OTHER,
@@ -34,6 +33,7 @@ from context_node.formats.pieces import (
     contents,
     to_pieces,
 )
+from context_node.messages.shapes import FormatError, Message
 
 UNKNOWN_TYPE = "application/octet-stream"
 

@@ -11,7 +11,8 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from context_node.contexts.window.parts import (
+from context_node.messages.file_stubs import with_notes
+from context_node.messages.parts import (
     CALL_AND_RESULT,
     COSTLY_SEQ,
     OTHER,
@@ -20,7 +21,6 @@ from context_node.contexts.window.parts import (
     RESULT,
     part_kind,
 )
-from context_node.file_stubs import with_notes
 
 NAME_CHARS_MAX = 80
 

@@ -3,7 +3,7 @@
 from collections import Counter
 from typing import Any, NamedTuple
 
-from context_node.formats.messages import Part
+from context_node.messages.shapes import Part
 
 
 class Position(NamedTuple):

@@ -15,8 +15,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from context_node.formats.media import parse_media
-from context_node.formats.messages import Part, compact
+from context_node.messages.media import parse_media
+from context_node.messages.shapes import Part, compact
 
 IN_TEXT_CHARS_MIN: Final = 1000
 """Shorter base64 inside a longer text stays text, such as an icon in a style sheet that a model

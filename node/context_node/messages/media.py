@@ -5,8 +5,8 @@ from base64 import b64decode, b64encode
 from string import ascii_letters, digits
 from typing import Any, NamedTuple
 
-from context_node.file_stubs import Spelling, parse_stub
-from context_node.formats.messages import Part
+from context_node.messages.file_stubs import Spelling, parse_stub
+from context_node.messages.shapes import Part
 
 
 class Media(NamedTuple):

@@ -13,9 +13,9 @@ from typing import Annotated, Any
 
 import msgspec
 
-from context_node.cli.conversations.transcript import Position, Transcript
 from context_node.formats.dialects.openai import arguments_value
-from context_node.formats.messages import compact, object_or_empty, string_or_empty
+from context_node.formats.imports.transcript import Position, Transcript
+from context_node.messages.shapes import compact, object_or_empty, string_or_empty
 
 # ShareGPT, with the roles for tools of LLaMA-Factory (data/README.md there).
 

@@ -15,7 +15,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from context_node.contexts.window.parts import (
+from context_node.messages.file_stubs import SIGN, with_notes
+from context_node.messages.parts import (
     CALL,
     CALL_AND_RESULT,
     COSTLY_SEQ,
@@ -26,7 +27,6 @@ from context_node.contexts.window.parts import (
     encode_json,
     part_kind,
 )
-from context_node.file_stubs import SIGN, with_notes
 
 WHOLE_TOKENS_MAX = 128
 """A part of at most this cost is never shortened: its marker would take much of the gain."""
@@ -74,7 +74,7 @@ _IMAGE = re.compile(
     r"([\w+/]{1000,}+=*+)(?!\.\.|…|\[)",
     re.ASCII,
 )
-"""An image inside a text. The writers send it as one (`formats.outputs`), but only if it is
+"""An image inside a text. The writers send it as one (`messages.outputs`), but only if it is
 whole."""
 _MEDIA_TYPES = ("image", "audio", "video", "input_image", "input_audio", "computer_screenshot")
 _MIME_FIELDS = frozenset({"mediaType", "media_type", "mimeType", "mime_type"})

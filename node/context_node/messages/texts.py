@@ -1,8 +1,8 @@
-"""The text of a stored message that a person or a model would look for.
+"""The text of a stored message: `message_text` for a search, `plain_text` for a model to read.
 
-It has the text of all parts, calls with their names and arguments, and results. It has no
-reasoning, no summary of a provider, no ids, signatures or files. So it has nothing that the erasure
-of another message would have to remove.
+Both have the text of all parts, calls with their names and arguments, and results. Neither has
+reasoning, ids, signatures, files or the summary of a provider. So they have nothing that the
+erasure of another message would have to remove (H8).
 """
 
 import re
@@ -10,7 +10,9 @@ from typing import Any, Final
 
 import msgspec
 
-from context_node.contexts.window.parts import PROVIDER_SUMMARY, REASONING, encode_json, part_kind
+from context_node.messages.parts import PROVIDER_SUMMARY, REASONING, encode_json, part_kind
+from context_node.messages.pieces import CALL, MEDIA, RESULT, TEXT, text_and_media, to_pieces
+from context_node.messages.shapes import Message, Part, compact
 
 ENCODED_CHARS_MIN: Final = 200
 """A longer run of the characters of base64 is data, not a word."""
@@ -54,7 +56,7 @@ def message_text(body: bytes) -> str:
         for part in _decode_message(body).parts:
             if len(part) == 2 and part.get("type") == "text":
                 _add_string(part["text"], pieces, 0)
-            elif part_kind(part) not in (REASONING, PROVIDER_SUMMARY) and not _is_lookup(part):
+            elif _is_own_content(part) and not _is_lookup(part):
                 if part["type"].startswith("tool-") and "state" in part:
                     pieces.append(part["type"].removeprefix("tool-"))
                 _add_block(part, pieces, 0)
@@ -64,6 +66,28 @@ def message_text(body: bytes) -> str:
     if len(text) >= ENCODED_CHARS_MIN and _ENCODED_RUN in text.encode().translate(_CLASSES):
         return _ENCODED.sub("", text)
     return text
+
+
+def plain_text(message: Message) -> str:
+    """What a message says, with a label before each call and result. A file is only named."""
+    said = []
+    for piece in to_pieces(message):
+        if not _is_own_content(piece.part):
+            continue
+        if piece.kind == TEXT:
+            said.append(piece.text)
+        elif piece.kind == CALL:
+            value = piece.value if isinstance(piece.value, str) else compact(piece.value)
+            said.append(f"[called {piece.name}] {value}")
+        elif piece.kind == RESULT:
+            said.append(f"[{'error' if piece.is_error else 'result'}] {text_and_media(piece)[0]}")
+        elif piece.kind == MEDIA:
+            said.append("[file]")
+    return "\n".join(said).strip()
+
+
+def _is_own_content(part: Part) -> bool:
+    return part_kind(part) not in (REASONING, PROVIDER_SUMMARY)
 
 
 def _is_lookup(part: dict[str, Any]) -> bool:

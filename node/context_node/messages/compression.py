@@ -9,18 +9,20 @@ depends on the version of a library.
 import json
 import re
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, Literal
 
-from context_node.contexts.compaction.compactor_configs import Compression
-from context_node.contexts.window.parts import (
+from context_node.messages.file_stubs import SIGN
+from context_node.messages.outputs import split_media
+from context_node.messages.parts import (
     CALL_AND_RESULT,
     RESULT,
     encode_json,
     mark_part,
     output_field,
 )
-from context_node.file_stubs import SIGN
-from context_node.formats.outputs import split_media
+
+Compression = Literal["json", "toon"]
+"""Minified JSON, or the smaller of that and TOON."""
 
 Count = Callable[[str], int]
 """The tokens of a text."""

@@ -1,0 +1,11 @@
+"""Reads the parts of stored messages, in the shapes of all SDKs. Pure.
+
+    parts.part_kind({"type": "tool_use", "id": "a", "name": "search"})    # CALL
+    texts.message_text(body)    # what a search finds of the message
+
+`parts` classifies a part, and `pieces` reads its content. `texts` gives the text of a message for
+searches and quotes. `cuts`, `media_notes` and `compression` make a part smaller for a window. The
+other modules find files in a message, and replace them by stubs.
+
+A new type of part belongs here, and in the dialect of `formats` that writes it.
+"""
