@@ -26,7 +26,7 @@ from context_node.contexts.api.requests import (
     PutContext,
     ReadWindow,
 )
-from context_node.service import history as node_history
+from context_node.service.base import history as node_history
 from support.archive.archive_calls import archived, history, metric
 from support.archive.postgres import PostgresServer
 from support.machine.waiting import wait_until

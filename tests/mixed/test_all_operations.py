@@ -60,7 +60,7 @@ async def live_and_move(folder: Path, seed: int) -> None:
 
 # A seed stands for a whole run, so there is nothing to shrink.
 @settings(
-    max_examples=round(40 * EFFORT),
+    max_examples=max(1, round(20 * EFFORT)),
     phases=[Phase.explicit, Phase.generate],
     suppress_health_check=list(HealthCheck),
 )

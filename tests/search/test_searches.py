@@ -15,7 +15,7 @@ from context_node.contexts.api.requests import Append, Fork, PutContext
 from context_node.contexts.api.searches import SearchContexts
 from context_node.messages.texts import message_text
 from context_node.search.words import stems
-from context_node.service import searches, word_matches
+from context_node.service.search import searches, word_matches
 from context_node.service.service import Service
 from context_node.storage.state.state_store import StateOptions
 from support.disks.stored_text import files_with
@@ -98,7 +98,7 @@ async def test_recall_scores_the_neighbours_on_the_branch_and_search_does_not(
         context = replica.context("chat")
         assert context is not None
 
-        scores = (await service._parts.searcher.scores(replica, context, "where")).scores
+        scores = (await service.searches.searcher.scores(replica, context, "where")).scores
 
         assert scores == pytest.approx({1: scores[1], 3: 0.8 * scores[1]})
         assert await seqs(service, "chat", "where") == [1]

@@ -38,7 +38,7 @@ async def with_an_empty_node(folder: Path) -> tuple[TestCluster, NodeLife]:
 
 
 def served_by(node: NodeLife) -> SubscriptionServer:
-    return node.service._followed
+    return node.service.streams._followed
 
 
 async def take_frames(subscription: Any, count: int) -> list[Frame]:

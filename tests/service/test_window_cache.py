@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from context_node.contexts.api.requests import Append, PutContext, ReadWindow
-from context_node.service import preambles, preparation
+from context_node.service.base import preambles, preparation
 from context_node.service.windows import elements, written
 from context_node.service.windows.cache import WindowCache
 from support.nodes.clusters import TestCluster, until
