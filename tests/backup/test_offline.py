@@ -16,7 +16,13 @@ from context_node.backup.sources import Origin
 from context_node.cli.backup.offline import FileSource
 from context_node.contexts.api.requests import Append, Fork, PatchMetadata, PutContext, PutPolicy
 from context_node.contexts.shard.changes import rowid
-from context_node.contexts.shard.commands import PatchMetadataCommand, Rules, StoredMessage
+from context_node.contexts.shard.commands import (
+    Archived,
+    NoteArchived,
+    PatchMetadataCommand,
+    Rules,
+    StoredMessage,
+)
 from context_node.raft import ConfState
 from context_node.replication.replica import Replica
 from context_node.replication.shards import shard_for
@@ -231,6 +237,40 @@ def test_h7_a_damaged_message_gets_a_placeholder_and_earlier_forks_are_whole(
         await new.stop()
 
     run(check())
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+async def test_h1_writes_that_read_old_messages_survive_a_replay_without_trims(
+    tmp_path: Path, is_damaged: bool
+) -> None:
+    """The replay has another state than the leader saw, which must not make the writes stale."""
+    data = tmp_path / "old"
+    old = await life(data, shards=1, maintenance=BY_HAND).start()
+    await append(old.service, "chat", "one", "two", "three")
+    replica = old.engine.replicas[0]
+    replica.machine.has_trimmed = True
+    await old.flush_all()
+    behind = str(tmp_path / "behind.db")
+    replica.store.backup(behind)
+    context = replica.context("chat")
+    assert context is not None
+    mark = Archived("chat", context.meta.incarnation, 3, trimmed_seq=1)
+    await replica.propose(NoteArchived(0, (mark,)))
+    assert context.meta.trimmed_seq == 1
+    await append(old.service, "chat", "four", parent=3)
+    await old.service.erasures.erase_message("chat", 3)
+    await old.kill()
+    if is_damaged:
+        with closing(connect(behind, REAL_DISK)) as database:
+            database.execute("DELETE FROM messages WHERE row_id=?", (rowid(1, 2),))
+    remove_database(replica.store.path, REAL_DISK)
+    REAL_DISK.rename(behind, replica.store.path)
+
+    new, _ = await rescued(tmp_path / "new", data)
+
+    erased, last = (await history(new.service, "chat"))[2:]
+    assert (erased["parts"], last["parts"][0]["text"]) == ([], "four")
+    await new.stop()
 
 
 async def test_h8_an_erasure_in_the_log_reaches_forks_that_the_repair_has_separated(

@@ -8,7 +8,14 @@ from msgspec.structs import replace
 from context_node.contexts.api.requests import ListContexts
 from context_node.contexts.api.results import CommandResult, Rewritten
 from context_node.contexts.shard.changes import Changes
-from context_node.contexts.shard.commands import Command, EraseMessage, NoteArchived, decode_command
+from context_node.contexts.shard.commands import (
+    Basis,
+    Command,
+    EraseMessage,
+    NoteArchived,
+    PreparedCommand,
+    decode_command,
+)
 from context_node.contexts.shard.context import Context, read_context
 from context_node.contexts.shard.index_terms import root_term
 from context_node.contexts.shard.lineage import appender_mark
@@ -31,17 +38,19 @@ class Replay:
         self._store = store
         self._index, self._term = store.applied().index, store.applied().term
 
-    def run(self, entries: Iterable[LoggedEntry], *, has_copies: bool = False) -> None:
+    def run(self, entries: Iterable[LoggedEntry], *, is_repaired: bool = False) -> None:
         """Apply the entries that follow the database's state, and store their effects.
-        `has_copies`: forks may have copies of rows that they shared when the log was written.
+        `is_repaired`: contexts may have other versions and windows than when the log was written,
+        and forks may have copies of the rows that they shared.
         Raises `msgspec.DecodeError` for a command of a newer version."""
         for index, term, kind, data, _ in entries:
             self._index, self._term = index, term
             command = decode_command(data) if kind == EntryKind.NORMAL and data else None
             # Marks of the archive would only trim messages.
             if command is not None and not isinstance(command, NoteArchived):
+                command = _for_any_window(command) if is_repaired else command
                 result = self.apply(index, command)
-                if has_copies and isinstance(command, EraseMessage) and type(result) is Rewritten:
+                if is_repaired and isinstance(command, EraseMessage) and type(result) is Rewritten:
                     self._erase_copies(index, command)
         self.flush()
 
@@ -79,7 +88,7 @@ class Replay:
             meta = context.meta
             if appender_mark(name, meta.created_at_ms, meta.lineage, seq) == mark:
                 again = replace(command, context_id=name, incarnation=meta.incarnation)
-                self.apply(index, replace(again, archived=(), trimmed_seq=None))
+                self.apply(index, replace(again, archived=(), basis=None))
 
     def _context(self, context_id: str) -> Context | None:
         contexts = self.machine.contexts
@@ -92,3 +101,19 @@ class Replay:
             contexts[context_id].preamble = self._store.preamble(row.ordinal)
             contexts[context_id].files = self._store.files.held(row.ordinal)
         return contexts[context_id]
+
+
+def _for_any_window(command: Command) -> Command:
+    """The command without the versions in its basis. After a repair these would make commands stale
+    that the cluster has acknowledged. A change of the model and an erasure still count."""
+
+    def loose(basis: Basis) -> Basis:
+        return Basis(basis.tokenizer, basis.model, basis.erasures)
+
+    if not isinstance(command, PreparedCommand) or command.basis is None:
+        return command
+    basis = loose(command.basis)
+    if isinstance(command, EraseMessage):
+        recounts = {name: (loose(old), new) for name, (old, new) in command.recounts.items()}
+        command = replace(command, recounts=recounts)
+    return replace(command, basis=basis)

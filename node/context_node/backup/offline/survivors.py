@@ -154,14 +154,14 @@ class Survivors:
     async def _replayed(
         self, chosen: _Choice, is_intact: bool, archive: ReadArchive | None
     ) -> StateStore:
-        store, has_copies = chosen.state.store, False
+        store, is_repaired = chosen.state.store, False
         if not is_intact or machine_record(store.applied().machine).has_trimmed:
             repair = Repair(store, archive)
             store = await repair.write(str(self._scratch / f"{store.shard}-repaired.db"))
             self._losses += repair.losses
-            has_copies = bool(repair.losses)
+            is_repaired = bool(repair.losses)
         replay = Replay(store)
-        replay.run(chosen.entries, has_copies=has_copies)
+        replay.run(chosen.entries, is_repaired=is_repaired)
         if replay.machine.restore.is_running:
             self._losses.append(f"Shard {store.shard} has only a part of the backup it restored.")
         return store

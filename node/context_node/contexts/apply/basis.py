@@ -19,9 +19,9 @@ def model_basis(config: Config) -> Basis:
 
 def window_basis(context: Context) -> Basis:
     """For a command that returns old messages to a window. It becomes stale with any rewrite, such
-    as an erasure or a switch of the branch, and when messages are trimmed."""
-    config = context.meta.config
-    return Basis(config.tokenizer, config.model, (*context.epoch, context.meta.trimmed_seq))
+    as an erasure or a switch of the branch."""
+    meta = context.meta
+    return Basis(meta.config.tokenizer, meta.config.model, len(meta.erasures), context.epoch)
 
 
 def version_basis(context: Context) -> Basis:
@@ -36,7 +36,9 @@ def check_basis(context: Context, basis: Basis) -> None:
     if (
         basis.tokenizer != meta.config.tokenizer
         or basis.model != meta.config.model
-        or (basis.window is not None and basis.window != (*context.epoch, meta.trimmed_seq))
+        or (basis.erasures is not None and basis.erasures != len(meta.erasures))
+        or (basis.epoch is not None and basis.epoch != context.epoch)
         or (basis.version is not None and basis.version != meta.version)
+        or (basis.trimmed_seq is not None and basis.trimmed_seq < meta.trimmed_seq)
     ):
         raise Stale("The context has changed since the command was prepared.")

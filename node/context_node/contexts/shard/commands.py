@@ -81,9 +81,13 @@ class Basis(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     tokenizer: str
     model: str
-    window: tuple[int, int, int] | None = None
-    """The incarnation, the version of the last rewrite, and the last trimmed message."""
+    erasures: int | None = None
+    """The number of its erasures."""
+    epoch: tuple[int, int] | None = None
+    """Its incarnation, and the version of its last rewrite."""
     version: int | None = None
+    trimmed_seq: int | None = None
+    """Only more trimmed messages count as a difference: an offline replay trims none."""
 
 
 class Recount(msgspec.Struct, frozen=True, array_like=True):

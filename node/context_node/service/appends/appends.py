@@ -280,8 +280,12 @@ def _with_window_basis(command: Command, context: Context) -> Command:
     """The command for which old messages will be read. It keeps the model for which its new
     messages were counted, and the window of an earlier read."""
     assert command.basis is not None
-    window = command.basis.window or window_basis(context).window
-    return replace(command, basis=replace(command.basis, window=window))
+    if command.basis.epoch is not None:
+        return command
+    basis = replace(
+        window_basis(context), tokenizer=command.basis.tokenizer, model=command.basis.model
+    )
+    return replace(command, basis=basis)
 
 
 def _branch_starts(messages: Sequence[NewMessage]) -> list[int]:

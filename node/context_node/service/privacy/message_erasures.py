@@ -161,7 +161,8 @@ class MessageErasures:
         if context is None or context.meta.incarnation != incarnation:
             raise not_found(context_id)
         check_seq(context.meta, seq)
-        basis = window_basis(context)
+        # Messages that are trimmed from now on would not return.
+        basis = replace(window_basis(context), trimmed_seq=context.meta.trimmed_seq)
         archived = await self._archived_copies(replica, context, Loss.of(context, seq))
         command = EraseMessage(
             context_id, self.now_ms(), self.rules, incarnation, seq, archived, actor, basis
