@@ -17,7 +17,7 @@ from support.machine.effort import EFFORT, seeds
 from support.nodes.archived_nodes import archived_node
 from support.nodes.backed_up_nodes import in_memory
 from support.nodes.http_api import http_api
-from support.nodes.mixed_operations import Chats
+from support.nodes.mixed_operations import POLICIES, Chats
 from support.nodes.restored_nodes import back_up, restore
 from support.nodes.running_nodes import NodeLife, life, run
 
@@ -69,6 +69,26 @@ async def live_and_move(folder: Path, seed: int) -> None:
 def test_w1_w2_w8_h8_hold_after_any_operation_and_after_a_restore(seed: int) -> None:
     with TemporaryDirectory() as folder:
         run(live_and_move(Path(folder), seed))
+
+
+def test_h8_recall_does_not_keep_an_erased_message_inside_a_providers_summary(
+    tmp_path: Path,
+) -> None:
+    """Random runs seldom get here: the summary must have left the window, and match a question."""
+
+    async def check() -> None:
+        node = await life(tmp_path).start()
+        async with served(node, lambda: forget(node)) as chats:
+            await chats.begin(1, model="gpt-5.2", policy=POLICIES[0], token_budget=8_000)
+            for _ in range(2):
+                await chats.compact_at_provider()
+            await chats.api.call("PUT", "/v1/contexts/chat", {"token_budget": 1_500})
+            for _ in range(25):
+                await chats.talk()
+            await chats.erase(2)
+        await node.stop()
+
+    run(check())
 
 
 @pytest.mark.parametrize("seed", seeds(10))

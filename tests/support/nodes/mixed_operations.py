@@ -10,7 +10,7 @@ To add a feature, add a method and its weight to `OPERATIONS`.
 import asyncio
 import base64
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from random import Random
 from typing import Any
 
@@ -57,11 +57,11 @@ class Chats:
         self._random = Random()
         self._id = "chat"
 
-    async def begin(self, seed: int) -> None:
+    async def begin(self, seed: int, **settings: Any) -> None:
         """Create the chat, with more messages than its window takes."""
         self._random = Random(seed)
-        settings = {"model": self._random.choice(MODELS), "policy": self._random.choice(POLICIES)}
-        await self._ask("PUT", "", {**settings, "token_budget": 800})
+        drawn = {"model": self._random.choice(MODELS), "policy": self._random.choice(POLICIES)}
+        await self._ask("PUT", "", {**drawn, "token_budget": 800, **settings})
         await self._append({"role": "system", "content": f"Be brief. {self._marker()}"})
         for _ in range(8):
             await self.call_tool()
@@ -165,8 +165,8 @@ class Chats:
             self.ids.append(made["id"])
             await self.check(made["id"])
 
-    async def erase(self) -> None:
-        message = self._random.choice(await self._history("all"))
+    async def erase(self, seq: int = 0) -> None:
+        message = (await self._history("all"))[(seq or await self._any_seq()) - 1]
         await self._ask("DELETE", f"/messages/{message['seq']}")
         # A provider's summary has the markers of earlier messages before its own.
         self.erased.update(MARKER.findall(str(message))[-1:])
@@ -242,7 +242,7 @@ class Chats:
         return f"{self._random.choice(TOPICS) * self._random.randint(1, 3)} {self._marker()}"
 
 
-OPERATIONS = {
+OPERATIONS: dict[Callable[[Chats], Coroutine[Any, Any, None]], int] = {
     Chats.talk: 6,
     Chats.call_tool: 2,
     Chats.answer_late: 3,
