@@ -19,7 +19,7 @@ from formats.replays.real import BUDGETS, POLICIES
 from formats.replays.talks import Talk, made_up, replayed
 from support.formats.datasets import SAMPLE, read_conversations
 from support.formats.stored_messages import stored
-from support.machine.effort import examples
+from support.machine.effort import EFFORT, USUAL, examples
 
 pytestmark = pytest.mark.generated
 
@@ -30,7 +30,8 @@ Window = dict[str, Any]
 def talks() -> Iterator[Talk]:
     yield from map(made_up, range(examples(300)))
     settings = product(read_conversations(SAMPLE), BUDGETS, POLICIES)
-    for number, (conversation, token_budget, policy) in enumerate(settings):
+    chosen = list(settings)[:: 1 if EFFORT > USUAL else 2]
+    for number, (conversation, token_budget, policy) in enumerate(chosen):
         format = FORMATS[number % len(FORMATS)]
         messages = write_history(stored(conversation["messages"], "openai"), format)
         yield Talk(messages, token_budget, policy)

@@ -4,6 +4,7 @@ It uses the machine's own Postgres. Postgres refuses to run as root, so root sta
 `nobody`.
 """
 
+import atexit
 import os
 import shutil
 import signal
@@ -12,7 +13,9 @@ import subprocess
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
+from typing import Any
 
 from support.machine.missing import skip_outside_ci
 from support.machine.waiting import wait_until
@@ -40,6 +43,41 @@ def programs() -> Path:
     return found
 
 
+def _identity() -> dict[str, Any]:
+    """The arguments of `subprocess` for a program of Postgres."""
+    return {"user": NOBODY, "group": NOBODY, "extra_groups": []} if os.geteuid() == 0 else {}
+
+
+def _give_to_postgres(path: Path) -> None:
+    if os.geteuid() == 0:
+        os.chown(path, NOBODY, NOBODY)
+
+
+@cache
+def _template() -> "tempfile.TemporaryDirectory[str]":
+    """A folder with a new data directory. To copy it takes a tenth of the time of `initdb`."""
+    initdb, made = programs() / "initdb", tempfile.TemporaryDirectory(prefix="contextstore-pg-")
+    atexit.register(made.cleanup)
+    folder = Path(made.name)
+    (folder / "password").write_text(PASSWORD)
+    _give_to_postgres(folder)
+    _give_to_postgres(folder / "password")
+    login = ["-U", USER, "-A", "scram-sha-256", f"--pwfile={folder / 'password'}"]
+    words = [
+        str(initdb),
+        "-D",
+        str(folder / "data"),
+        *login,
+        "--no-sync",
+        "-E",
+        "UTF8",
+        "--locale=C",
+    ]
+    done = subprocess.run(words, capture_output=True, text=True, check=False, **_identity())
+    assert done.returncode == 0, done.stderr
+    return made
+
+
 class PostgresServer:
     """A server with its data directory. It can be stopped and started again; committed data
     stays."""
@@ -49,42 +87,10 @@ class PostgresServer:
         self._folder = folder
         self.data = folder / "data"
         self._process: subprocess.Popen[bytes] | None = None
-        self._is_root = os.geteuid() == 0
         self._bin = programs()
-        password = folder / "password"
-        password.write_text(PASSWORD)
-        if self._is_root:
-            for path in (folder, password):
-                os.chown(path, NOBODY, NOBODY)
-        words = [
-            "initdb",
-            "-D",
-            str(self.data),
-            "-U",
-            USER,
-            "-A",
-            "scram-sha-256",
-            f"--pwfile={password}",
-            "--no-sync",
-            "-E",
-            "UTF8",
-        ]
-        self._run(*words, "--locale=C")
-        # Not before: while initdb runs, another program could take the port.
+        _give_to_postgres(folder)
+        subprocess.run(["cp", "-a", Path(_template().name) / "data", self.data], check=True)
         self.port = free_port()
-
-    def _identity(self) -> dict[str, object]:
-        return {"user": NOBODY, "group": NOBODY, "extra_groups": []} if self._is_root else {}
-
-    def _run(self, program: str, *arguments: str) -> None:
-        done = subprocess.run(
-            [str(self._bin / program), *arguments],
-            capture_output=True,
-            text=True,
-            check=False,
-            **self._identity(),
-        )  # type: ignore[call-overload]
-        assert done.returncode == 0, done.stderr
 
     @property
     def dsn(self) -> str:
@@ -109,8 +115,8 @@ class PostgresServer:
             [*words, *(word for one in self._settings for word in ("-c", one))],
             stdout=log,
             stderr=log,
-            **self._identity(),
-        )  # type: ignore[call-overload]
+            **_identity(),
+        )
         log.close()
         wait_until(self._responds, "Postgres to respond", START_DEADLINE_S, every_s=0.02)
         return self
