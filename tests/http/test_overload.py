@@ -20,7 +20,6 @@ from context_node.admission.scheduler import Admission
 from context_node.contexts.api.errors import (
     ApiError,
     Overloaded,
-    Stale,
     Unavailable,
     VersionConflict,
 )
@@ -283,13 +282,13 @@ def kinds_below(kind: type[ApiError]) -> Iterator[type[ApiError]]:
 
 async def test_every_error_has_a_status() -> None:
     """An error without a status would cause a 500. All errors of the package are checked,
-    because any of them may reach a client. `Proposer` keeps `Stale` from doing so."""
+    because any of them may reach a client."""
     for module in pkgutil.walk_packages(context_node.__path__, "context_node."):
         if not module.name.endswith("__main__"):
             importlib.import_module(module.name)
     found = {kind for kind in kinds_below(ApiError) if kind.__module__.startswith("context_node.")}
     assert len(found) > 20 and NotShardLeader in found
-    assert {kind.code for kind in found - {Stale}} <= set(responses.ERROR_STATUS)
+    assert {kind.code for kind in found} <= set(responses.ERROR_STATUS)
 
 
 async def test_an_error_without_a_status_causes_500_and_is_logged_once(

@@ -158,17 +158,20 @@ BY_CODE: Mapping[str, type[ApiError]] = {kind.code: kind for kind in ApiError.__
 """The errors that a client can get, by code."""
 
 
-class Stale(ApiError):
+class Stale(Unavailable):
     """The command was prepared for an earlier state of its context, and has changed nothing. The
-    leader prepares it again, so no client gets this error. `details["calls"]` may name tool calls
-    that the command must bring back to the window."""
+    leader prepares it again; where it does not, a client sees `Unavailable`. `details["calls"]` may
+    name tool calls that the command must bring back to the window."""
 
-    code = "stale"
+
+_STALE = "stale"
+"""The code of `Stale` in the result of a command."""
 
 
 def to_result(error: ApiError) -> ErrorResult:
     """Convert an error to a result, so that applying a command never raises."""
-    return ErrorResult(error.code, error.message, dict(error.details))
+    code = _STALE if type(error) is Stale else error.code
+    return ErrorResult(code, error.message, dict(error.details))
 
 
 def drop_tracebacks(error: BaseException | None) -> None:
@@ -181,7 +184,7 @@ def drop_tracebacks(error: BaseException | None) -> None:
 def accepted(result: CommandResult) -> CommandResult:
     """Return `result`. If it is an error, raise it as the matching `ApiError` instead."""
     if type(result) is ErrorResult:
-        kind = Stale if result.code == Stale.code else BY_CODE.get(result.code, ApiError)
+        kind = Stale if result.code == _STALE else BY_CODE.get(result.code, ApiError)
         error = kind(result.message)
         error.details = result.details
         raise error

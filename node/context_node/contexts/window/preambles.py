@@ -95,7 +95,10 @@ def changed_preamble(
 
 def not_counted() -> Stale:
     """The error for a command whose token counts are outdated. The proposer counts again."""
-    return Stale("The instructions, the tools or the model changed during the request.")
+    return Stale(
+        "The instructions, the tools or the model changed during the request; retry.",
+        retry_after_s=1,
+    )
 
 
 def check_room(sizes: Sizes, token_budget: int) -> None:
