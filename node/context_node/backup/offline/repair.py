@@ -63,6 +63,8 @@ class Repair:
         self, old: StateStore, archive: ReadArchive | None, lost_files: Collection[bytes] = ()
     ) -> None:
         self.losses: list[str] = []
+        self.rebuilt: list[str] = []
+        """The ids of the contexts that have got a new window."""
         self._old = old
         self._archive = archive
         self._lost_files = lost_files
@@ -218,6 +220,7 @@ class Repair:
         except StorageCorrupt:
             self.losses.append(f"{row.id} has lost the patched metadata of its messages.")
         if gone := (lost | changed) & held:
+            self.rebuilt.append(row.id)
             # A restore rebuilds the window of a record that is ahead of its messages.
             end, meta.last_seq = replace(end, rebuild_from=newest), meta.last_seq + 1
             window.extents, window.stable_count = _without(window.extents, gone), 0

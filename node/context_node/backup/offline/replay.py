@@ -9,9 +9,9 @@ from context_node.contexts.api.requests import ListContexts
 from context_node.contexts.api.results import CommandResult, Rewritten
 from context_node.contexts.shard.changes import Changes
 from context_node.contexts.shard.commands import (
-    Basis,
     Command,
     EraseMessage,
+    ForkContext,
     NoteArchived,
     PreparedCommand,
     decode_command,
@@ -38,19 +38,29 @@ class Replay:
         self._store = store
         self._index, self._term = store.applied().index, store.applied().term
 
-    def run(self, entries: Iterable[LoggedEntry], *, is_repaired: bool = False) -> None:
+    def run(
+        self,
+        entries: Iterable[LoggedEntry],
+        *,
+        has_copies: bool = False,
+        rebuilt: Iterable[str] = (),
+    ) -> None:
         """Apply the entries that follow the database's state, and store their effects.
-        `is_repaired`: contexts may have other versions and windows than when the log was written,
-        and forks may have copies of the rows that they shared.
+        `has_copies`: forks may have copies of rows that they shared when the log was written.
+        `rebuilt` are the ids of contexts that have another window than at that time.
         Raises `msgspec.DecodeError` for a command of a newer version."""
+        others = set(rebuilt)
         for index, term, kind, data, _ in entries:
             self._index, self._term = index, term
             command = decode_command(data) if kind == EntryKind.NORMAL and data else None
             # Marks of the archive would only trim messages.
             if command is not None and not isinstance(command, NoteArchived):
-                command = _for_any_window(command) if is_repaired else command
+                if isinstance(command, ForkContext) and command.source_id in others:
+                    others.add(command.context_id)
+                if isinstance(command, PreparedCommand) and command.context_id in others:
+                    command = _for_any_window(command)
                 result = self.apply(index, command)
-                if is_repaired and isinstance(command, EraseMessage) and type(result) is Rewritten:
+                if has_copies and isinstance(command, EraseMessage) and type(result) is Rewritten:
                     self._erase_copies(index, command)
         self.flush()
 
@@ -103,17 +113,9 @@ class Replay:
         return contexts[context_id]
 
 
-def _for_any_window(command: Command) -> Command:
-    """The command without the versions in its basis. After a repair these would make commands stale
-    that the cluster has acknowledged. A change of the model and an erasure still count."""
-
-    def loose(basis: Basis) -> Basis:
-        return Basis(basis.tokenizer, basis.model, basis.erasures)
-
-    if not isinstance(command, PreparedCommand) or command.basis is None:
+def _for_any_window(command: PreparedCommand) -> PreparedCommand:
+    """The command without the versions in its basis. In a rebuilt context these would make every
+    command stale, also those that the cluster has acknowledged."""
+    if command.basis is None:
         return command
-    basis = loose(command.basis)
-    if isinstance(command, EraseMessage):
-        recounts = {name: (loose(old), new) for name, (old, new) in command.recounts.items()}
-        command = replace(command, recounts=recounts)
-    return replace(command, basis=basis)
+    return replace(command, basis=replace(command.basis, epoch=None, version=None))
