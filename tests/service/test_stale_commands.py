@@ -9,12 +9,12 @@ import msgspec
 import pytest
 
 from context_node.contexts.api.errors import Stale, Unavailable
-from context_node.contexts.api.requests import PutContext, ReadWindow
+from context_node.contexts.api.requests import Compact, PutContext, ReadWindow
 from context_node.service.base.preparation import MessagePreparer
-from context_node.service.base.proposals import RETRIES_MAX, Proposer
+from context_node.service.base.proposals import FREE_ATTEMPTS, RETRIES_MAX, Proposer
 from context_node.service.service import Service
 from context_node.tokens import count_parts
-from support.nodes.running_nodes import append, life, run
+from support.nodes.running_nodes import append, life, message, run
 
 HINDI = "मेरा ऑर्डर अभी तक नहीं आया है।"
 CLAUDE = PutContext(model="claude-opus-4-7")
@@ -35,17 +35,14 @@ def overtake(
     monkeypatch.setattr(MessagePreparer, method, overtaken)
 
 
-async def check_counts(service: Service) -> None:
-    view, window = (
-        await service.reads.get_context("c"),
-        await service.windows.window("c", ReadWindow()),
-    )
-    messages = msgspec.json.decode(b"".join(window.pieces))["messages"]
-    assert len(messages) == 2
-    for each in messages:
-        assert each["token_count"] == 4 + sum(
-            count_parts(view.tokenizer, each["parts"], view.model)
-        )
+async def claimed_and_fresh_counts(service: Service) -> list[tuple[int, int]]:
+    """For each message of the window."""
+    view = await service.reads.get_context("c")
+    window = await service.windows.window("c", ReadWindow())
+    return [
+        (each["token_count"], 4 + sum(count_parts(view.tokenizer, each["parts"], view.model)))
+        for each in msgspec.json.decode(b"".join(window.pieces))["messages"]
+    ]
 
 
 @pytest.mark.parametrize("overtaken", ["append", "change of the model"])
@@ -61,7 +58,31 @@ def test_w1_an_append_beside_a_change_of_the_model_has_the_new_counts(
         else:
             overtake(monkeypatch, "recount", lambda: append(node.service, "c", HINDI))
             await node.service.writes.put_context("c", CLAUDE)
-        await check_counts(node.service)
+        counts = await claimed_and_fresh_counts(node.service)
+        assert [claimed - fresh for claimed, fresh in counts] == [0, 0]
+        await node.stop()
+
+    run(check())
+
+
+def test_w1_an_erasure_returns_no_message_with_old_counts_if_the_budget_grows_meanwhile(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def check() -> None:
+        node = await life(tmp_path).start()
+        service = node.service
+        await append(service, "c", *[HINDI] * 20)
+        await service.writes.compact("c", Compact([message("A summary.")], covers=(1, 19)))
+        await service.writes.put_context("c", PutContext(model=CLAUDE.model, token_budget=400))
+        larger = PutContext(token_budget=4_000)
+        overtake(monkeypatch, "recount", lambda: service.writes.put_context("c", larger))
+        # The loader has kept the method from before.
+        monkeypatch.setattr(service.erasures.loader, "_recount", service.writes.preparer.recount)
+
+        await service.erasures.erase_message("c", 1)
+
+        counts = await claimed_and_fresh_counts(service)
+        assert len(counts) > 10 and all(claimed >= fresh for claimed, fresh in counts)
         await node.stop()
 
     run(check())
@@ -74,7 +95,7 @@ def test_other_writes_to_the_context_wait_while_one_is_repeated() -> None:
 
         async def slow() -> None:
             order.append("slow")
-            if len(order) == 1:
+            if len(order) <= FREE_ATTEMPTS:
                 raise Stale("")
             is_repeated.set()
             await may_end.wait()
@@ -87,7 +108,7 @@ def test_other_writes_to_the_context_wait_while_one_is_repeated() -> None:
             await is_repeated.wait()
             tasks.create_task(proposer.repeat("c", lambda: note("same context")))
             await tasks.create_task(proposer.repeat("d", lambda: note("other context")))
-            assert order == ["slow", "slow", "other context"]
+            assert order == ["slow"] * (FREE_ATTEMPTS + 1) + ["other context"]
             may_end.set()
         assert order[-1] == "same context"
 
@@ -104,7 +125,7 @@ def test_a_write_that_is_always_stale_ends_with_an_error_that_clients_retry() ->
 
         with pytest.raises(Unavailable):
             await proposer.repeat("c", stale)
-        assert len(attempts) == 1 + RETRIES_MAX
+        assert len(attempts) == FREE_ATTEMPTS + RETRIES_MAX
         assert await proposer.repeat("c", lambda: asyncio.sleep(0, "free")) == "free"
 
     run(check())

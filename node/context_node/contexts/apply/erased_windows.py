@@ -34,7 +34,14 @@ from context_node.contexts.window.extents import (
     restore_items,
     to_extents,
 )
-from context_node.contexts.window.items import LIVE, MARKER, SYSTEM_ROLES, Item, info_decoder
+from context_node.contexts.window.items import (
+    LIVE,
+    MARKER,
+    SUMMARY,
+    SYSTEM_ROLES,
+    Item,
+    info_decoder,
+)
 from context_node.contexts.window.ranges import Range, merged, without
 from context_node.contexts.window.tombstones import rejoined, with_returned, without_erased
 
@@ -165,6 +172,21 @@ def window_left(
     if not (first or earlier or newest):
         return items
     return with_returned(items, [*first, *sorted([*earlier, *newest], key=lambda at: at.seq)])
+
+
+def uncounted(context: Context, items: Sequence[Item]) -> list[Item]:
+    """Those items of `window_left` that may have the counts of an earlier model: the ones that have
+    returned, or have their cost again."""
+    recounted_seq = context.meta.recounted_seq
+    if not recounted_seq:
+        return []
+    counted = {(item.kind, item.seq, item.origin, item.tokens) for item in context.window.items}
+    return [
+        item
+        for item in items
+        if (item.kind == SUMMARY or (item.kind == LIVE and item.seq <= recounted_seq))
+        and (item.kind, item.seq, item.origin, item.tokens) not in counted
+    ]
 
 
 def past_records(

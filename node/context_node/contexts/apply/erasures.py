@@ -9,22 +9,22 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from context_node.contexts.api.errors import Stale
 from context_node.contexts.api.results import Appended, CommandResult, Done, Rewritten
 from context_node.contexts.apply.archive_marks import bring_back
-from context_node.contexts.apply.basis import check_basis
+from context_node.contexts.apply.basis import model_basis
 from context_node.contexts.apply.checks import awaits_erasures, check_seq, check_whole
 from context_node.contexts.apply.erased_windows import (
     Loss,
     extents_left,
     own_summaries,
     past_records,
+    uncounted,
     uncovered,
     window_left,
 )
 from context_node.contexts.apply.files import drop_files
 from context_node.contexts.apply.patched_metadata import clear_row
-from context_node.contexts.apply.recounts import recounted_items
+from context_node.contexts.apply.recounts import by_item, recounted_item, upper_bound
 from context_node.contexts.compaction.plan import compact
 from context_node.contexts.compaction.run_state import rewritten
 from context_node.contexts.shard import previews
@@ -37,6 +37,7 @@ from context_node.contexts.shard.past_windows import encode_rewrite
 from context_node.contexts.shard.shard_state import Event, ShardState, compaction_event, not_found
 from context_node.contexts.shard.sources import owner_of
 from context_node.contexts.shard.stored_rows import StoredRows
+from context_node.contexts.window.items import Item
 from context_node.contexts.window.ranges import merged
 
 
@@ -50,11 +51,6 @@ def erase(
     if not awaits_erasures(context.meta):
         check_whole(context)
     check_seq(context.meta, command.seq)
-    for each in found.sharing:
-        if each.id in command.recounts:
-            check_basis(each, command.recounts[each.id][0])
-        elif each.meta.recounted_seq and command.basis is not None:
-            raise Stale("A fork has just changed its model.")
     assert found.rows is not None
     family = _Family(state, command, found.rows)
     events = [family.erase_in(each) for each in found.sharing if not family.is_done(each)]
@@ -186,8 +182,7 @@ class _Family:
         plan = state.plan(context, self._command.rules)
         if (lost := loss.on(meta.branch)) is not None:
             items = window_left(context, lost, plan, self._rows, archived)
-            _, recounts = self._command.recounts.get(context.id, (None, ()))
-            window.replace_items(recounted_items(items, recounts))
+            window.replace_items(self._counted(context, items))
             window.is_discount_due = True  # an earlier summary of a provider may count again
         context.recounted = None
         meta.version += 1
@@ -197,3 +192,14 @@ class _Family:
         bring_back(state, context, archived)
         state.note_rewrite(context, outcome, "erasure")
         state.touch(context)
+
+    def _counted(self, context: Context, items: Sequence[Item]) -> list[Item]:
+        """The items with counts for the context's model. The leader may have expected other ones.
+        They get upper bounds, because busy forks could make an erasure stale for ever."""
+        basis, recounts = self._command.recounts.get(context.id, (None, ()))
+        known = by_item(recounts if basis == model_basis(context.meta.config) else ())
+        new = {
+            item: recounted_item(item, known.get((item.kind, item.seq)) or [upper_bound(item)])
+            for item in uncounted(context, items)
+        }
+        return [new.get(item, item) for item in items]

@@ -2,6 +2,8 @@
 
 from collections.abc import Sequence
 
+import msgspec
+
 from context_node.contexts.shard.commands import Recount
 from context_node.contexts.window.identifiers import recounted_entries
 from context_node.contexts.window.items import (
@@ -14,17 +16,24 @@ from context_node.contexts.window.items import (
     recounted_summary,
 )
 from context_node.contexts.window.provider_summaries import discounted
+from context_node.messages.parts import encode_json
 
 
 def recounted_items(items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:
     """The items of a window with their new counts."""
     if not recounts:
         return list(items)
-    by_seq: dict[tuple[int, int], list[Recount]] = {}
-    for recount in recounts:
-        by_seq.setdefault((recount.kind, recount.seq), []).append(recount)
+    by_seq = by_item(recounts)
     new = [recounted_item(item, by_seq.get((item.kind, item.seq), [])) for item in items]
     return discounted(new) or new
+
+
+def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]:
+    """The recounts by the kind and the seq of their items, in order."""
+    found: dict[tuple[int, int], list[Recount]] = {}
+    for recount in recounts:
+        found.setdefault((recount.kind, recount.seq), []).append(recount)
+    return found
 
 
 def recounted_item(item: Item, recounts: list[Recount]) -> Item:
@@ -40,3 +49,11 @@ def recounted_item(item: Item, recounts: list[Recount]) -> Item:
     if item.kind == LIVE:
         return edited(item, counts=counts, cut_tokens=cut_tokens, bare_tokens=bare_tokens)
     return recounted_summary(item, recounts.pop(0).counts)
+
+
+def upper_bound(item: Item) -> Recount:
+    """Counts for an item that the leader has not counted: no text has more tokens than bytes."""
+    parts = msgspec.json.decode(item.original)["parts"]
+    sizes = zip(parts, item.marks, strict=True)
+    counts = tuple(max(len(encode_json(part)), mark.tokens) for part, mark in sizes)
+    return Recount(item.kind, item.seq, counts)

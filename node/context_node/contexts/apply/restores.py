@@ -19,6 +19,7 @@ from context_node.contexts.api.results import CommandResult, RestoredUpTo
 from context_node.contexts.apply import rewrites
 from context_node.contexts.apply.files import add_files, check_files
 from context_node.contexts.apply.patched_metadata import put_rows
+from context_node.contexts.apply.recounts import upper_bound
 from context_node.contexts.apply.restore_checks import (
     MALFORMED,
     checked_items,
@@ -345,6 +346,7 @@ def _rebuild(
             item.seq,
             item.original,
             info_encoder.encode(item.info()),
+            recount=upper_bound(item) if item.seq <= meta.recounted_seq else None,
         )
         for item in fresh
     ]

@@ -332,7 +332,7 @@ class EraseMessage(msgspec.Struct, frozen=True, array_like=True, tag="erase-mess
     actor: Actor = Actor()
     basis: Basis | None = None
     recounts: dict[str, tuple[Basis, tuple[Recount, ...]]] = {}
-    """By id, for each sharing context that has changed its model: the counts for its new window."""
+    """By id, for each sharing context that has changed its model: the counts for what returns."""
 
 
 class Archived(msgspec.Struct, frozen=True, array_like=True):

@@ -2,8 +2,8 @@
 
     await proposer.repeat(context_id, attempt)    # `attempt` reads, counts and proposes
 
-A busy context could make a slow attempt stale every time. So while a write is repeated, the other
-writes to its context wait.
+A busy context could make a slow attempt stale every time. So once a write has been stale twice, the
+other writes to its context wait until it has ended.
 """
 
 import asyncio
@@ -12,6 +12,9 @@ from contextlib import suppress
 from typing import TypeVar
 
 from context_node.contexts.api.errors import Stale, Unavailable
+
+FREE_ATTEMPTS = 2
+"""Attempts that make no other write wait. A late tool result always needs two."""
 
 RETRIES_MAX = 8
 """Maximum number of further attempts. Writes that had begun before can still spoil the first
@@ -31,12 +34,13 @@ class Proposer:
         """The result of the first attempt that does not raise `Stale`. `name` is the id of the
         context, and `attempt` must not call this method. Raises `Unavailable` after `RETRIES_MAX`
         retries."""
-        while name in self._retrying:
-            await self._retrying[name].wait()
-        try:
-            return await attempt()
-        except Stale:
-            pass  # A stale command has changed nothing.
+        for _ in range(FREE_ATTEMPTS):
+            while name in self._retrying:
+                await self._retrying[name].wait()
+            try:
+                return await attempt()
+            except Stale:
+                pass  # A stale command has changed nothing.
         while name in self._retrying:
             await self._retrying[name].wait()
         self._retrying[name] = asyncio.Event()

@@ -23,11 +23,12 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.api.requests import ListContexts
 from context_node.contexts.api.results import Rewritten
-from context_node.contexts.apply.basis import window_basis
+from context_node.contexts.apply.basis import model_basis
 from context_node.contexts.apply.checks import check_seq, check_whole
 from context_node.contexts.apply.erased_windows import (
     Loss,
     returning_ranges,
+    uncounted,
     window_left,
 )
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
@@ -162,7 +163,7 @@ class MessageErasures:
             raise not_found(context_id)
         check_seq(context.meta, seq)
         # Messages that are trimmed from now on would not return.
-        basis = replace(window_basis(context), trimmed_seq=context.meta.trimmed_seq)
+        basis = replace(model_basis(context.meta.config), trimmed_seq=context.meta.trimmed_seq)
         archived = await self._archived_copies(replica, context, Loss.of(context, seq))
         command = EraseMessage(
             context_id, self.now_ms(), self.rules, incarnation, seq, archived, actor, basis
@@ -199,13 +200,17 @@ class MessageErasures:
             await replica.stored()
             if (context := replica.context(name)) is None:
                 continue
-            basis, items = window_basis(context), []
-            if (loss := Loss.of(context, command.seq).on(context.meta.branch)) is not None:
-                assert found.rows is not None
-                plan = replica.machine.live_plan(context, self.rules.window_items_max)
-                archived = command.archived if name == command.context_id else ()
-                items = window_left(context, loss, plan, found.rows, archived)
-            recounts[name] = basis, await self.loader.recounts(context, items)
+            if (loss := Loss.of(context, command.seq).on(context.meta.branch)) is None:
+                continue
+            assert found.rows is not None
+            plan = replica.machine.live_plan(context, self.rules.window_items_max)
+            archived = command.archived if name == command.context_id else ()
+            items = uncounted(context, window_left(context, loss, plan, found.rows, archived))
+            # The open message may grow before the command is applied.
+            sealed = [item for item in items if not item.is_message(context.meta.open_seq)]
+            basis = model_basis(context.meta.config)
+            recounts[name] = basis, await self.loader.recounts(context, sealed)
+            await next_slice()
         return recounts
 
 
