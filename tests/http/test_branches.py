@@ -7,7 +7,10 @@ from typing import Any
 import msgspec
 import pytest
 
+from context_node.contexts.api.errors import Overloaded
 from context_node.contexts.apply import switches
+from context_node.replication.replica import Replica
+from context_node.replication.shards import NotShardLeader
 from support.nodes.http_api import Api, Response, http_api
 
 CHAT = "/v1/contexts/c"
@@ -204,6 +207,30 @@ async def test_an_export_that_is_appended_again_has_the_same_tree(size: int) -> 
         assert [each.get("parent") for each in copy] == [None, None, None, None, 2, 0, 5]
         assert await texts(api, "/context", "/v1/contexts/d") == ["q1", "a1", "q2b", "a2b"]
         assert len((await api.get(f"{CHAT}/export?format=openai")).body.splitlines()) == 4
+
+
+@pytest.mark.parametrize("refusal", [NotShardLeader, Overloaded])
+async def test_a_batch_that_stops_between_its_branches_does_not_say_that_nothing_was_done(
+    refusal: type[Exception], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Nodes and clients send such a request again, even without a key."""
+    propose = Replica.propose
+
+    async def refuse_a_new_branch(replica: Replica, command: Any) -> Any:
+        if getattr(command, "parent", None):
+            raise refusal("Not now.")
+        return await propose(replica, command)
+
+    async with chat() as api:
+        await say(api, "a2b", replaces="a2")
+        lines = (await api.get(f"{CHAT}/export")).body.splitlines()
+        batch, copy = {"messages": [msgspec.json.decode(line) for line in lines]}, "/v1/contexts/d"
+        with monkeypatch.context() as patch:
+            patch.setattr(Replica, "propose", refuse_a_new_branch)
+            assert (await post(api, batch, copy, "k")).error == "outcome_unknown"
+
+        assert (await post(api, batch, copy, "k")).status == 201
+        assert await texts(api, "/messages?branch=all", copy) == ["q1", "a1", "q2", "a2", "a2b"]
 
 
 async def test_the_copy_of_one_branch_is_a_plain_history() -> None:

@@ -17,7 +17,10 @@ from msgspec.structs import replace
 from context_node.contexts.api.errors import (
     InvalidRequest,
     MessageNotFound,
+    OutcomeUnknown,
+    Overloaded,
     Stale,
+    Unavailable,
     VersionGone,
     accepted,
 )
@@ -114,7 +117,15 @@ class Appends:
             key = request.key and f"{request.key} {start}"
             part = Append(messages[start:end], True, None, whole.last_seq, key=key, parent=parent)
             part = replace(part, recall=end == len(messages) and request.recall)
-            result = await self._append_branch(replica, context_id, part)
+            try:
+                result = await self._append_branch(replica, context_id, part)
+            except (Unavailable, Overloaded) as error:
+                # These say that nothing was done, so the first branches would be sent again.
+                raise OutcomeUnknown(
+                    f"Only the first {start} of the messages were appended. Send the request again "
+                    "with its idempotency key, or read the context and append the rest.",
+                    retry_after_s=1,
+                ) from error
             whole = replace(
                 whole,
                 last_seq=result.last_seq,
