@@ -48,9 +48,8 @@ def versions() -> dict[str, str]:
         re.findall(r"^(\S+)==(\S+)", (SOURCES / "stores" / "requirements.lock").read_text(), re.M)
     )
     modules = dict(re.findall(r"^\t(\S+) v(\S+)$", (SOURCES / "go.mod").read_text(), re.M))
-    commit = output("git", "-C", str(SOURCES), "describe", "--always", "--dirty")
     return {
-        "Context Store": f"{version('contextstore-server')} (commit {commit})",
+        "Context Store": f"{version('contextstore-server')} (commit {commit()})",
         "Postgres": output(str(programs() / "postgres"), "--version").split()[2],
         **redis_version(),
         "etcd": modules["go.etcd.io/etcd/server/v3"],
@@ -74,6 +73,13 @@ def redis_version() -> dict[str, str]:
     if shutil.which("redis-server") is None:
         return {}
     return {"Redis": output("redis-server", "--version").split()[2].removeprefix("v=")}
+
+
+def commit() -> str:
+    try:
+        return output("git", "-C", str(SOURCES), "describe", "--always", "--dirty")
+    except (FileNotFoundError, subprocess.CalledProcessError):  # A download has no history.
+        return "unknown"
 
 
 def output(*command: str) -> str:
