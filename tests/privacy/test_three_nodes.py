@@ -57,7 +57,7 @@ def test_w5_quiesced_shards_expire_alike_and_no_erasure_ends_without_quorum(
 
         other = cluster.nodes[2].service
         assert await list_ids(other) == ["bob", "kept"]
-        events = (await other.audit(AuditFilter(), None, 10)).events
+        events = (await other.audit.audit(AuditFilter(), None, 10)).events
         assert [event.actor.cause for event in events] == [*["request"] * 3, "retention"]
         for shard in (0, 1, SYSTEM_SHARD):
             assert (await cluster_admin(cluster.nodes[0]).compare(shard)).is_equal
