@@ -2,8 +2,8 @@
 #
 #   docker build -t contextstore .
 #
-# BUILDER builds the wheel and needs a Rust toolchain. With WHEEL=given, the wheel in build/wheel/
-# (`make wheel`) is used instead.
+# BUILDER builds the wheels of the server and the Python client, and needs a Rust toolchain. With
+# WHEEL=given, the wheels in build/wheel/ (`make wheel`) are used instead.
 # Appends need about a tenth less CPU time with Python 3.14 than with 3.11.
 ARG BASE=docker.io/library/python:3.14-slim-bookworm
 ARG BUILDER=docker.io/library/rust:1-slim-bookworm

@@ -163,17 +163,17 @@ $(VENV)/.python: requirements/build.lock
 
 RUST_SOURCES := $(wildcard $(addprefix node/native/,Cargo.toml Cargo.lock src/*.rs src/*/*.rs))
 
-$(VENV)/.node: $(VENV)/.python requirements/node.lock pyproject.toml $(RUST_SOURCES)
+$(VENV)/.node: $(VENV)/.python requirements/node.lock pyproject.toml clients/python/pyproject.toml $(RUST_SOURCES)
 	@echo "Installing the packages of a node"
 	@$(INSTALL) --quiet --require-hashes -r requirements/node.lock
+	@$(INSTALL) --quiet --no-deps --no-build-isolation -e clients/python
 	@echo "Building the Rust extension (a minute or two the first time)"
 	@$(WITH) rust $(INSTALL) --no-deps --no-build-isolation --reinstall -e .
 	@touch $@
 
-$(VENV)/.installed: $(VENV)/.node requirements/dev.lock clients/python/pyproject.toml
+$(VENV)/.installed: $(VENV)/.node requirements/dev.lock
 	@echo "Installing the packages for development"
 	@$(INSTALL) --quiet --require-hashes -r requirements/dev.lock
-	@$(INSTALL) --quiet --no-deps --no-build-isolation -e clients/python
 	@touch $@
 
 # Otherwise each process of the first run would compile all modules. That run reports any error.
@@ -188,8 +188,8 @@ $(VENV)/.tests: $(VENV)/.installed
 
 # For the image. setuptools would keep deleted modules in build/lib*.
 wheel: $(VENV)/.python
-	rm -rf build/wheel build/lib*
-	$(WITH) rust $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir build/wheel .
+	rm -rf build/wheel build/lib* clients/python/build
+	$(WITH) rust $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir build/wheel . ./clients/python
 
 chat-nextjs: $(VENV)/.node clients/typescript/node_modules/.installed examples/chat-nextjs/node_modules/.installed
 	$(WITH) node npm --prefix clients/typescript run --silent build

@@ -57,7 +57,12 @@ def unclean(lock: Path) -> Iterator[str]:
 
 def problems() -> Iterator[str]:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    runtime: list[str] = project["project"]["dependencies"]
+    client = tomllib.loads((ROOT / "clients/python/pyproject.toml").read_text())["project"]
+    # The client is installed from this repository, so the locks have only its dependencies.
+    runtime: list[str] = [*project["project"]["dependencies"], *client["dependencies"]]
+    if (pin := f"{client['name']}=={client['version']}") not in runtime:
+        yield f"pyproject.toml: the dependencies lack {pin}"
+    runtime = [text for text in runtime if Requirement(text).name != client["name"]]
     extras: dict[str, list[str]] = project["project"]["optional-dependencies"]
     build: list[str] = project["build-system"]["requires"]
     base, operator, dev, builder = (
@@ -68,8 +73,6 @@ def problems() -> Iterator[str]:
     yield from unmet(runtime, base)
     yield from unmet([*runtime, *extras["operator"], *extras["tracing"]], operator)
     yield from unmet([*runtime, *extras["dev"], *build], dev)
-    client = tomllib.loads((ROOT / "clients/python/pyproject.toml").read_text())
-    yield from unmet(client["project"]["dependencies"], dev)
     dev_pins = pins(dev)
     for subset in (base, operator, builder):
         for name, versions in pins(subset).items():

@@ -16,6 +16,7 @@ REPLACED = (
     (r'^""".*?"""', '"""The client for threads. `tools/make_sync_client.py` makes it."""'),
     (r"import anyio\n|with anyio\.CancelScope.*\n +", ""),
     (r"AsyncGenerator\[(.+), None\]", r"Generator[\1, None, None]"),
+    (r"Awaitable, |Awaitable\[(\w+)\]", r"\1"),
     (r"\bAsync(?=[A-Z])", ""),
     (r"\basync |\bawait ", ""),
     (r"\basyncio\b", "time"),

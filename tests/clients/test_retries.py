@@ -108,6 +108,22 @@ def test_a_write_whose_response_is_lost_takes_effect_once(node: RunningNode) -> 
         assert list(chat.history()) == []
 
 
+def test_routes_without_a_method_are_retried_too(node: RunningNode) -> None:
+    with (
+        tcp_proxy(int(node.url.rpartition(":")[2])) as wire,
+        Store(f"http://127.0.0.1:{wire.port}") as store,
+    ):
+        path, body = "/v1/contexts/raw", {"message": {"role": "user", "content": "Again."}}
+        wire.lose_responses_to((b"POST", 0))
+        query = {"create": "true", "format": None}
+        assert store.request("POST", f"{path}/messages", body, query=query, key="k")["seq"] == 1
+        wire.lose_responses_to((b"GET", 0))
+        assert store.download(f"{path}/export", b"".join).count(b"Again.") == 1
+        assert wire.cuts == 2
+        with pytest.raises(contextstore.NotFound):
+            store.download("/v1/contexts/missing/export", b"".join)
+
+
 def test_calls_and_streams_outlast_a_restart(tmp_path: Path) -> None:
     port = str(free_port())
     seen: list[str] = []

@@ -14,7 +14,6 @@ import msgspec
 import pytest
 
 from context_node import tokens
-from context_node.cli.reading.follow import events
 from context_node.contexts.shard.commands import encode_command
 from context_node.contexts.window.items import info_decoder
 from context_node.contexts.window.window import Window
@@ -28,6 +27,7 @@ from context_node.service.appends import open_forms
 from context_node.service.appends.deltas import Deltas
 from context_node.service.base.history import hot_rows
 from contextstore.core.deltas import Saved, apply_changes, find_delta
+from contextstore.core.following import Lines
 from support.contexts.growing_forms import FORMS
 from support.machine.effort import examples
 from support.nodes.http_api import Api, Response, http_api
@@ -300,7 +300,8 @@ async def test_a_follower_gets_the_message_once_and_then_deltas(
         for last_id in ("0", "1"):  # A late follower, and one that comes back.
             headers = {"Accept": "text/event-stream", "Last-Event-ID": last_id}
             async with api.session.get(url, headers=headers) as response:
-                stream = events(response.content)
+                lines, chunks = Lines(), response.content.iter_any()
+                stream = (event async for chunk in chunks for event in lines.events(chunk))
                 (event, data), (after, _) = await anext(stream), await anext(stream)
                 assert (event, after) == ("message", "context")
                 message = msgspec.json.decode(data)

@@ -85,7 +85,7 @@ def test_make_run_needs_no_compiler_and_installs_only_a_node(tmp_path: Path) -> 
         node.stop()
     assert (clone / "data").is_dir() and not (clone / "build").exists()
     installed = {each.name.split("-")[0] for each in clone.glob(".venv/lib/*/*/*.dist-info")}
-    assert "aiohttp" in installed and not installed & {"pytest", "kopf", "httpx", "py_rattler"}
+    assert "aiohttp" in installed and not installed & {"pytest", "kopf", "py_rattler"}
 
 
 @pytest.mark.slow

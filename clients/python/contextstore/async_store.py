@@ -1,10 +1,11 @@
 """The client for asyncio. `tools/make_sync_client.py` makes `store.py` from it."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from types import EllipsisType
 from typing import Any, TypeVar, cast
+from urllib.parse import urlencode
 
 import anyio
 import httpx
@@ -21,9 +22,19 @@ from contextstore.core.contexts import (
     key_info,
 )
 from contextstore.core.errors import Unavailable
-from contextstore.core.exchange import PROBE_TIMEOUT_S, Lost, Probe, Response, Send, Spawn, Steps
+from contextstore.core.exchange import (
+    PROBE_TIMEOUT_S,
+    Lost,
+    Probe,
+    Request,
+    Response,
+    RetryBudget,
+    Send,
+    Spawn,
+    Steps,
+)
 from contextstore.core.following import Follower
-from contextstore.core.messages import Media
+from contextstore.core.messages import Media, encode
 from contextstore.core.options import (
     AsyncHttp,
     AsyncHttpClient,
@@ -338,6 +349,71 @@ class AsyncStore:
     async def key(self) -> KeyInfo:
         """The prefix, limits and usage of the API key (`GET /key`)."""
         return await self._run(key_info(self._shared.exchange))
+
+    async def request(
+        self,
+        method: str,
+        path: str,
+        body: Any = None,
+        *,
+        query: Mapping[str, Any] | None = None,
+        key: str | None = None,
+        content_type: str = "application/json",
+    ) -> Any:
+        """Call a route that has no method here, with the retries and errors of all other calls.
+        Returns the decoded JSON of the response, or its bytes if it has another type.
+
+            policies = await store.request("GET", "/v1/policies")
+
+        Args:
+            method: The HTTP method.
+            path: The escaped path, with `/v1`. The store's prefix is not added to ids.
+            body: A JSON value, or bytes that are sent as they are.
+            query: The parameters of the URL. Those that are None are left out.
+            key: An idempotency key. A write without one must be safe to repeat.
+            content_type: The media type of `body`.
+        """
+        if given := {name: value for name, value in (query or {}).items() if value is not None}:
+            path += "?" + urlencode(given, errors="replace")
+        content = body if body is None or isinstance(body, bytes) else encode(body)
+        request = Request(method, path, content, key, content_type)
+        response = await self._run(self._shared.exchange.send(request))
+        is_json = response.headers.get("Content-Type", "").startswith("application/json")
+        return response.json() if is_json else response.body
+
+    async def download(
+        self,
+        path: str,
+        read: Callable[[AsyncIterator[bytes]], Awaitable[T]],
+        *,
+        retry_s: float | None = None,
+    ) -> T:
+        """As `request`, for a GET whose response is too large for memory. Returns the result of
+        `read`.
+
+        Args:
+            path: The escaped path, with `/v1` and its query.
+            read: Gets the chunks of the body. After a lost connection it is called again, and gets
+                the body from its beginning.
+            retry_s: Replaces the store's `retry_s`.
+        """
+        exchange, timeout = self._shared.exchange, self._shared.timeout
+        retries = RetryBudget(exchange.nodes, exchange.retry_s if retry_s is None else retry_s)
+        while True:
+            node = exchange.nodes.current
+            url = exchange.nodes.urls[node] + path
+            outcome: Response | Lost
+            try:
+                async with self._http.stream(
+                    "GET", url, headers=exchange.headers, timeout=timeout
+                ) as response:
+                    if response.status_code == 200:
+                        return await read(response.aiter_bytes())
+                    body = await response.aread()
+                    outcome = Response(response.status_code, response.headers, body)
+            except self._transport_error as error:
+                outcome = Lost(str(error) or type(error).__name__)
+            await asyncio.sleep(retries.after_stream(node, outcome))
 
     async def close(self) -> None:
         """Close the connections."""

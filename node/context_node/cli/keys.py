@@ -193,9 +193,9 @@ def usage(as_json: bool, url: str, key: str | None) -> None:
     """
 
     async def work(client: Any) -> None:
-        found = [(await client.call("GET", "/v1/key")).body]
+        found = [await client.request("GET", "/v1/key")]
         if Scope.ADMIN in found[0]["scopes"]:
-            found = (await client.call("GET", "/v1/keys")).body["keys"]
+            found = (await client.request("GET", "/v1/keys"))["keys"]
         if as_json:
             for one in found:
                 click.echo(msgspec.json.encode(one).decode())

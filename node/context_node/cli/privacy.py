@@ -1,15 +1,13 @@
 """The commands `erase`, `erase-message` and `audit` with their options and help."""
 
 from collections.abc import Callable
+from dataclasses import asdict
 from typing import Any
-from urllib.parse import urlencode
 
 import click
 import msgspec
 
-from context_node.cli.remote.options import interruptible, node_options
-
-AUDIT_PAGE = 1_000
+from context_node.cli.remote.options import node_options
 
 
 def selector_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -105,11 +103,11 @@ def erase_message_command(context_id: str, seq: int, url: str, key: str | None, 
 
     async def show(client: Any) -> None:
         query = f"from_seq={seq}&limit=1&branch=all&media=reference"
-        for message in (await client.call("GET", f"{path}?{query}")).body["messages"]:
+        for message in (await client.request("GET", f"{path}?{query}"))["messages"]:
             click.echo(message_text(message, False), err=True)
 
     async def erase(client: Any) -> None:
-        await client.call("DELETE", f"{path}/{seq}")
+        await client.request("DELETE", f"{path}/{seq}")
         click.echo(f"Erased message {seq}.")
 
     if not yes:
@@ -146,26 +144,19 @@ def audit_command(
         contextstore audit --since 2026-05-03
         contextstore audit --context chat-42 --json
     """
-    from context_node.cli.remote.client import ResponseError, RetriesExhausted, connected
-    from context_node.server.exits import WorkFailed
+    from context_node.cli.reading.commands import run
 
-    async def work() -> None:
-        query, left = {name: text for name, text in filters.items() if text}, limit
-        async with connected(url, key, 1) as client:
-            while left:
-                path = f"/v1/audit?{urlencode({**query, 'limit': min(left, AUDIT_PAGE)})}"
-                try:
-                    page = (await client.call("GET", path)).body
-                except (ResponseError, RetriesExhausted) as error:
-                    raise WorkFailed(f"{error}.") from error
-                for event in page["events"]:
-                    click.echo(msgspec.json.encode(event).decode() if as_json else _line(event))
-                if page["next_cursor"] is None:
-                    return
-                query["cursor"], left = page["next_cursor"], left - len(page["events"])
-        click.echo("There are more: use --limit, or a filter.", err=True)
+    async def work(client: Any) -> None:
+        shown = 0
+        async for event in client.audit(**filters):
+            if shown == limit:
+                click.echo("There are more: use --limit, or a filter.", err=True)
+                return
+            fields = {name: value for name, value in asdict(event).items() if value is not None}
+            click.echo(msgspec.json.encode(fields).decode() if as_json else _line(fields))
+            shown += 1
 
-    interruptible(work, "Stopped.")
+    run(url, key, work)
 
 
 def _line(event: dict[str, Any]) -> str:

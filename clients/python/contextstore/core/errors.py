@@ -9,7 +9,8 @@ from contextstore.core.responses import Appended
 
 class ContextStoreError(Exception):
     """An error of a call. `code`, `status` and `details` are those of the response, if there was
-    one. `request_id` finds the request in the node's log."""
+    one. `request_id` finds the request in the node's log. `server_message` is the node's own text,
+    which `message` replaces where this client has better advice."""
 
     def __init__(
         self,
@@ -19,6 +20,7 @@ class ContextStoreError(Exception):
         status: int = 0,
         details: Mapping[str, Any] | None = None,
         request_id: str = "",
+        server_message: str = "",
     ) -> None:
         super().__init__(message)
         self.message = message
@@ -26,6 +28,7 @@ class ContextStoreError(Exception):
         self.status = status
         self.details: Mapping[str, Any] = details or {}
         self.request_id = request_id
+        self.server_message = server_message
 
 
 class InvalidRequest(ContextStoreError):
@@ -136,12 +139,18 @@ def parse_error(status: int, body: bytes, request_id: str) -> ContextStoreError:
             f"HTTP status {status} came from no Context Store node. Check the URL and proxies."
         )
     kind = _BY_STATUS.get(status, ServerError if status >= 500 else InvalidRequest)
+    advice = _ADVICE.get(code, message)
     if code in _BY_CODE:
         kind = _BY_CODE[code]
     elif kind is AccessDenied and "prefix" in details:
-        message += " Give the store this prefix, or set CONTEXTSTORE_PREFIX."
+        advice += " Give the store this prefix, or set CONTEXTSTORE_PREFIX."
     elif kind is NotFound and code in ("", "route_not_found"):
         kind = InvalidRequest  # The URL is wrong. The context may exist.
     return kind(
-        _ADVICE.get(code, message), code=code, status=status, details=details, request_id=request_id
+        advice,
+        code=code,
+        status=status,
+        details=details,
+        request_id=request_id,
+        server_message=message,
     )

@@ -42,6 +42,7 @@ class Request:
     path: str
     body: bytes | None = None
     key: str | None = None
+    content_type: str = "application/json"
 
 
 @dataclass(frozen=True)
@@ -170,7 +171,7 @@ class Exchange:
         """A successful response. Raises a `ContextStoreError`."""
         headers = self.headers
         if request.body is not None:
-            headers = {**headers, "Content-Type": "application/json"}
+            headers = {**headers, "Content-Type": request.content_type}
         if request.key is not None:
             headers = {**headers, "Idempotency-Key": request.key}
         retries = RetryBudget(self.nodes, self.retry_s)
@@ -245,6 +246,13 @@ class RetryBudget:
         """Forget the failures so far."""
         self._until: float | None = None
         self._failures = 0
+
+    def after_stream(self, node: int, outcome: Response | Lost) -> float:
+        """As `after`, for a stream that has failed. Raises the error of a response unless a retry
+        may help."""
+        if isinstance(outcome, Response) and not isinstance(error := _error(outcome), Unavailable):
+            raise error
+        return self.after(node, outcome)
 
     def after(self, node: int | None, outcome: Response | Lost) -> float:
         """The seconds until the next attempt, after a failure of this given node, or with None a

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlencode
 
-from contextstore.core.errors import Unavailable, parse_error
 from contextstore.core.exchange import Exchange, Lost, Request, Response, RetryBudget, Send, Steps
 from contextstore.core.responses import parse_response
 
@@ -121,9 +120,4 @@ class Export:
 
     def pause_s(self, outcome: Response | Lost) -> float:
         """The time until the next attempt. Raises the error if there is to be none."""
-        if isinstance(outcome, Response):
-            request_id = outcome.headers.get("X-Request-Id", "")
-            error = parse_error(outcome.status, outcome.body, request_id)
-            if not isinstance(error, Unavailable):
-                raise error
-        return self._retries.after(self._node, outcome)
+        return self._retries.after_stream(self._node, outcome)

@@ -3,26 +3,23 @@
 Memory use is limited to a page of the archive and a chunk of the export.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
-from typing import TypeVar
 
 import msgspec
 
 from context_node.archive.reader import ArchiveReader, MessageRow
-from context_node.cli.remote.client import Client, RetriesExhausted, context_path
+from context_node.cli.remote.client import HISTORY_RETRY_S, context_path, lines
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import file_keys, split_at_stubs, written
 from context_node.service.contexts.patched_metadata import patched_body
-
-T = TypeVar("T")
+from contextstore import AsyncStore, Unavailable
 
 EXPORT = "/export?media=reference"
 """A reference has the hash of its file, so contents need not be downloaded."""
 
 PAGE_BYTES = 1 << 20
-ATTEMPTS_MAX = 4
 RANGES_MAX = 20
 
 
@@ -36,22 +33,18 @@ class HistoryDigest:
     digest: bytes
 
 
-async def digest_of_export(client: Client, context_id: str) -> HistoryDigest:
-    """The digest of a history in the cluster. Raises `ResponseError` or `RetriesExhausted`."""
+async def digest_of_export(client: AsyncStore, context_id: str) -> HistoryDigest:
+    """The digest of a history in the cluster. Raises `ContextStoreError`."""
 
-    async def once() -> HistoryDigest:
-        digest, count, size, end = blake2b(digest_size=32), 0, 0, b"\n"
-        async with client.stream(context_path(context_id) + EXPORT) as content:
-            async for chunk in content.iter_any():
-                digest.update(chunk)
-                count += chunk.count(b"\n")
-                size += len(chunk)
-                end = chunk[-1:]
-        if end != b"\n":
-            raise RetriesExhausted("the response ended in the middle of a message")
-        return HistoryDigest(count, size - count, digest.digest())
+    async def read(chunks: AsyncIterator[bytes]) -> HistoryDigest:
+        digest, count, size = blake2b(digest_size=32), 0, 0
+        async for line in lines(chunks):
+            digest.update(line + b"\n")
+            count += 1
+            size += len(line)
+        return HistoryDigest(count, size, digest.digest())
 
-    return await retried(client, once)
+    return await client.download(context_path(context_id) + EXPORT, read, retry_s=HISTORY_RETRY_S)
 
 
 async def digest_of_rows(
@@ -118,17 +111,6 @@ async def _with_references(
     return b"".join(pieces)
 
 
-async def retried(client: Client, work: Callable[[], Awaitable[T]]) -> T:
-    """Run `work` and repeat it after a lost connection. Raises `RetriesExhausted` after
-    `ATTEMPTS_MAX` attempts."""
-    for attempt in range(ATTEMPTS_MAX - 1):
-        try:
-            return await work()
-        except RetriesExhausted:
-            await client.pause(attempt)
-    return await work()
-
-
 @dataclass(slots=True)
 class Ranges:
     """A set of seqs as ranges, for display. Only the first `RANGES_MAX` ranges are shown."""
@@ -169,40 +151,40 @@ class Comparison:
 
 
 async def compare_messages(
-    client: Client, archive: ArchiveReader, context_id: str, incarnation: int, upto: int
+    client: AsyncStore, archive: ArchiveReader, context_id: str, incarnation: int, upto: int
 ) -> Comparison:
     """Compare the messages up to seq `upto` in the cluster and in the archive. Raises
-    `ResponseError`, `RetriesExhausted` or `ArchiveError`."""
+    `ContextStoreError` or `ArchiveError`."""
 
-    async def once() -> Comparison:
+    if not upto:
+        return Comparison()
+
+    async def read(chunks: AsyncIterator[bytes]) -> Comparison:
         result = Comparison()
-        if not upto:
-            return result
         patched = await _patched(archive, context_id, incarnation)
-        async with client.stream(context_path(context_id) + EXPORT) as content:
-            rows = archived_bodies(archive, context_id, incarnation, upto)
-            async for line in lines(content.iter_any()):
-                if result.messages == upto:
-                    continue  # Read newer messages too, so that the connection can be reused.
-                result.messages += 1
-                result.size_bytes += len(line)
-                body = await anext(rows, None)
-                if body is None:
-                    result.missing.add(result.messages, result.messages)
-                    continue
-                body = await _with_references(
-                    archive, context_id, incarnation, _as_read(result.messages, body, patched)
+        rows = archived_bodies(archive, context_id, incarnation, upto)
+        async for line in lines(chunks):
+            if result.messages == upto:
+                continue  # Read newer messages too, so that the connection can be reused.
+            result.messages += 1
+            result.size_bytes += len(line)
+            body = await anext(rows, None)
+            if body is None:
+                result.missing.add(result.messages, result.messages)
+                continue
+            body = await _with_references(
+                archive, context_id, incarnation, _as_read(result.messages, body, patched)
+            )
+            if body != line:
+                is_patched = _differs_in_metadata_only(body, line)
+                (result.patched if is_patched else result.differing).add(
+                    result.messages, result.messages
                 )
-                if body != line:
-                    is_patched = _differs_in_metadata_only(body, line)
-                    (result.patched if is_patched else result.differing).add(
-                        result.messages, result.messages
-                    )
         if result.messages == upto:
             return result
-        raise RetriesExhausted(f"the cluster returned only {result.messages} of {upto} messages")
+        raise Unavailable(f"the cluster returned only {result.messages} of {upto} messages")
 
-    return await retried(client, once)
+    return await client.download(context_path(context_id) + EXPORT, read, retry_s=HISTORY_RETRY_S)
 
 
 async def archived_bodies(
@@ -223,17 +205,3 @@ async def archived_bodies(
             while seq < min(newest or upto + 1, upto + 1):
                 yield None
                 seq += 1
-
-
-async def lines(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    """Split `chunks` into lines without their newlines. Raises `RetriesExhausted` for an incomplete
-    last line."""
-    rest = bytearray()
-    async for chunk in chunks:
-        *ends, beginning = chunk.split(b"\n")
-        for end in ends:
-            yield bytes(rest + end)
-            rest.clear()
-        rest += beginning
-    if rest:
-        raise RetriesExhausted("the response ended in the middle of a message")

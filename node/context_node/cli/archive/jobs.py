@@ -22,9 +22,16 @@ from context_node.backup.errors import BackupError
 from context_node.cli.archive.comparison import HistoryDigest, digest_of_export, digest_of_rows
 from context_node.cli.archive.restorer import ContextFailed, Restorer, RestoreReport, restorable
 from context_node.cli.archive.verifier import FINDINGS_MAX, LATE, Verifier, VerifyReport
-from context_node.cli.remote.client import Client, ResponseError, RetriesExhausted, connected
+from context_node.cli.remote.client import (
+    REQUEST_ERRORS,
+    connected,
+    reason,
+)
 from context_node.cli.remote.progress import ProgressBar
 from context_node.server.exits import CannotStart, WorkFailed
+from contextstore import (
+    AsyncStore,
+)
 
 FAILED_SHOWN_MAX = 50
 URI = "CONTEXTSTORE_ARCHIVE_POSTGRES"
@@ -86,7 +93,7 @@ async def run_restore(
     started = time.monotonic()
     async with (
         open_archive(file, schema, concurrency + 1) as archive,
-        connected(url, key, concurrency + 1) as client,
+        connected(url, key) as client,
     ):
         totals, known = await archive.totals(), KnownErasures()
         if repeats_erasures:
@@ -170,7 +177,7 @@ class VerifiedTotals:
 
 
 async def verify_restored(
-    client: Client,
+    client: AsyncStore,
     archive: ArchiveReader,
     progress: ProgressBar,
     restorer: Restorer,
@@ -185,7 +192,7 @@ async def verify_restored(
         context_id, task = waiting.popleft()
         try:
             sums.add(context_id, await task)
-        except (ContextFailed, ResponseError, RetriesExhausted) as failure:
+        except (ContextFailed, *REQUEST_ERRORS) as failure:
             restorer.failed(context_id, str(failure))
         progress.reached(
             sums.contexts,
@@ -215,10 +222,10 @@ async def verify_restored(
 
 
 async def compare_digests(
-    client: Client, archive: ArchiveReader, row: ArchivedContextRow
+    client: AsyncStore, archive: ArchiveReader, row: ArchivedContextRow
 ) -> HistoryDigest:
     """Check that a history is the same in cluster and archive, and return its digest. Raises
-    `ContextFailed` if not, or `ResponseError`, `RetriesExhausted` or `ArchiveError`."""
+    `ContextFailed` if not, or `ContextStoreError` or `ArchiveError`."""
     context = await restorable(archive, row)
     here, there = await asyncio.gather(
         digest_of_export(client, row.id),
@@ -258,7 +265,7 @@ async def run_verify(
     started = time.monotonic()
     async with (
         open_archive(file, schema, concurrency + 1) as archive,
-        connected(url, key, concurrency + 1) as client,
+        connected(url, key) as client,
     ):
         totals = await archive.totals(prefix)
         with ProgressBar("verify", totals.contexts, unit=" contexts", quiet=quiet) as progress:
@@ -266,8 +273,8 @@ async def run_verify(
                 report = await Verifier(client, archive, progress, concurrency=concurrency).run(
                     prefix
                 )
-            except (ResponseError, RetriesExhausted) as error:
-                raise WorkFailed(f"Reading the cluster failed: {error}.") from error
+            except REQUEST_ERRORS as error:
+                raise WorkFailed(f"Reading the cluster failed: {reason(error)}") from error
     print_verified(report, time.monotonic() - started)
     if report.differences:
         raise WorkFailed(f"{report.differences:,} differences; see above.")

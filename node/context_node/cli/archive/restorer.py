@@ -20,7 +20,11 @@ import msgspec
 
 from context_node.archive.reader import ArchivedContextRow, ArchiveReader, MessageRow
 from context_node.backup.erasures import KnownErasures
-from context_node.cli.remote.client import Client, ResponseError, RetriesExhausted, context_path
+from context_node.cli.remote.client import (
+    REQUEST_ERRORS,
+    context_path,
+    find_context,
+)
 from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.api.requests import Restore, RestoredMessage, RestoreEnd
 from context_node.contexts.apply.evicted_units import UNIT_REACH
@@ -36,6 +40,10 @@ from context_node.contexts.shard.file_state import split_chunks
 from context_node.contexts.window.extents import held_ranges
 from context_node.contexts.window.items import info_decoder
 from context_node.server.exits import CannotStart, WorkFailed
+from contextstore import (
+    AsyncStore,
+    NotFound,
+)
 
 PART_BYTES = 512 * 1024
 REBUILT_FROM_MAX = 10_000
@@ -166,7 +174,7 @@ class Restorer:
 
     def __init__(
         self,
-        client: Client,
+        client: AsyncStore,
         archive: ArchiveReader,
         progress: ProgressBar,
         *,
@@ -185,8 +193,8 @@ class Restorer:
 
     async def check_target(self) -> None:
         """Raise `CannotStart` if the cluster is not empty, unless this resumes a restore."""
-        page = await self._client.call("GET", "/v1/contexts?status=any&limit=1")
-        if page.body["contexts"] and not self._resume:
+        page = await self._client.request("GET", "/v1/contexts?status=any&limit=1")
+        if page["contexts"] and not self._resume:
             raise CannotStart(
                 "The cluster is not empty. Start a restore with an empty cluster, or continue an"
                 " interrupted one with --resume. It skips identical contexts; different ones stay"
@@ -202,10 +210,10 @@ class Restorer:
         try:
             for record in records:
                 await self._policy(record)
-        except (ResponseError, RetriesExhausted) as error:
-            raise WorkFailed(f"Named policies could not be restored: {error}.") from error
-        listed = await self._client.call("GET", "/v1/policies")
-        for policy in listed.body["policies"]:
+        except REQUEST_ERRORS as error:
+            raise WorkFailed(f"Named policies could not be restored: {error}") from error
+        listed = await self._client.request("GET", "/v1/policies")
+        for policy in listed["policies"]:
             self._generations.setdefault(policy["name"], 0)
 
     async def _policy(self, record: PolicyRecord) -> None:
@@ -229,15 +237,13 @@ class Restorer:
             "tools": msgspec.json.decode(record.preamble.tools or b"null"),
         }
         try:
-            present: dict[str, Any] = (await self._client.call("GET", path)).body
-        except ResponseError as error:
-            if error.code != "policy_not_found":
-                raise
-            await self._client.call("PUT", path, body=msgspec.json.encode(wanted))
+            present: dict[str, Any] = await self._client.request("GET", path)
+        except NotFound:
+            await self._client.request("PUT", path, wanted)
             self.report.policies += 1
             if record.deleted:
                 # Create it first, because contexts may still use the deleted policy.
-                await self._client.call("DELETE", path)
+                await self._client.request("DELETE", path)
         else:
             if {name: present.get(name) for name in wanted} != wanted:
                 self._progress.say(
@@ -270,7 +276,7 @@ class Restorer:
     async def _context(self, row: ArchivedContextRow, free: asyncio.Semaphore) -> None:
         try:
             await self._restore(await restorable(self._archive, row))
-        except (ContextFailed, ResponseError, RetriesExhausted) as failure:
+        except (ContextFailed, *REQUEST_ERRORS) as failure:
             self.failed(row.id, str(failure))
         finally:
             free.release()
@@ -372,11 +378,11 @@ class Restorer:
         """The first message to send, and whether the context is already complete."""
         if not self._resume:
             return 1, False
-        found = await self._client.call("GET", context_path(context.row.id), missing_ok=True)
-        if found.status == 404:
+        found = await find_context(self._client, context.row.id)
+        if found is None:
             return 1, False
-        if found.body["status"] == "restoring":
-            return int(found.body["last_seq"]) + 1, False
+        if found["status"] == "restoring":
+            return int(found["last_seq"]) + 1, False
         return context.last_seq + 1, True
 
     async def _page(self, context: Restorable, first: int) -> list[MessageRow]:
@@ -434,9 +440,8 @@ class Restorer:
         return upload
 
     async def _send(self, context_id: str, part: Restore) -> None:
-        headers = {"Content-Type": MSGPACK}
-        await self._client.call(
-            "POST", context_path(context_id) + "/restore", body=_pack(part), headers=headers
+        await self._client.request(
+            "POST", context_path(context_id) + "/restore", _pack(part), content_type=MSGPACK
         )
 
     def _source(self, row: ArchivedContextRow) -> str:

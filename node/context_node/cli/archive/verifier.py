@@ -17,11 +17,22 @@ from context_node.archive.errors import ArchiveError
 from context_node.archive.reader import ArchivedContextRow, ArchiveReader, Stray
 from context_node.archive.rows import verified
 from context_node.cli.archive.comparison import Ranges, archived_bodies, compare_messages
-from context_node.cli.remote.client import Client, ResponseError, RetriesExhausted, context_path
+from context_node.cli.remote.client import (
+    REQUEST_ERRORS,
+    context_path,
+    find_context,
+    list_contexts,
+)
 from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.apply.restore_checks import MALFORMED
 from context_node.contexts.shard.context import read_meta, read_open_message
 from context_node.contexts.window.items import info_decoder
+from contextstore import (
+    AsyncStore,
+    NotFound,
+    ServerError,
+    Unavailable,
+)
 
 PAGE_BYTES = 1 << 20
 FINDINGS_MAX = 1_000
@@ -64,7 +75,12 @@ class Verifier:
     """One run of `verify-archive`."""
 
     def __init__(
-        self, client: Client, archive: ArchiveReader, progress: ProgressBar, *, concurrency: int = 8
+        self,
+        client: AsyncStore,
+        archive: ArchiveReader,
+        progress: ProgressBar,
+        *,
+        concurrency: int = 8,
     ) -> None:
         self.report = VerifyReport()
         self._client, self._archive, self._progress = client, archive, progress
@@ -72,14 +88,14 @@ class Verifier:
         self._suspects: list[ArchivedContextRow] = []
 
     async def run(self, prefix: str) -> VerifyReport:
-        """Compare all contexts whose id starts with `prefix`. Raises `ResponseError`,
-        `RetriesExhausted` or `ArchiveError`."""
+        """Compare all contexts whose id starts with `prefix`. Raises `ContextStoreError` or
+        `ArchiveError`."""
         free = asyncio.Semaphore(self._concurrency)
         try:
             async with (
                 asyncio.TaskGroup() as tasks,
                 aclosing(self._archive.contexts(prefix)) as rows,
-                aclosing(self._client.contexts(prefix, status="any")) as views,
+                aclosing(list_contexts(self._client, prefix, status="any")) as views,
             ):
                 async for view, archived in merged_by_id(views, rows):
                     await free.acquire()
@@ -136,8 +152,8 @@ class Verifier:
         for row in self._suspects:
             if await self._archive.mark(row.id, row.incarnation) is None:
                 continue
-            found = await self._client.call("GET", context_path(row.id), missing_ok=True)
-            if found.body is None or int(found.body["incarnation"]) != row.incarnation:
+            found = await find_context(self._client, row.id)
+            if found is None or int(found["incarnation"]) != row.incarnation:
                 self._report_left_over(row)
 
     def _report_left_over(self, row: ArchivedContextRow) -> None:
@@ -170,7 +186,7 @@ class Verifier:
             result = await compare_messages(
                 self._client, self._archive, context_id, incarnation, upto
             )
-        except (ResponseError, RetriesExhausted) as failure:
+        except REQUEST_ERRORS as failure:
             await self._unreadable(context_id, incarnation, upto, failure)
             return
         self.report.messages += result.messages
@@ -207,10 +223,9 @@ class Verifier:
                 self.report.size_bytes += len(content)
                 continue
             path = f"{context_path(row.id)}/files/{digest.hex()}"
-            with suppress(ResponseError):  # It was erased in the meantime.
-                with suppress(RetriesExhausted):
-                    async with self._client.stream(path):
-                        pass
+            with suppress(NotFound):  # It was erased in the meantime.
+                with suppress(Unavailable, ServerError):
+                    await self._client.download(path, lambda chunks: anext(chunks, b""), retry_s=0)
                 self._found("missing", row.id, f"the file {digest.hex()}, or it is damaged")
 
     async def _is_current(self, row: ArchivedContextRow | None) -> bool:
@@ -218,8 +233,8 @@ class Verifier:
         record = row and row.node_data and await self._archive.record(row)
         if row is None or not record:
             return False
-        found = await self._client.call("GET", context_path(row.id), missing_ok=True)
-        return found.body is not None and found.body["revision"] == read_meta(record).revision
+        found = await find_context(self._client, row.id)
+        return found is not None and found["revision"] == read_meta(record).revision
 
     async def _has_open_message(self, row: ArchivedContextRow, seq: int) -> bool:
         """Whether the archive has message `seq` as an open one."""
@@ -238,8 +253,8 @@ class Verifier:
 
         The reason can be a missing message in the archive, from which the cluster reads trimmed
         messages."""
-        present = await self._client.call("GET", context_path(context_id), missing_ok=True)
-        if present.body is None or int(present.body["incarnation"]) != incarnation:
+        present = await find_context(self._client, context_id)
+        if present is None or int(present["incarnation"]) != incarnation:
             return
         missing, seq = Ranges(), 0
         async for body in archived_bodies(self._archive, context_id, incarnation, upto):
@@ -253,16 +268,17 @@ class Verifier:
     async def _stray(self, stray: Stray) -> None:
         """Report archived messages that no row of a context covers, unless they are new or were
         erased in the meantime."""
-        found = await self._client.call("GET", context_path(stray.id), missing_ok=True)
-        is_here = found.body is not None and int(found.body["incarnation"]) == stray.incarnation
-        if is_here and stray.newest_seq <= int(found.body["last_seq"]):
+        found = await find_context(self._client, stray.id)
+        if found is not None and int(found["incarnation"]) != stray.incarnation:
+            found = None
+        if found is not None and stray.newest_seq <= int(found["last_seq"]):
             return
         if await self._archive.newest_seq(stray.id, stray.incarnation) < stray.newest_seq:
             return  # The messages were erased in the meantime.
-        if is_here:
+        if found is not None:
             what = (
                 f"messages up to {stray.newest_seq}, but the cluster's newest is"
-                f" {found.body['last_seq']}"
+                f" {found['last_seq']}"
             )
         else:
             what = f"incarnation {stray.incarnation}, {stray.messages:,} messages without a context"

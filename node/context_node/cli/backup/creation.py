@@ -2,12 +2,12 @@
 
 import os
 from collections.abc import Iterator, Sequence
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import contextmanager
 
 import click
 import msgspec
 
-from context_node.backup.creation import SHARDS_AT_ONCE, Creation, NameTaken, Progress
+from context_node.backup.creation import Creation, NameTaken, Progress
 from context_node.backup.destination import Destination, open_destination
 from context_node.backup.erasures import save_erasures
 from context_node.backup.errors import BackupError, BackupFailed, BackupRefused
@@ -16,18 +16,21 @@ from context_node.backup.pages import Query
 from context_node.backup.sources import Origin, Source
 from context_node.cli.backup.results import contents, exit_codes, print_result, summary
 from context_node.cli.remote.client import (
-    Client,
-    ResponseError,
-    RetriesExhausted,
-    base_url,
-    connected,
+    open_client,
+    reason,
 )
 from context_node.cli.remote.progress import ProgressBar
 from context_node.health.cluster_view import bytes_text
-from context_node.server.exits import CannotStart, WorkFailed
+from context_node.server.exits import CannotStart
+from contextstore import (
+    AsyncStore,
+    ContextStoreError,
+    ServerError,
+    Unavailable,
+)
 
 PATH = "/v1/cluster/backup"
-MSGPACK = {"Content-Type": "application/msgpack"}
+MSGPACK = "application/msgpack"
 NICENESS = 10
 """The command often runs on the machine of a node, whose requests come first."""
 
@@ -35,48 +38,43 @@ NICENESS = 10
 class NodeSource:
     """A running cluster, through any of its nodes. Methods raise `BackupError`."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: AsyncStore) -> None:
         self._client = client
 
     async def origin(self) -> Origin:
-        with node_errors(self._client.url):
-            return msgspec.convert((await self._client.call("GET", PATH)).body, Origin)
+        with node_errors():
+            return msgspec.convert(await self._client.request("GET", PATH), Origin)
 
     async def ask(self, shard: int, query: Query, index_min: int | None) -> bytes:
         body = msgspec.msgpack.encode((shard, query, index_min))
-        with node_errors(self._client.url):
-            return await self._client.call_binary("POST", PATH, body=body, headers=MSGPACK)
+        with node_errors():
+            return bytes(await self._client.request("POST", PATH, body, content_type=MSGPACK))
 
     async def note(self, manifest: Manifest) -> None:
         """Let the cluster record a complete backup."""
-        body = msgspec.json.encode(
-            {
-                "name": manifest.name,
-                "started_at_ms": manifest.started_at_ms,
-                "finished_at_ms": manifest.finished_at_ms,
-                "contexts": manifest.contexts,
-                "messages": manifest.messages,
-                "bytes": manifest.bytes,
-            }
-        )
-        with node_errors(self._client.url):
-            await self._client.call("PUT", PATH, body=body)
+        body = {
+            "name": manifest.name,
+            "started_at_ms": manifest.started_at_ms,
+            "finished_at_ms": manifest.finished_at_ms,
+            "contexts": manifest.contexts,
+            "messages": manifest.messages,
+            "bytes": manifest.bytes,
+        }
+        with node_errors():
+            await self._client.request("PUT", PATH, body)
 
 
 @contextmanager
-def node_errors(url: str) -> Iterator[None]:
-    """Turns the errors of a `Client` into `BackupError`s."""
+def node_errors() -> Iterator[None]:
+    """Turns the errors of `open_client` and its requests into `BackupError`s."""
     try:
         yield
     except CannotStart as error:  # The node may be restarting.
         raise BackupFailed(error.message) from None
-    except WorkFailed as error:  # The key is rejected.
-        raise BackupRefused(error.message) from None
-    except RetriesExhausted as error:
-        raise BackupFailed(f"A request to {url} {error}. Run the command again.") from None
-    except ResponseError as error:
-        kind = BackupFailed if error.status >= 500 else BackupRefused
-        raise kind(f"{url} responds: {error}") from None
+    except (Unavailable, ServerError) as error:
+        raise BackupFailed(f"A request failed: {reason(error)} Run the command again.") from None
+    except ContextStoreError as error:
+        raise BackupRefused(reason(error)) from None
 
 
 async def run_create(
@@ -92,11 +90,8 @@ async def run_create(
 ) -> None:
     """Make a backup of the cluster at `url`. Raises `WorkFailed` and `CannotStart`."""
     os.nice(NICENESS)
-    url = base_url(url)
-    with exit_codes():
-        async with AsyncExitStack() as stack:
-            with node_errors(url):
-                client = await stack.enter_async_context(connected(url, key, SHARDS_AT_ONCE))
+    with exit_codes(), node_errors():
+        async with open_client(url, key) as client:
             source = NodeSource(client)
             origin = await source.origin()
             destination = open_destination(destination_url, os.environ, create=True)

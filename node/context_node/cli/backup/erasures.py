@@ -11,14 +11,18 @@ from context_node.backup.erasures import KnownErasures, load_erasures, save_eras
 from context_node.cli.archive.jobs import URI, open_archive
 from context_node.cli.backup.creation import NodeSource, node_errors
 from context_node.cli.backup.results import exit_codes, print_result
-from context_node.cli.remote.client import Client, base_url, connected
+from context_node.cli.remote.client import (
+    open_client,
+)
+from contextstore import (
+    AsyncStore,
+)
 
 
 async def run_save(destination_url: str, url: str, key: str | None, *, as_json: bool) -> None:
     """Save the cluster's new records. Raises `WorkFailed` and `CannotStart`."""
-    url = base_url(url)
-    with exit_codes(), node_errors(url):
-        async with connected(url, key, 1) as client:
+    with exit_codes(), node_errors():
+        async with open_client(url, key) as client:
             source = NodeSource(client)
             origin = await source.origin()
             destination = open_destination(destination_url, os.environ, create=True)
@@ -34,7 +38,7 @@ async def add_from_destination(known: KnownErasures, destination: Destination) -
     await load_erasures(destination, known, {manifest.cluster_id for manifest in manifests})
 
 
-async def add_from_cluster(known: KnownErasures, client: Client) -> None:
+async def add_from_cluster(known: KnownErasures, client: AsyncStore) -> None:
     """The cluster that a restore fills may be the one that has erased. Raises `BackupError`."""
     source = NodeSource(client)
     origin = await source.origin()

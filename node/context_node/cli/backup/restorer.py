@@ -22,11 +22,16 @@ from context_node.backup.verification import check_backup
 from context_node.cli.backup import erasures
 from context_node.cli.backup.creation import MSGPACK, node_errors
 from context_node.cli.backup.results import contents, exit_codes, print_result, summary
-from context_node.cli.remote.client import Client, base_url, connected
+from context_node.cli.remote.client import (
+    open_client,
+)
 from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.api.backup_parts import ClusterRestore
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.apply.backup_restores import check_takes
+from contextstore import (
+    AsyncStore,
+)
 
 PARTS_AT_ONCE = 8
 """Maximum number of parts on their way. Each shard gets one at a time."""
@@ -50,10 +55,9 @@ async def run_restore(
     """Restore the backup of this name, or find that the cluster has it. Without a name it is the
     one that the cluster has begun to restore, or else the newest. `archive` is the file and the
     schema of an archive with further records of erasures. Raises `WorkFailed` and `CannotStart`."""
-    url = base_url(url)
-    with exit_codes(), node_errors(url):
+    with exit_codes(), node_errors():
         destination = open_destination(destination_url, os.environ)
-        async with connected(url, key, PARTS_AT_ONCE) as client:
+        async with open_client(url, key) as client:
             found = await _call(client, "GET")
             manifest = await _choose(destination, name, found)
             backup = restore_id(manifest)
@@ -71,7 +75,7 @@ async def run_restore(
 
 
 async def _restore(
-    client: Client,
+    client: AsyncStore,
     destination: Destination,
     manifest: Manifest,
     found: ClusterRestore,
@@ -125,7 +129,7 @@ async def _checked(
 
 
 async def _send_parts(
-    client: Client, plan: RestorePlan, found: ClusterRestore, progress: ProgressBar
+    client: AsyncStore, plan: RestorePlan, found: ClusterRestore, progress: ProgressBar
 ) -> None:
     sending: dict[int, asyncio.Task[object]] = {}
 
@@ -157,20 +161,20 @@ async def _send_parts(
         await asyncio.gather(*sending.values(), return_exceptions=True)
 
 
-async def _repeat_erasures(client: Client, plan: RestorePlan) -> None:
+async def _repeat_erasures(client: AsyncStore, plan: RestorePlan) -> None:
     for shard, some in sorted(plan.erasures.items()):
         for first in range(0, len(some), ERASURES_AT_ONCE):
             body = shard, restore_id(plan.manifest), some[first : first + ERASURES_AT_ONCE]
             await _request(client, "PATCH", body)
 
 
-async def _call(client: Client, method: str, body: object = None) -> ClusterRestore:
+async def _call(client: AsyncStore, method: str, body: object = None) -> ClusterRestore:
     return msgspec.convert(await _request(client, method, body), ClusterRestore)
 
 
-async def _request(client: Client, method: str, body: object) -> object:
+async def _request(client: AsyncStore, method: str, body: object) -> object:
     data = None if body is None else msgspec.msgpack.encode(body)
-    return (await client.call(method, _PATH, body=data, headers=MSGPACK)).body
+    return await client.request(method, _PATH, data, content_type=MSGPACK)
 
 
 def _show(progress: ProgressBar, messages: int) -> None:

@@ -36,10 +36,8 @@ STUCK_LOOKS = 6
 @asynccontextmanager
 async def connected(url: str, key: str | None) -> AsyncIterator[AdminClient]:
     """A client of the admin API."""
-    context = trusted(url)
-    tls = None if context is None else TlsOptions(context)
     try:
-        async with AdminClient(url, key or own_key(url), tls=tls) as admin:
+        async with AdminClient(url, key or own_key(url), tls=TlsOptions(trusted(url))) as admin:
             yield admin
     except AdminError as error:
         raise WorkFailed(str(error)) from error

@@ -8,10 +8,17 @@ from typing import Any
 import click
 import msgspec
 
-from context_node.cli.remote.client import Client, ResponseError, RetriesExhausted, connected
+from context_node.cli.remote.client import (
+    connected,
+    reason,
+)
 from context_node.cli.remote.options import interruptible
 from context_node.cli.remote.progress import ProgressBar
 from context_node.server.exits import CannotStart, WorkFailed
+from contextstore import (
+    AsyncStore,
+    Unavailable,
+)
 
 IDS_SHOWN_MAX = 20
 
@@ -77,27 +84,25 @@ async def _send(
     quiet: bool,
 ) -> None:
     """Send requests until `receipt` is complete. `total`: the expected number of contexts."""
-    async with connected(url, key, 1) as client:
+    async with connected(url, key) as client:
         title = "search" if receipt.dry_run else "erase"
         with ProgressBar(title, total, unit=" contexts", quiet=quiet) as progress:
             try:
                 await _run(client, selector, receipt, progress)
-            except ResponseError as error:
-                raise WorkFailed(f"{error}.") from error
-            except RetriesExhausted as error:
+            except Unavailable as error:
                 done = "Nothing is erased" if receipt.dry_run else f"At least {receipt} are erased"
                 raise WorkFailed(
-                    f"Not complete: a request {error}. {done}. Run the command again."
+                    f"Not complete: {reason(error)} {done}. Run the command again."
                 ) from error
 
 
 async def _run(
-    client: Client, selector: dict[str, Any], receipt: Receipt, progress: ProgressBar
+    client: AsyncStore, selector: dict[str, Any], receipt: Receipt, progress: ProgressBar
 ) -> None:
     cursor = None
     while not receipt.complete:
-        body = msgspec.json.encode({**selector, "dry_run": receipt.dry_run, "cursor": cursor})
-        part = (await client.call("POST", "/v1/erasures", body=body)).body
+        body = {**selector, "dry_run": receipt.dry_run, "cursor": cursor}
+        part = await client.request("POST", "/v1/erasures", body)
         receipt.contexts += part["contexts"]
         receipt.forks += part["forks"]
         receipt.messages += part["messages"]

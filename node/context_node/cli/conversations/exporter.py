@@ -11,7 +11,9 @@ import shutil
 import tempfile
 from collections import deque
 from collections.abc import AsyncIterator, Mapping
+from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import IO, Any
 from urllib.parse import urlencode
@@ -19,13 +21,23 @@ from urllib.parse import urlencode
 import msgspec
 
 from context_node.cli.conversations.named_policies import ExportedPolicies
-from context_node.cli.remote.client import Client, ResponseError, RetriesExhausted, context_path
+from context_node.cli.remote.client import (
+    HISTORY_RETRY_S,
+    REQUEST_ERRORS,
+    context_path,
+    lines,
+    list_contexts,
+    reason,
+)
 from context_node.cli.remote.progress import ProgressBar
 from context_node.http.schema.exported import exported_fields
 from context_node.server.exits import CannotStart
+from contextstore import (
+    AsyncStore,
+    NotFound,
+)
 
 SPOOL_BYTES = 4 << 20
-ATTEMPTS_MAX = 4
 TAIL_BYTES = 1 << 16
 
 
@@ -49,7 +61,7 @@ class Exporter:
     """One run of an export."""
 
     def __init__(
-        self, client: Client, out: IO[bytes], progress: ProgressBar, *, concurrency: int = 4
+        self, client: AsyncStore, out: IO[bytes], progress: ProgressBar, *, concurrency: int = 4
     ) -> None:
         self.report = ExportReport()
         self._client = client
@@ -65,11 +77,11 @@ class Exporter:
         `after` is the last id that an earlier run wrote; contexts up to it are skipped."""
         waiting: deque[tuple[str, asyncio.Task[Exported]]] = deque()
         try:
-            async for view in self._selected(selector) if selector else self._client.contexts(""):
+            async for view in self._selected(selector) if selector else list_contexts(self._client):
                 if after and view["id"] <= after:
                     self.report.skipped += 1
                     continue
-                waiting.append((view["id"], asyncio.create_task(self._spool(view))))
+                waiting.append((view["id"], asyncio.create_task(self._fetch(view))))
                 if len(waiting) >= self._concurrency:
                     await self._write(*waiting.popleft())
             while waiting:
@@ -84,27 +96,23 @@ class Exporter:
     async def _selected(self, selector: Mapping[str, str]) -> AsyncIterator[dict[str, Any]]:
         """Views that have only the id. Contexts are then read one by one, so that each can be
         retried."""
-        path = f"/v1/export?{urlencode({**selector, 'ids_only': 'true'})}"
-        for attempt in range(1, ATTEMPTS_MAX + 1):
-            try:
-                async with self._client.stream(path) as content:
-                    ids = {msgspec.json.decode(line)["id"] async for line in content}
-                break
-            except RetriesExhausted:
-                if attempt == ATTEMPTS_MAX:
-                    raise
-                await self._client.pause(attempt)
+
+        async def read(chunks: AsyncIterator[bytes]) -> set[str]:
+            return {msgspec.json.decode(line)["id"] async for line in lines(chunks)}
+
+        query = urlencode({**selector, "ids_only": "true"})
+        ids = await self._client.download(f"/v1/export?{query}", read)
         for context_id in sorted(ids):
             yield {"id": context_id}
 
     async def _write(self, context_id: str, task: "asyncio.Task[Exported]") -> None:
         try:
             exported = await task
-        except (ResponseError, RetriesExhausted) as failure:
-            if isinstance(failure, ResponseError) and failure.status == 404:
-                return  # The context was purged after it was listed.
+        except NotFound:
+            return  # The context was purged after it was listed.
+        except REQUEST_ERRORS as failure:
             self.report.failed += 1
-            self._progress.say(f"{context_id}: {failure}")
+            self._progress.say(f"{context_id}: {reason(failure)}")
             return
         with exported.line as line:
             await asyncio.to_thread(copy, line, self._out)
@@ -115,49 +123,33 @@ class Exporter:
             f"{self.report.contexts:,} contexts, {self.report.messages:,} messages",
         )
 
-    async def _spool(self, view: dict[str, Any]) -> Exported:
+    async def _fetch(self, view: dict[str, Any]) -> Exported:
         """Fetch the line of one context into a temporary file, so that a lost connection leaves no
         partial line in the output."""
-        for attempt in range(ATTEMPTS_MAX):
-            spool = tempfile.SpooledTemporaryFile(max_size=SPOOL_BYTES)  # noqa: SIM115 - `_write` closes it
-            try:
-                messages = await self._fill(view, spool)
-                return Exported(spool, messages)
-            except RetriesExhausted:
-                spool.close()
-                if attempt + 1 == ATTEMPTS_MAX:
-                    raise
-                await self._client.pause(attempt)
-            except BaseException:
-                spool.close()
-                raise
-        raise AssertionError("unreachable: the last attempt returns or raises")
-
-    async def _fill(self, view: dict[str, Any], spool: IO[bytes]) -> int:
         # A list has neither instructions nor tools. Empty ones hide those of a named policy.
         has_preamble = view.keys() & {"instructions_tokens", "tools_tokens"}
         if "policy" not in view or has_preamble or "ref" in view["policy"]:
-            view = (await self._client.call("GET", context_path(view["id"]))).body
+            view = await self._client.request("GET", context_path(view["id"]))
         fields = exported_fields(view)
         if "ref" in view["policy"]:
             name = fields.pop("policy")["ref"]
             fields |= await self._policies.fields(name)
-        spool.write(msgspec.json.encode(fields)[:-1] + b',"messages":[')
-        count, rest = 0, bytearray()
-        async with self._client.stream(context_path(view["id"]) + "/export") as content:
-            async for chunk in content.iter_any():
-                rest += chunk
-                if b"\n" not in chunk:  # A line with a file has thousands of chunks.
-                    continue
-                *lines, rest = rest.split(b"\n")
-                for line in lines:
-                    if line:
-                        spool.write(b"," + line if count else line)
-                        count += 1
-        if rest:
-            raise RetriesExhausted("the response ended in the middle of a message")
-        spool.write(b"]}\n")
-        return count
+        path = context_path(view["id"]) + "/export"
+        return await self._client.download(path, partial(spool, fields), retry_s=HISTORY_RETRY_S)
+
+
+async def spool(fields: dict[str, Any], chunks: AsyncIterator[bytes]) -> Exported:
+    """Write a context's `fields` and the messages in `chunks` to a temporary file, as one line."""
+    with ExitStack() as on_error:
+        file = on_error.enter_context(tempfile.SpooledTemporaryFile(max_size=SPOOL_BYTES))
+        file.write(msgspec.json.encode(fields)[:-1] + b',"messages":[')
+        count = 0
+        async for message in lines(chunks):
+            file.write(b"," + message if count else message)
+            count += 1
+        file.write(b"]}\n")
+        on_error.pop_all()
+    return Exported(file, count)
 
 
 def copy(line: IO[bytes], out: IO[bytes]) -> None:

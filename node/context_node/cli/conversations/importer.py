@@ -20,9 +20,19 @@ import msgspec
 from context_node.cli.conversations.files import ConversationFile, Entry
 from context_node.cli.conversations.named_policies import ImportedPolicies, PolicyMissing
 from context_node.cli.conversations.records import Conversation
-from context_node.cli.remote.client import Client, ResponseError, RetriesExhausted, context_path
+from context_node.cli.remote.client import (
+    REQUEST_ERRORS,
+    context_path,
+    find_context,
+    reason,
+)
 from context_node.cli.remote.progress import ProgressBar
 from context_node.formats import FormatError, read
+from contextstore import (
+    AsyncStore,
+    Conflict,
+    TooLarge,
+)
 
 BATCH_BYTES_MAX = 4 << 20
 """Maximum size of a batch: half of a node's default limit for a body."""
@@ -62,7 +72,7 @@ class ImportFailed(Exception):
 class Importer:
     """One import of one file."""
 
-    def __init__(self, client: Client, options: ImportOptions, progress: ProgressBar) -> None:
+    def __init__(self, client: AsyncStore, options: ImportOptions, progress: ProgressBar) -> None:
         self.report = ImportReport()
         self._client = client
         self._options = options
@@ -71,7 +81,7 @@ class Importer:
         self._policies = ImportedPolicies(client, progress.say, is_trusted=options.trusts_policies)
 
     async def run(self, file: ConversationFile) -> ImportReport:
-        """Import every conversation. Raises `WorkFailed` if the node rejects the API key, and
+        """Import every conversation. Raises `AccessDenied` if the node rejects the API key, and
         `CannotStart` if the file has no conversations."""
         free = asyncio.Semaphore(self._options.concurrency)
         try:
@@ -101,8 +111,8 @@ class Importer:
             async with self._lock(conversation.id):
                 await self._conversation(conversation)
             self.report.contexts += 1
-        except (ImportFailed, PolicyMissing, ResponseError, RetriesExhausted) as failure:
-            self._failed(entry, str(failure))
+        except (ImportFailed, PolicyMissing, *REQUEST_ERRORS) as failure:
+            self._failed(entry, reason(failure))
         finally:
             free.release()
         self._progress.reached(file.position, self._figures())
@@ -110,11 +120,11 @@ class Importer:
     def _lock(self, context_id: str) -> "ContextLock":
         return ContextLock(self._locked, context_id)
 
-    def _failed(self, entry: Entry, reason: str) -> None:
+    def _failed(self, entry: Entry, problem: str) -> None:
         self.report.failed += 1
         if self.report.failed <= PROBLEMS_SHOWN_MAX:
             named = f" ({entry.conversation.id})" if entry.conversation is not None else ""
-            self._progress.say(f"{entry.location}{named}: {reason}")
+            self._progress.say(f"{entry.location}{named}: {problem}")
         elif self.report.failed == PROBLEMS_SHOWN_MAX + 1:
             self._progress.say("further failures are counted, but not shown")
 
@@ -143,14 +153,13 @@ class Importer:
         if is_at_end and conversation.head_seq not in (None, len(messages)):
             await self._switch(path, conversation.head_seq, len(messages))
         if conversation.is_deleted:
-            await self._client.call("DELETE", path)
+            await self._client.request("DELETE", path)
 
     async def _switch(self, path: str, head: int | None, count: int) -> None:
         """Make a branch active, unless the context has more than `count` messages."""
-        body = msgspec.json.encode({"head": head, "if_seq": count})
         try:
-            await self._client.call("PUT", f"{path}/branch", body=body)
-        except ResponseError as error:
+            await self._client.request("PUT", f"{path}/branch", {"head": head, "if_seq": count})
+        except Conflict as error:
             if error.code != "version_conflict":
                 raise
 
@@ -167,11 +176,11 @@ class Importer:
             }
             if isinstance(ref := config["policy"].get("ref"), str):
                 await self._policies.ensure(ref, conversation.named_policy)
-        found = await self._client.call("GET", path, missing_ok=True)
-        if found.status == 404:
-            found = await self._client.call("PUT", path, body=msgspec.json.encode(config))
-        elif found.body["status"] != "active":
-            if conversation.is_deleted and found.body["last_seq"] == len(conversation.messages):
+        found = await find_context(self._client, conversation.id)
+        if found is None:
+            found = await self._client.request("PUT", path, config)
+        elif found["status"] != "active":
+            if conversation.is_deleted and found["last_seq"] == len(conversation.messages):
                 return len(conversation.messages), -1  # no branch to switch
             # A PUT would restore the deleted context.
             raise ImportFailed(
@@ -179,8 +188,8 @@ class Importer:
                 " --prefix."
             )
         elif config:
-            found = await self._client.call("PUT", path, body=msgspec.json.encode(config))
-        return int(found.body["last_seq"]), int(found.body["head_seq"])
+            found = await self._client.request("PUT", path, config)
+        return int(found["last_seq"]), int(found["head_seq"])
 
     async def _check_same(self, path: str, messages: list[dict[str, Any]], count: int) -> None:
         """Raise `ImportFailed` unless message `count` of the context equals that of the file.
@@ -189,8 +198,8 @@ class Importer:
         has nothing to compare, so the message before it counts."""
         for seq in range(count, 0, -1):
             query = f"from_seq={seq}&limit=1&branch=all"
-            page = await self._client.call("GET", f"{path}/messages?{query}")
-            stored = page.body["messages"][0]
+            page = await self._client.request("GET", f"{path}/messages?{query}")
+            stored = page["messages"][0]
             if stored.get("erased"):
                 continue
             if is_same(stored, messages[seq - 1]):
@@ -204,11 +213,11 @@ class Importer:
         """Append `bodies` after the first `first` messages. If the node rejects the request as too
         large, append the batch in halves."""
         body = b'{"if_seq":%d,"messages":[%b]}' % (first, b",".join(bodies))
-        headers = {"Idempotency-Key": idempotency_key(context_id, body)}
+        key = idempotency_key(context_id, body)
         try:
-            await self._client.call("POST", f"{path}/messages", body=body, headers=headers)
-        except ResponseError as error:
-            if error.status == 413 and len(bodies) > 1:
+            await self._client.request("POST", f"{path}/messages", body, key=key)
+        except REQUEST_ERRORS as error:
+            if isinstance(error, TooLarge) and len(bodies) > 1:
                 half = len(bodies) // 2
                 await self._append(path, context_id, first, bodies[:half])
                 await self._append(path, context_id, first + half, bodies[half:])
@@ -223,7 +232,7 @@ class Importer:
                 if len(bodies) > 1
                 else f"message {first + 1}: "
             )
-            raise ImportFailed(position + str(error)) from error
+            raise ImportFailed(position + reason(error)) from error
         self.report.appended += len(bodies)
 
 

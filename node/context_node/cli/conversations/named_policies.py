@@ -11,11 +11,14 @@ from urllib.parse import quote
 
 import msgspec
 
-from context_node.cli.remote.client import Client, ResponseError
 from context_node.contexts.api.errors import InvalidPolicy
 from context_node.contexts.compaction.strategies import parse_strategy
 from context_node.http.handlers.policies import REDACTED
-from context_node.server.exits import WorkFailed
+from contextstore import (
+    AccessDenied,
+    AsyncStore,
+    NotFound,
+)
 
 FIELDS = (
     *("strategy", "config", "token_budget", "trigger_ratio", "target_ratio", "tokenizer"),
@@ -31,7 +34,7 @@ class PolicyMissing(Exception):
 class ExportedPolicies:
     """Reads each policy once. `say` gets a sentence for each that the export lacks."""
 
-    def __init__(self, client: Client, say: Callable[[str], None]) -> None:
+    def __init__(self, client: AsyncStore, say: Callable[[str], None]) -> None:
         self._client = client
         self._say = say
         self._lock = asyncio.Lock()
@@ -60,7 +63,7 @@ class ImportedPolicies:
     """Creates the policies that the cluster lacks. With `is_trusted`, also those that make nodes
     call an endpoint or run a plugin. `say` gets a sentence for each."""
 
-    def __init__(self, client: Client, say: Callable[[str], None], *, is_trusted: bool) -> None:
+    def __init__(self, client: AsyncStore, say: Callable[[str], None], *, is_trusted: bool) -> None:
         self._client = client
         self._say = say
         self._is_trusted = is_trusted
@@ -68,7 +71,7 @@ class ImportedPolicies:
         self._present: set[str] = set()
 
     async def ensure(self, name: str, settings: dict[str, Any] | None) -> None:
-        """Raises `PolicyMissing`, and the errors of `Client.call`."""
+        """Raises `PolicyMissing`, and the errors of the client."""
         async with self._lock:
             if name not in self._present and await _find(self._client, name) is None:
                 await self._create(name, settings)
@@ -87,24 +90,20 @@ class ImportedPolicies:
                 f"{missing}, which gives messages to another program. Check `named_policy` in the"
                 " file and add --trust-policies, or create the policy first."
             )
-        body = msgspec.json.encode(
-            {field: settings[field] for field in FIELDS if field in settings}
-        )
+        body = {field: settings[field] for field in FIELDS if field in settings}
         try:
-            await self._client.call("PUT", _path(name), body=body)
-        except WorkFailed as error:
+            await self._client.request("PUT", _path(name), body)
+        except AccessDenied as error:
             raise PolicyMissing(
                 f"{missing}. Create it first, or import with a key of scope admin."
             ) from error
         self._say(f"Created the policy {name}.")
 
 
-async def _find(client: Client, name: str) -> dict[str, Any] | None:
+async def _find(client: AsyncStore, name: str) -> dict[str, Any] | None:
     try:
-        return dict((await client.call("GET", _path(name))).body)
-    except ResponseError as error:
-        if error.code != "policy_not_found":
-            raise
+        return dict(await client.request("GET", _path(name)))
+    except NotFound:
         return None
 
 

@@ -13,7 +13,11 @@ import click
 from context_node.cli.conversations.exporter import Exporter, resume_point
 from context_node.cli.conversations.files import open_conversations
 from context_node.cli.conversations.importer import Importer, ImportOptions
-from context_node.cli.remote.client import ResponseError, RetriesExhausted, connected
+from context_node.cli.remote.client import (
+    REQUEST_ERRORS,
+    connected,
+    reason,
+)
 from context_node.cli.remote.progress import ProgressBar
 from context_node.server.exits import CannotStart, WorkFailed
 
@@ -35,7 +39,7 @@ async def run_import(
     started = time.monotonic()
     options = ImportOptions(prefix, tuple(config.items()), concurrency, batch, trusts_policies)
     with open_conversations(file) as conversations:
-        async with connected(url, key, concurrency) as client:
+        async with connected(url, key) as client:
             with ProgressBar(
                 "import", conversations.size, unit="B", is_bytes=True, quiet=quiet
             ) as progress:
@@ -69,7 +73,7 @@ async def run_export(
     """Export to a file and print the summary. Raises `WorkFailed` or `CannotStart`."""
     if resume and (file == "-" or file.endswith(".gz")):
         raise CannotStart("--resume works only with an uncompressed FILE.")
-    async with connected(url, key, concurrency + 1) as client:
+    async with connected(url, key) as client:
         after = resume_point(Path(file)) if resume else ""
         with (
             output(file, resume) as out,
@@ -79,9 +83,9 @@ async def run_export(
                 report = await Exporter(client, out, progress, concurrency=concurrency).run(
                     selector, after
                 )
-            except (ResponseError, RetriesExhausted) as error:
+            except REQUEST_ERRORS as error:
                 raise WorkFailed(
-                    f"{error}. The output has only complete lines; continue with --resume."
+                    f"{reason(error)} The output has only complete lines; continue with --resume."
                 ) from error
     skipped = f" ({report.skipped:,} already existed)" if report.skipped else ""
     click.echo(

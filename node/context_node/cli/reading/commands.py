@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Coroutine
 from typing import Any
-from urllib.parse import urlencode
 
 import click
 
@@ -55,18 +54,18 @@ def list_command(
     """
     from context_node.cli.reading.text import context_lines
 
-    query = {"order": "-last_message_at", "limit": limit, "prefix": prefix}
-    query |= metadata_query(where)
-    query |= {"forked_from": forks_of} if forks_of else {}
+    metadata = metadata_fields(where)
 
     async def work(client: Any) -> None:
-        page = (await client.call("GET", f"/v1/contexts?{urlencode(query)}")).body
-        for line in context_lines(page["contexts"]):
+        page = await client.list_page(
+            prefix, metadata=metadata, forked_from=forks_of, newest_first=True, limit=limit
+        )
+        for line in context_lines(page.contexts):
             click.echo(line)
-        if not page["contexts"]:
+        if not page.contexts:
             is_filtered = prefix or where or forks_of
             click.echo("No context matches." if is_filtered else "No contexts yet.", err=True)
-        if page["next_cursor"]:
+        if page.next_cursor:
             click.echo("There are more: use --limit, PREFIX or --where.", err=True)
 
     run(url, key, work)
@@ -108,7 +107,7 @@ def show_command(
         path = context_path(context_id)
         first = f"/messages?after_seq=0&limit={PAGE}" if is_all else f"/tail?limit={max(1, last)}"
         options = "&media=reference" + ("" if through is None else f"&through={through}")
-        page = (await client.call("GET", path + first + options)).body
+        page = await client.request("GET", path + first + options)
         if page["previous"]:
             click.echo("There are earlier messages: use --all.\n", err=True)
         while True:
@@ -118,8 +117,8 @@ def show_command(
             if page["next"] is None:
                 break
             after = f"/messages?after_seq={page['next']}&limit={PAGE}"
-            page = (await client.call("GET", path + after + options)).body
-        for model, usage in (await client.call("GET", path)).body["usage"].items():
+            page = await client.request("GET", path + after + options)
+        for model, usage in (await client.request("GET", path))["usage"].items():
             click.echo(f"Total for {usage_text(model, usage)}")
 
     run(url, key, work)
@@ -139,17 +138,22 @@ def tail_command(context_id: str, url: str, key: str | None, last: int, full: bo
         contextstore tail chat-1
         contextstore tail chat-1 --last 0
     """
-    from context_node.cli.reading.follow import Printer, follow
+    from context_node.cli.reading.follow import Printer
     from context_node.cli.remote.client import context_path
+    from contextstore import NotFound
 
     async def work(client: Any) -> None:
-        path = context_path(context_id)
-        query = f"limit=1&offset={last}&media=reference"
-        found = await client.call("GET", f"{path}/tail?{query}", missing_ok=True)
-        before = [] if found.body is None else found.body["messages"]
+        path = f"{context_path(context_id)}/tail?limit=1&offset={last}&media=reference"
+        try:
+            before = (await client.request("GET", path))["messages"]
+        except NotFound:
+            before = []
         printer = Printer(full)
-        async for message in follow(
-            client, path, before[0]["seq"] if before else 0, printer.switch
+        async for message in client.context(context_id).follow(
+            before[0]["seq"] if before else 0,
+            media="reference",
+            on_branch=printer.switch,
+            on_erased=printer.erased,
         ):
             printer.show(message)
 
@@ -182,11 +186,10 @@ def window_command(
     from context_node.cli.reading.text import window_texts, window_title
     from context_node.cli.remote.client import context_path
 
-    query = {"explain": "true" if explain else "false"} | ({} if at is None else {"at_version": at})
+    query = {"explain": "true" if explain else "false", "at_version": at, "media": "reference"}
 
     async def work(client: Any) -> None:
-        path = f"{context_path(context_id)}/context?{urlencode(query)}&media=reference"
-        window = (await client.call("GET", path)).body
+        window = await client.request("GET", f"{context_path(context_id)}/context", query=query)
         click.echo(click.style(f"{window_title(window)}\n", bold=True))
         for warning in window.get("warnings", ()):
             click.echo(click.style(f"{warning}\n", fg="yellow"))
@@ -196,26 +199,20 @@ def window_command(
     run(url, key, work)
 
 
-def metadata_query(where: tuple[str, ...]) -> dict[str, str]:
-    """The parameters for the values of `--where`. Raises `click.UsageError`."""
+def metadata_fields(where: tuple[str, ...]) -> dict[str, str]:
+    """The metadata in the values of `--where`. Raises `click.UsageError`."""
     fields = [field.partition("=") for field in where]
     if any(not name or not sign for name, sign, _ in fields):
         raise click.UsageError("--where needs KEY=VALUE, such as user=42.")
-    return {f"metadata.{name}": value for name, _, value in fields}
+    return {name: value for name, _, value in fields}
 
 
 def run(url: str, key: str | None, work: Callable[[Any], Coroutine[Any, Any, None]]) -> None:
     """Run `work` with a client. Raises `WorkFailed` with the reason if the node refuses."""
-    from context_node.cli.remote.client import ResponseError, RetriesExhausted, connected
-    from context_node.server.exits import WorkFailed
+    from context_node.cli.remote.client import connected
 
     async def connect() -> None:
-        async with connected(url, key, 1) as client:
-            try:
-                await work(client)
-            except ResponseError as error:
-                raise WorkFailed(error.message) from error
-            except RetriesExhausted as error:
-                raise WorkFailed(f"The node does not respond: {error}") from error
+        async with connected(url, key) as client:
+            await work(client)
 
     interruptible(connect, "\nStopped.")

@@ -2,11 +2,10 @@
 
 import json
 from typing import Any
-from urllib.parse import urlencode
 
 import click
 
-from context_node.cli.reading.commands import metadata_query, run, where_option
+from context_node.cli.reading.commands import metadata_fields, run, where_option
 from context_node.cli.remote.options import node_options
 
 NOT_READ = "Only the archive has this message, and it cannot be read now."
@@ -55,15 +54,13 @@ def search_command(
         raise click.UsageError("--all-branches needs --in ID.")
     if context_id is not None and (prefix or where):
         raise click.UsageError("Use either --in, or --prefix and --where.")
-    query = {"q": " ".join(words), "limit": limit, **metadata_query(where)}
-    query |= {"prefix": prefix} if prefix else {}
+    query = {"q": " ".join(words), "limit": limit, "prefix": prefix or None}
+    query |= {f"metadata.{name}": value for name, value in metadata_fields(where).items()}
     query |= {"branch": "all"} if all_branches else {}
     path = "/v1" if context_id is None else context_path(context_id)
 
     async def work(client: Any) -> None:
-        found = (
-            await client.call("GET", f"{path}/search?{urlencode(query, errors='replace')}")
-        ).body
+        found = await client.request("GET", f"{path}/search", query=query)
         for result in found["results"]:
             click.echo(json.dumps(result) if is_json else result_text(result) + "\n")
         if not found["results"]:

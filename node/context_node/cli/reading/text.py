@@ -11,6 +11,8 @@ from typing import Any
 
 import click
 
+from contextstore import ContextInfo
+
 FOLDED_CHARACTERS = 100
 """Tool calls, their results and reasoning are cut to this length unless they are unfolded."""
 ID_CHARACTERS = 40
@@ -72,16 +74,16 @@ def counted(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
-def context_lines(contexts: list[dict[str, Any]]) -> Iterator[str]:
+def context_lines(contexts: list[ContextInfo]) -> Iterator[str]:
     """A table of contexts."""
-    width = min(max((len(one["id"]) for one in contexts), default=0), ID_CHARACTERS)
+    width = min(max((len(one.id) for one in contexts), default=0), ID_CHARACTERS)
     for one in contexts:
-        title = one["metadata"].get("title") or one["preview"]
-        time = local_time(one["last_message_at"] or one["created_at"])
-        used = f"{one['used_tokens']:,} of {one['token_budget']:,} tokens"
+        title = one.metadata.get("title") or one.preview
+        time = local_time(one.last_message_at or one.created_at)
+        used = f"{one.used_tokens:,} of {one.token_budget:,} tokens"
         yield (
-            f"{one['id']:<{width}}  {click.style(time, dim=True)}"
-            f"  {counted(one['last_seq'], 'message'):>16}  {used:>26}"
+            f"{one.id:<{width}}  {click.style(time, dim=True)}"
+            f"  {counted(one.last_seq, 'message'):>16}  {used:>26}"
             + (f"  {shortened(safe(title))}" if isinstance(title, str) else "")
         ).rstrip()
 

@@ -7,9 +7,10 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 import click
+from yarl import URL
 
 from context_node.cli.remote.own_node import own_url
-from context_node.server.exits import stopped_by
+from context_node.server.exits import CannotStart, stopped_by
 
 T = TypeVar("T")
 DEFAULT_URL = "http://127.0.0.1:4000"
@@ -27,11 +28,25 @@ def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
     url = click.option(
         "--url",
         envvar="CONTEXTSTORE_URL",
-        callback=lambda _context, _option, url: url or own_url(),
+        callback=lambda _context, _option, url: base_url(url or own_url()),
         metavar="URL",
         help=f"URL of a node. [env: CONTEXTSTORE_URL; default: {DEFAULT_URL}]",
     )
     return url(key(command))
+
+
+def base_url(given: str) -> str:
+    """The node's URL without `/v1` and trailing slashes. Raises `CannotStart` for an invalid
+    URL."""
+    url = given.strip().rstrip("/").removesuffix("/v1").rstrip("/")
+    try:
+        parsed = URL(url)
+        usable = parsed.scheme in ("http", "https") and bool(parsed.host)
+    except ValueError:
+        usable = False
+    if not usable:
+        raise CannotStart(f"{given!r} is not the URL of a node; use a URL such as {DEFAULT_URL}.")
+    return url
 
 
 def interruptible(work: Callable[[], Coroutine[Any, Any, T]], message: str) -> T:

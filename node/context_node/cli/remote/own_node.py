@@ -37,14 +37,12 @@ def own_key(url: str) -> str | None:
         raise CannotStart(f"{error}. Or give an API key with --key.") from error
 
 
-def trusted(url: str) -> ssl.SSLContext | None:
-    """Trusts the node at `url`, if it is this machine's or `CONTEXTSTORE_CA_CERT` has authorities
-    as PEM text. None means the system's authorities. Raises `CannotStart`."""
-    own, authorities = own_tls(url), os.environ.get("CONTEXTSTORE_CA_CERT", "").strip()
-    if own is not None or not authorities:
-        return own
+def trusted(url: str) -> ssl.SSLContext:
+    """Trusts the node at `url` if it is this machine's. Otherwise trusts the authorities that
+    `CONTEXTSTORE_CA_CERT` has as PEM text, or else those of the system. Raises `CannotStart`."""
+    authorities = os.environ.get("CONTEXTSTORE_CA_CERT", "").strip()
     try:
-        return ssl.create_default_context(cadata=authorities)
+        return own_tls(url) or ssl.create_default_context(cadata=authorities or None)
     except (ssl.SSLError, TypeError) as error:
         raise CannotStart(
             f"CONTEXTSTORE_CA_CERT must be the text of a PEM file, not its path: {error}."
