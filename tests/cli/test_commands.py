@@ -1,6 +1,8 @@
 """The command line without a node: help, keys, version, commands of other packages."""
 
 import json
+import subprocess
+import sys
 from importlib.metadata import EntryPoint
 from pathlib import Path
 
@@ -22,7 +24,10 @@ def all_commands(
     group: click.Group, path: tuple[str, ...] = ()
 ) -> list[tuple[tuple[str, ...], click.Command]]:
     found: list[tuple[tuple[str, ...], click.Command]] = []
-    for name, command in group.commands.items():
+    context = click.Context(group)
+    for name in sorted(set(group.list_commands(context)) - set(command_group.added())):
+        command = group.get_command(context, name)
+        assert command is not None and command.name == name
         found.append(((*path, name), command))
         if isinstance(command, click.Group):
             found += all_commands(command, (*path, name))
@@ -52,6 +57,15 @@ def test_help_lists_the_commands_and_version_prints_the_versions() -> None:
         assert command in result.output
     assert run("--version").output == f"contextstore {__version__}\n"
     assert run("version").output.startswith(f"contextstore {__version__} (Python 3.")
+
+
+def test_the_list_of_commands_and_a_node_do_not_load_the_client() -> None:
+    code = (
+        "import sys, context_node.server.process; from context_node.cli import main;"
+        "main(['--help'], standalone_mode=False); main(['serve', '--help'], standalone_mode=False);"
+        "assert not {'contextstore', 'httpx'} & set(sys.modules)"
+    )
+    subprocess.run([sys.executable, "-c", code], check=True, capture_output=True)
 
 
 def test_a_new_key_is_the_only_output_and_stored_as_a_hash(tmp_path: Path) -> None:

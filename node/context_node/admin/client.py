@@ -81,7 +81,8 @@ class AdminClient:
         timeout_s: float = TIMEOUT_S,
         tls: TlsOptions | None = None,
     ) -> None:
-        self._root = url.rstrip("/").removesuffix("/v1") + "/v1"
+        self.url = url.rstrip("/").removesuffix("/v1")
+        self._root = f"{self.url}/v1"
         self._epoch = {"epoch": epoch} if epoch else {}
         self._timeout_s = timeout_s
         self._tls: dict[str, Any] = (

@@ -5,15 +5,16 @@ to standard error.
 """
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import click
 import msgspec
 
-from context_node.cli.reading.commands import run
-from context_node.cli.remote.options import node_options
+from context_node.cli.cluster.text import table
+from context_node.cli.remote.client import with_client
+from context_node.cli.remote.options import json_option
 from context_node.config.sources import parsed_int
 from context_node.health.cluster_view import bytes_text
 from context_node.security.api_keys import (
@@ -26,6 +27,7 @@ from context_node.security.api_keys import (
 )
 from context_node.security.key_format import Scope
 from context_node.server.exits import CannotStart, WorkFailed
+from contextstore import AsyncStore
 
 
 def file_option(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -135,7 +137,7 @@ def create(
 
 
 @keys.command("list")
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
+@json_option("Print one JSON object per line.")
 @file_option
 def list_command(as_json: bool, file: Path) -> None:
     """List the keys with their names, scopes, prefixes and limits, including revoked keys. Secrets
@@ -175,13 +177,13 @@ def list_command(as_json: bool, file: Path) -> None:
         )
         for key in found
     ]
-    _print_table(rows)
+    click.echo("\n".join(table(rows)))
 
 
 @keys.command("usage")
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
-@node_options
-def usage(as_json: bool, url: str, key: str | None) -> None:
+@json_option("Print one JSON object per line.")
+@with_client
+async def usage(client: AsyncStore, as_json: bool) -> None:
     """Show what the contexts of each key hold, and how often its limits refused a request.
 
     Asks a running node. A key without the scope admin sees only itself.
@@ -192,18 +194,15 @@ def usage(as_json: bool, url: str, key: str | None) -> None:
         contextstore keys usage --url http://node:4000
     """
 
-    async def work(client: Any) -> None:
-        found = [await client.request("GET", "/v1/key")]
-        if Scope.ADMIN in found[0]["scopes"]:
-            found = (await client.request("GET", "/v1/keys"))["keys"]
-        if as_json:
-            for one in found:
-                click.echo(msgspec.json.encode(one).decode())
-            return
-        header = "ID PREFIX CONTEXTS MESSAGES STORED LIMIT 429-RATE 429-STORAGE NAME"
-        _print_table([header.split(), *map(_usage_row, found)])
-
-    run(url, key, work)
+    found = [await client.request("GET", "/v1/key")]
+    if Scope.ADMIN in found[0]["scopes"]:
+        found = (await client.request("GET", "/v1/keys"))["keys"]
+    if as_json:
+        for one in found:
+            click.echo(msgspec.json.encode(one).decode())
+        return
+    header = "ID PREFIX CONTEXTS MESSAGES STORED LIMIT 429-RATE 429-STORAGE NAME"
+    click.echo("\n".join(table([header.split(), *map(_usage_row, found)])))
 
 
 @keys.command("revoke")
@@ -237,9 +236,3 @@ def _usage_row(key: dict[str, Any]) -> list[str]:
         f"{refused['storage_limit_exceeded']:,}",
         key["name"],
     ]
-
-
-def _print_table(rows: Sequence[Sequence[str]]) -> None:
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for row in rows:
-        click.echo("  ".join(map(str.ljust, row, widths)).rstrip())

@@ -1,48 +1,46 @@
 """The commands `erase`, `erase-message` and `audit` with their options and help."""
 
-from collections.abc import Callable
-from dataclasses import asdict
+import sys
+from dataclasses import asdict, dataclass, field
+from functools import partial
 from typing import Any
 
 import click
 import msgspec
 
-from context_node.cli.remote.options import node_options
+from context_node.cli.reading.text import message_text
+from context_node.cli.remote.client import connected, context_path, reason, with_client
+from context_node.cli.remote.options import (
+    interruptible,
+    json_option,
+    limit_option,
+    node_options,
+    quiet_option,
+    resumable,
+    selector_options,
+)
+from context_node.cli.remote.progress import ProgressBar
+from context_node.server.exits import CannotStart, WorkFailed
+from contextstore import AsyncStore, Unavailable
+
+IDS_SHOWN_MAX = 20
 
 
-def selector_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add `--prefix` and `--where`, which select the contexts of a user."""
-    prefix = click.option(
-        "--prefix",
-        metavar="TEXT",
-        callback=_prefix,
-        help="Contexts whose id starts with this, and their forks.",
-    )
-    where = click.option(
-        "--where",
-        "--metadata",
-        "metadata",
-        multiple=True,
-        metavar="KEY=VALUE",
-        callback=_metadata,
-        help="Contexts with this metadata field, and their forks. May be repeated.",
-    )
-    return prefix(where(command))
+@dataclass(slots=True)
+class Receipt:
+    """The sum of the receipts of all requests."""
 
+    dry_run: bool
+    complete: bool = False
+    contexts: int = 0
+    forks: int = 0
+    messages: int = 0
+    ids: list[str] = field(default_factory=list)
+    request_ids: list[str] = field(default_factory=list)
 
-def _prefix(_context: click.Context, _option: click.Parameter, text: str | None) -> str:
-    if text == "":  # An unset variable must not widen the selection.
-        raise click.BadParameter("it is empty; give the beginning of ids, or omit the option.")
-    return text or ""
-
-
-def _metadata(
-    _context: click.Context, _option: click.Parameter, given: tuple[str, ...]
-) -> dict[str, str]:
-    fields = {name: value for name, _, value in (text.partition("=") for text in given)}
-    if len(fields) < len(given) or not all([*fields, *fields.values()]):
-        raise click.BadParameter("use KEY=VALUE, such as user=42, and each KEY once.")
-    return fields
+    def __str__(self) -> str:
+        forks = f" ({self.forks:,} as forks of others)" if self.forks else ""
+        return f"{self.contexts:,} contexts{forks} with {self.messages:,} messages"
 
 
 @click.command("erase")
@@ -50,8 +48,8 @@ def _metadata(
 @node_options
 @click.option("--dry-run", is_flag=True, help="Only show what would be erased.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--json", "as_json", is_flag=True, help="Print the receipt as JSON, with all ids.")
-@click.option("--quiet", is_flag=True, help="Show no progress.")
+@json_option("Print the receipt as JSON, with all ids.")
+@quiet_option
 def erase_command(
     prefix: str,
     metadata: dict[str, str],
@@ -75,10 +73,73 @@ def erase_command(
     """
     if not prefix and not metadata:
         raise click.UsageError("Give --prefix or --where.")
-    from context_node.cli.conversations.erasure import run_erase
+    if not (dry_run or yes or sys.stdin.isatty()):
+        raise CannotStart(
+            "There is no terminal to confirm in. Check with --dry-run, and add --yes."
+        )
+    send = partial(_send, url, key, {"prefix": prefix, "metadata": metadata}, quiet=quiet)
+    receipt = Receipt(dry_run=True)
+    if dry_run or not yes:
+        interruptible("Stopped. Nothing was erased.")(send)(receipt, None)
+    if not dry_run and (yes or receipt.contexts):
+        if not yes:
+            _show_ids(receipt, err=True)
+            click.confirm(f"Erase {receipt} for good?", abort=True, err=True)
+        total, receipt = receipt.contexts or None, Receipt(dry_run=False)
+        resumable(send)(receipt, total)
+    if as_json:
+        click.echo(msgspec.json.encode(receipt).decode())
+    elif dry_run:
+        _show_ids(receipt, err=False)
+        click.echo(f"This would erase {receipt}.")
+    else:
+        click.echo(f"Erased {receipt}.")
 
-    selector = {"prefix": prefix, "metadata": metadata}
-    run_erase(url, key, selector, dry_run=dry_run, is_confirmed=yes, as_json=as_json, quiet=quiet)
+
+async def _send(
+    url: str,
+    key: str | None,
+    selector: dict[str, Any],
+    receipt: Receipt,
+    total: int | None,
+    *,
+    quiet: bool,
+) -> None:
+    """Send requests until `receipt` is complete. `total`: the expected number of contexts."""
+    async with connected(url, key) as client:
+        title = "search" if receipt.dry_run else "erase"
+        with ProgressBar(title, total, unit=" contexts", quiet=quiet) as progress:
+            try:
+                await _run(client, selector, receipt, progress)
+            except Unavailable as error:
+                done = "Nothing is erased" if receipt.dry_run else f"At least {receipt} are erased"
+                raise WorkFailed(
+                    f"Not complete: {reason(error)} {done}. Run the command again."
+                ) from error
+
+
+async def _run(
+    client: AsyncStore, selector: dict[str, Any], receipt: Receipt, progress: ProgressBar
+) -> None:
+    cursor = None
+    while not receipt.complete:
+        body = {**selector, "dry_run": receipt.dry_run, "cursor": cursor}
+        part = await client.request("POST", "/v1/erasures", body)
+        receipt.contexts += part["contexts"]
+        receipt.forks += part["forks"]
+        receipt.messages += part["messages"]
+        receipt.ids += part["ids"]
+        receipt.request_ids.append(part["request_id"])
+        receipt.complete, cursor = part["complete"], part["next_cursor"]
+        progress.reached(receipt.contexts, f"{receipt.contexts:,} contexts")
+    receipt.ids.sort()
+
+
+def _show_ids(receipt: Receipt, *, err: bool) -> None:
+    for context_id in receipt.ids[:IDS_SHOWN_MAX]:
+        click.echo(context_id, err=err)
+    if more := len(receipt.ids[IDS_SHOWN_MAX:]):
+        click.echo(f"and {more:,} more; --dry-run --json lists all", err=err)
 
 
 @click.command("erase-message")
@@ -95,45 +156,33 @@ def erase_message_command(context_id: str, seq: int, url: str, key: str | None, 
         contextstore erase-message chat-1 7
         contextstore erase-message chat-1 7 --yes
     """
-    from context_node.cli.reading.commands import run
-    from context_node.cli.reading.text import message_text
-    from context_node.cli.remote.client import context_path
-
     path = f"{context_path(context_id)}/messages"
 
-    async def show(client: Any) -> None:
-        query = f"from_seq={seq}&limit=1&branch=all&media=reference"
-        for message in (await client.request("GET", f"{path}?{query}"))["messages"]:
-            click.echo(message_text(message, False), err=True)
-
-    async def erase(client: Any) -> None:
-        await client.request("DELETE", f"{path}/{seq}")
-        click.echo(f"Erased message {seq}.")
+    @interruptible()
+    async def request(method: str, target: str) -> Any:
+        async with connected(url, key) as client:
+            return await client.request(method, target)
 
     if not yes:
-        run(url, key, show)
+        page = request("GET", f"{path}?from_seq={seq}&limit=1&branch=all&media=reference")
+        for message in page["messages"]:
+            click.echo(message_text(message, False), err=True)
         click.confirm(f"Erase message {seq} for good?", abort=True, err=True)
-    run(url, key, erase)
+    request("DELETE", f"{path}/{seq}")
+    click.echo(f"Erased message {seq}.")
 
 
 @click.command("audit")
-@node_options
+@with_client
 @click.option("--action", metavar="NAME", help="Only this action, such as purgeContext.")
 @click.option("--key-name", metavar="NAME", help="Only what this API key did.")
 @click.option("--request-id", metavar="ID", help="Only the events of this request.")
 @click.option("--context", "context_id", metavar="ID", help="Only events about this context.")
 @click.option("--since", metavar="TIME", help="Only events from this time on, such as 2026-05-03.")
-@click.option(
-    "--limit",
-    type=click.IntRange(1),
-    default=50,
-    show_default=True,
-    metavar="N",
-    help="Maximum number of events.",
-)
-@click.option("--json", "as_json", is_flag=True, help="Print each event as a line of JSON.")
-def audit_command(
-    url: str, key: str | None, limit: int, as_json: bool, **filters: str | None
+@limit_option("events", default=50)
+@json_option("Print each event as a line of JSON.")
+async def audit_command(
+    client: AsyncStore, limit: int, as_json: bool, **filters: str | None
 ) -> None:
     """List erasures and administrative calls, the newest first. Needs a key with scope admin, or
     one with a prefix for its own events.
@@ -144,19 +193,14 @@ def audit_command(
         contextstore audit --since 2026-05-03
         contextstore audit --context chat-42 --json
     """
-    from context_node.cli.reading.commands import run
-
-    async def work(client: Any) -> None:
-        shown = 0
-        async for event in client.audit(**filters):
-            if shown == limit:
-                click.echo("There are more: use --limit, or a filter.", err=True)
-                return
-            fields = {name: value for name, value in asdict(event).items() if value is not None}
-            click.echo(msgspec.json.encode(fields).decode() if as_json else _line(fields))
-            shown += 1
-
-    run(url, key, work)
+    shown = 0
+    async for event in client.audit(**filters):
+        if shown == limit:
+            click.echo("There are more: use --limit, or a filter.", err=True)
+            return
+        fields = {name: value for name, value in asdict(event).items() if value is not None}
+        click.echo(msgspec.json.encode(fields).decode() if as_json else _line(fields))
+        shown += 1
 
 
 def _line(event: dict[str, Any]) -> str:

@@ -1,12 +1,23 @@
 """The commands `restore` and `verify-archive` with their options and help."""
 
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import click
 
-from context_node.cli.remote.options import interruptible, node_options
+from context_node.cli.archive.jobs import open_archive, run_restore
+from context_node.cli.archive.verifier import FINDINGS_MAX, LATE, Verifier, VerifyReport
+from context_node.cli.remote.client import REQUEST_ERRORS, connected, reason
+from context_node.cli.remote.options import (
+    concurrency_option,
+    interruptible,
+    node_options,
+    quiet_option,
+)
+from context_node.cli.remote.progress import ProgressBar
+from context_node.server.exits import WorkFailed
 
 
 def archive_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -57,15 +68,10 @@ no_erasures_option = click.option(
 @click.option(
     "--no-verify", is_flag=True, help="Do not compare the restored histories with the archive."
 )
-@click.option(
-    "--concurrency",
-    type=click.IntRange(1, 64),
-    default=8,
-    show_default=True,
-    help="Maximum number of contexts restored concurrently.",
-)
-@click.option("--quiet", is_flag=True, help="Show no progress.")
-def restore_command(
+@concurrency_option("contexts restored", default=8, most=64)
+@quiet_option
+@interruptible("Stopped. Run the same command with --resume to continue.")
+async def restore_command(
     from_postgres: bool,
     archive_postgres_file: Path | None,
     archive_schema: str,
@@ -99,22 +105,17 @@ def restore_command(
         contextstore restore --from-postgres --archive-postgres-file uri --archive-schema before
         contextstore restore --from-postgres --url http://node:4000 --resume
     """
-    from context_node.cli.archive.jobs import run_restore
-
-    interruptible(
-        lambda: run_restore(
-            archive_postgres_file,
-            archive_schema,
-            url,
-            key,
-            resume=resume,
-            verify=not no_verify,
-            repeats_erasures=not no_erasures,
-            erasures_from=erasures_from,
-            concurrency=concurrency,
-            quiet=quiet,
-        ),
-        "Stopped. Run the same command with --resume to continue.",
+    await run_restore(
+        archive_postgres_file,
+        archive_schema,
+        url,
+        key,
+        resume=resume,
+        verify=not no_verify,
+        repeats_erasures=not no_erasures,
+        erasures_from=erasures_from,
+        concurrency=concurrency,
+        quiet=quiet,
     )
 
 
@@ -123,6 +124,7 @@ def restore_command(
 @node_options
 @click.option(
     "--context-prefix",
+    "prefix",
     default="",
     metavar="TEXT",
     help="Compare only contexts whose id starts with this.",
@@ -130,20 +132,15 @@ def restore_command(
 @click.option(
     "--strict", is_flag=True, help="Count messages that are not archived yet as differences."
 )
-@click.option(
-    "--concurrency",
-    type=click.IntRange(1, 64),
-    default=8,
-    show_default=True,
-    help="Maximum number of contexts compared concurrently.",
-)
-@click.option("--quiet", is_flag=True, help="Show no progress.")
-def verify_command(
+@concurrency_option("contexts compared", default=8, most=64)
+@quiet_option
+@interruptible()
+async def verify_command(
     archive_postgres_file: Path | None,
     archive_schema: str,
     url: str,
     key: str | None,
-    context_prefix: str,
+    prefix: str,
     strict: bool,
     concurrency: int,
     quiet: bool,
@@ -169,18 +166,36 @@ def verify_command(
         contextstore verify-archive --archive-postgres-file /etc/contextstore/archive-uri
         contextstore verify-archive --url http://node:4000 --context-prefix user-42:
     """
-    from context_node.cli.archive.jobs import run_verify
+    started = time.monotonic()
+    async with (
+        open_archive(archive_postgres_file, archive_schema, concurrency + 1) as archive,
+        connected(url, key) as client,
+    ):
+        totals = await archive.totals(prefix)
+        with ProgressBar("verify", totals.contexts, unit=" contexts", quiet=quiet) as progress:
+            try:
+                report = await Verifier(client, archive, progress, concurrency=concurrency).run(
+                    prefix
+                )
+            except REQUEST_ERRORS as error:
+                raise WorkFailed(f"Reading the cluster failed: {reason(error)}") from error
+    print_verified(report, time.monotonic() - started)
+    if report.differences:
+        raise WorkFailed(f"{report.differences:,} differences; see above.")
+    if strict and report.kinds[LATE]:
+        raise WorkFailed(f"{report.kinds[LATE]:,} contexts are not completely archived yet.")
 
-    interruptible(
-        lambda: run_verify(
-            archive_postgres_file,
-            archive_schema,
-            url,
-            key,
-            prefix=context_prefix,
-            strict=strict,
-            concurrency=concurrency,
-            quiet=quiet,
-        ),
-        "Stopped.",
+
+def print_verified(report: VerifyReport, seconds: float) -> None:
+    if report.findings:
+        wide = max(len(finding.kind) for finding in report.findings)
+        long = min(60, max(len(finding.context_id) for finding in report.findings))
+        for finding in sorted(report.findings, key=lambda one: (one.context_id, one.kind)):
+            click.echo(f"{finding.kind:<{wide}}  {finding.context_id:<{long}}  {finding.what}")
+        if report.kinds.total() > FINDINGS_MAX:
+            click.echo(f"… and {report.kinds.total() - FINDINGS_MAX:,} more findings.")
+    click.echo(
+        f"Compared {report.contexts:,} contexts, {report.messages:,} messages,"
+        f" {report.size_bytes:,} bytes in {seconds:.1f} s: {report.differences:,} differences,"
+        f" {report.late_messages:,} messages not archived yet."
     )

@@ -1,5 +1,4 @@
-"""Runs `restore` and `verify-archive`: connects to cluster and archive, shows progress and prints
-the summary."""
+"""Opens the archive for a command, and runs `restore` with its progress and summary."""
 
 import asyncio
 import os
@@ -21,17 +20,10 @@ from context_node.backup.erasures import KnownErasures, load_erasures
 from context_node.backup.errors import BackupError
 from context_node.cli.archive.comparison import HistoryDigest, digest_of_export, digest_of_rows
 from context_node.cli.archive.restorer import ContextFailed, Restorer, RestoreReport, restorable
-from context_node.cli.archive.verifier import FINDINGS_MAX, LATE, Verifier, VerifyReport
-from context_node.cli.remote.client import (
-    REQUEST_ERRORS,
-    connected,
-    reason,
-)
+from context_node.cli.remote.client import REQUEST_ERRORS, connected
 from context_node.cli.remote.progress import ProgressBar
 from context_node.server.exits import CannotStart, WorkFailed
-from contextstore import (
-    AsyncStore,
-)
+from contextstore import AsyncStore
 
 FAILED_SHOWN_MAX = 50
 URI = "CONTEXTSTORE_ARCHIVE_POSTGRES"
@@ -70,9 +62,6 @@ def archive_uri(file: Path | None) -> str:
         return uris.read_file(file)
     except ArchiveError as error:
         raise CannotStart(f"{error}.") from error
-
-
-# --- restore ----------------------------------------------------------------------------------
 
 
 async def run_restore(
@@ -244,54 +233,3 @@ async def compare_digests(
             f" {there.digest.hex()[:16]} in the archive."
         )
     return here
-
-
-# --- verify-archive ---------------------------------------------------------------------------
-
-
-async def run_verify(
-    file: Path | None,
-    schema: str,
-    url: str,
-    key: str | None,
-    *,
-    prefix: str,
-    strict: bool,
-    concurrency: int,
-    quiet: bool,
-) -> None:
-    """Compare a cluster with its archive and print the result. Raises `WorkFailed` for differences,
-    `CannotStart` if the archive or the cluster is unavailable."""
-    started = time.monotonic()
-    async with (
-        open_archive(file, schema, concurrency + 1) as archive,
-        connected(url, key) as client,
-    ):
-        totals = await archive.totals(prefix)
-        with ProgressBar("verify", totals.contexts, unit=" contexts", quiet=quiet) as progress:
-            try:
-                report = await Verifier(client, archive, progress, concurrency=concurrency).run(
-                    prefix
-                )
-            except REQUEST_ERRORS as error:
-                raise WorkFailed(f"Reading the cluster failed: {reason(error)}") from error
-    print_verified(report, time.monotonic() - started)
-    if report.differences:
-        raise WorkFailed(f"{report.differences:,} differences; see above.")
-    if strict and report.kinds[LATE]:
-        raise WorkFailed(f"{report.kinds[LATE]:,} contexts are not completely archived yet.")
-
-
-def print_verified(report: VerifyReport, seconds: float) -> None:
-    if report.findings:
-        wide = max(len(finding.kind) for finding in report.findings)
-        long = min(60, max(len(finding.context_id) for finding in report.findings))
-        for finding in sorted(report.findings, key=lambda one: (one.context_id, one.kind)):
-            click.echo(f"{finding.kind:<{wide}}  {finding.context_id:<{long}}  {finding.what}")
-        if report.kinds.total() > FINDINGS_MAX:
-            click.echo(f"… and {report.kinds.total() - FINDINGS_MAX:,} more findings.")
-    click.echo(
-        f"Compared {report.contexts:,} contexts, {report.messages:,} messages,"
-        f" {report.size_bytes:,} bytes in {seconds:.1f} s: {report.differences:,} differences,"
-        f" {report.late_messages:,} messages not archived yet."
-    )

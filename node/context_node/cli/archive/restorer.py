@@ -20,11 +20,7 @@ import msgspec
 
 from context_node.archive.reader import ArchivedContextRow, ArchiveReader, MessageRow
 from context_node.backup.erasures import KnownErasures
-from context_node.cli.remote.client import (
-    REQUEST_ERRORS,
-    context_path,
-    find_context,
-)
+from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context
 from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.api.requests import Restore, RestoredMessage, RestoreEnd
 from context_node.contexts.apply.evicted_units import UNIT_REACH
@@ -40,10 +36,7 @@ from context_node.contexts.shard.file_state import split_chunks
 from context_node.contexts.window.extents import held_ranges
 from context_node.contexts.window.items import info_decoder
 from context_node.server.exits import CannotStart, WorkFailed
-from contextstore import (
-    AsyncStore,
-    NotFound,
-)
+from contextstore import AsyncStore, NotFound
 
 PART_BYTES = 512 * 1024
 REBUILT_FROM_MAX = 10_000

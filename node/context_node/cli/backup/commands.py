@@ -1,18 +1,41 @@
 """The commands of `contextstore backup` with their options and help."""
 
+import os
 import re
+import time
 from pathlib import Path
+from typing import Any
 
 import click
 
+from context_node.backup.catalog import Entry, find_backup
+from context_node.backup.destination import open_destination
+from context_node.backup.erasures import save_erasures
+from context_node.backup.errors import BackupDamaged
+from context_node.backup.pruning import Retention, prune
+from context_node.backup.verification import check_backup, survey
 from context_node.cli.archive.commands import archive_options, no_erasures_option
-from context_node.cli.remote.options import interruptible, node_options
+from context_node.cli.backup.creation import NodeSource, back_up_cluster, node_errors
+from context_node.cli.backup.offline import back_up_directories
+from context_node.cli.backup.restorer import run_restore
+from context_node.cli.backup.results import contents, exit_codes, print_result, summary
+from context_node.cli.cluster.text import table
+from context_node.cli.remote.client import open_client
+from context_node.cli.remote.options import (
+    interruptible,
+    json_option,
+    node_options,
+    quiet_option,
+    resumable,
+)
+from context_node.cli.remote.progress import ProgressBar
+from context_node.contexts.window.items import timestamp
+from context_node.health.cluster_view import bytes_text
 
+COLUMNS = ("NAME", "STATE", "STARTED", "CLUSTER", "CONTEXTS", "MESSAGES", "SIZE", "SENT")
 SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
-destination_argument = click.argument("destination")
-json_option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
-quiet_option = click.option("--quiet", is_flag=True, help="Show no progress.")
+destination_argument = click.argument("destination_url", metavar="DESTINATION")
 
 
 def duration_s(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
@@ -51,10 +74,11 @@ def backup() -> None:
 )
 @archive_options
 @node_options
-@json_option
+@json_option()
 @quiet_option
-def create_command(
-    destination: str,
+@resumable
+async def create_command(
+    destination_url: str,
     name: str | None,
     full: bool,
     exists_ok: bool,
@@ -82,37 +106,23 @@ def create_command(
         contextstore backup create s3://backups/chat --name before-upgrade
         contextstore backup create ./rescued --from-data-dir /var/lib/contextstore
     """
-    if directories:
-        from context_node.cli.backup.offline import run_offline
-
-        interruptible(
-            lambda: run_offline(
-                destination,
+    with exit_codes():
+        if directories:
+            manifest = await back_up_directories(
+                destination_url,
                 directories,
                 archive_postgres_file,
                 archive_schema,
                 name=name,
-                as_json=as_json,
                 quiet=quiet,
-            ),
-            "Stopped.",
-        )
-        return
-    from context_node.cli.backup.creation import run_create
-
-    interruptible(
-        lambda: run_create(
-            destination,
-            url,
-            key,
-            name=name,
-            is_full=full,
-            exists_ok=exists_ok,
-            as_json=as_json,
-            quiet=quiet,
-        ),
-        "Stopped. Run the same command to continue.",
-    )
+            )
+        else:
+            manifest = await back_up_cluster(
+                destination_url, url, key, name=name, is_full=full, exists_ok=exists_ok, quiet=quiet
+            )
+    sent = bytes_text(manifest.sent_bytes)
+    sentence = f"Backup {manifest.name} is complete: {contents(manifest)}, of which {sent} are new."
+    print_result(summary(manifest), sentence, as_json=as_json)
 
 
 @backup.command("restore")
@@ -121,10 +131,11 @@ def create_command(
 @no_erasures_option
 @archive_options
 @node_options
-@json_option
+@json_option()
 @quiet_option
-def restore_command(
-    destination: str,
+@resumable
+async def restore_command(
+    destination_url: str,
     name: str | None,
     no_erasures: bool,
     archive_postgres_file: Path | None,
@@ -151,28 +162,24 @@ def restore_command(
         contextstore backup restore s3://backups/chat --url http://new:4000
         contextstore backup restore /var/backups/contextstore --name before-upgrade
     """
-    from context_node.cli.backup.restorer import run_restore
-
-    interruptible(
-        lambda: run_restore(
-            destination,
-            url,
-            key,
-            name=name,
-            archive=(archive_postgres_file, archive_schema),
-            repeats_erasures=not no_erasures,
-            as_json=as_json,
-            quiet=quiet,
-        ),
-        "Stopped. Run the same command to continue.",
+    await run_restore(
+        destination_url,
+        url,
+        key,
+        name=name,
+        archive=(archive_postgres_file, archive_schema),
+        repeats_erasures=not no_erasures,
+        as_json=as_json,
+        quiet=quiet,
     )
 
 
 @backup.command("erasures")
 @destination_argument
 @node_options
-@json_option
-def erasures_command(destination: str, url: str, key: str | None, as_json: bool) -> None:
+@json_option()
+@interruptible()
+async def erasures_command(destination_url: str, url: str, key: str | None, as_json: bool) -> None:
     """Save the cluster's new records of erasures, so that a restore of any backup repeats them.
     Needs a key with scope admin.
 
@@ -183,15 +190,22 @@ def erasures_command(destination: str, url: str, key: str | None, as_json: bool)
     \b
         contextstore backup erasures s3://backups/chat
     """
-    from context_node.cli.backup.erasures import run_save
-
-    interruptible(lambda: run_save(destination, url, key, as_json=as_json), "Stopped.")
+    with exit_codes(), node_errors():
+        async with open_client(url, key) as client:
+            source = NodeSource(client)
+            origin = await source.origin()
+            destination = open_destination(destination_url, os.environ, create=True)
+            count = await save_erasures(
+                destination, source, origin, lambda sentence: click.echo(sentence, err=True)
+            )
+    print_result({"erasures": count}, f"Saved {count:,} new records of erasures.", as_json=as_json)
 
 
 @backup.command("list")
 @destination_argument
-@json_option
-def list_command(destination: str, as_json: bool) -> None:
+@json_option()
+@interruptible()
+async def list_command(destination_url: str, as_json: bool) -> None:
     """List the backups of a destination, also unfinished and damaged ones.
 
     It notices missing objects, but reads none: `verify` does.
@@ -201,17 +215,25 @@ def list_command(destination: str, as_json: bool) -> None:
     \b
         contextstore backup list s3://backups/chat
     """
-    from context_node.cli.backup.upkeep import run_list
-
-    interruptible(lambda: run_list(destination, as_json=as_json), "Stopped.")
+    with exit_codes():
+        entries = (await survey(open_destination(destination_url, os.environ))).entries
+    lines = (
+        table([COLUMNS, *map(_row, entries)]) if entries else [f"{destination_url} has no backup."]
+    )
+    notes = [f"{entry.name}: {note}" for entry in entries for note in _notes(entry)]
+    text = "\n".join([*lines, "", *notes] if notes else lines)
+    print_result({"backups": [_described(entry) for entry in entries]}, text, as_json=as_json)
 
 
 @backup.command("verify")
 @destination_argument
 @click.option("--name", metavar="NAME", help="Name of the backup. Default: the newest.")
-@json_option
+@json_option()
 @quiet_option
-def verify_command(destination: str, name: str | None, as_json: bool, quiet: bool) -> None:
+@interruptible()
+async def verify_command(
+    destination_url: str, name: str | None, as_json: bool, quiet: bool
+) -> None:
     """Read a whole backup, and name each object that is missing or damaged.
 
     The next backup sends the rows of those objects again.
@@ -221,9 +243,17 @@ def verify_command(destination: str, name: str | None, as_json: bool, quiet: boo
     \b
         contextstore backup verify s3://backups/chat --name before-upgrade
     """
-    from context_node.cli.backup.upkeep import run_verify
-
-    interruptible(lambda: run_verify(destination, name, as_json=as_json, quiet=quiet), "Stopped.")
+    with exit_codes():
+        destination = open_destination(destination_url, os.environ)
+        manifest = await find_backup(destination, name)
+        with ProgressBar("verify", manifest.bytes, unit="B", is_bytes=True, quiet=quiet) as bar:
+            await check_backup(
+                destination, manifest, lambda done: bar.reached(done, f"{bytes_text(done)} read")
+            )
+    for warning in manifest.warnings:
+        click.echo(warning, err=True)
+    sentence = f"Backup {manifest.name} is intact: {contents(manifest)}."
+    print_result(summary(manifest), sentence, as_json=as_json)
 
 
 @backup.command("prune")
@@ -241,9 +271,10 @@ def verify_command(destination: str, name: str | None, as_json: bool, quiet: boo
     "--cluster", default="", metavar="ID", help="Remove only backups of this cluster, as in `list`."
 )
 @click.option("--name", metavar="NAME", help="Remove only this backup, even if it is the last.")
-@json_option
-def prune_command(
-    destination: str,
+@json_option()
+@resumable
+async def prune_command(
+    destination_url: str,
     keep_last: int | None,
     keep_for: int | None,
     cluster: str,
@@ -264,9 +295,57 @@ def prune_command(
     """
     if name is not None and (keep_last, keep_for, cluster) != (None, None, ""):
         raise click.UsageError("Give either --name, or --keep-last, --keep-for and --cluster.")
-    from context_node.cli.backup.upkeep import run_prune
+    retention = Retention(keep_last, None if keep_for is None else keep_for * 1000)
+    with exit_codes():
+        destination = open_destination(destination_url, os.environ)
+        pruned = await prune(destination, retention, time.time_ns() // 1_000_000, name, cluster)
+    finished = [entry for entry in pruned.kept if entry.is_finished]
+    lines = [f"Removed {entry.name} ({_state(entry)})." for entry in pruned.removed]
+    lines += [
+        f"{entry.name} is unfinished and stays: it may be running, or the next backup continues it."
+        for entry in pruned.kept
+        if not entry.is_finished
+    ]
+    lines.append(f"Freed {bytes_text(pruned.freed_bytes)}. Backups that stay: {len(finished)}.")
+    result = {
+        "removed": [entry.name for entry in pruned.removed if entry.is_finished],
+        "kept": len(finished),
+        "freed_bytes": pruned.freed_bytes,
+    }
+    print_result(result, "\n".join(lines), as_json=as_json)
 
-    interruptible(
-        lambda: run_prune(destination, keep_last, keep_for, name, cluster, as_json=as_json),
-        "Stopped. Run the same command to continue.",
-    )
+
+def _state(entry: Entry) -> str:
+    if not entry.is_finished:
+        return "unfinished"
+    if entry.problem is not None:
+        return "damaged" if isinstance(entry.problem, BackupDamaged) else "unsupported"
+    return "complete" if entry.is_sound else "partial"
+
+
+def _notes(entry: Entry) -> list[str]:
+    problems = str(entry.problem).splitlines() if entry.problem else []
+    if len(problems) > 1:
+        problems = [f"{problems[0]} It has {len(problems)} such objects; `verify` names all."]
+    return [*problems, *(entry.manifest.warnings if entry.manifest else ())]
+
+
+def _row(entry: Entry) -> tuple[str, ...]:
+    known = entry.name, _state(entry), timestamp(entry.started_at_ms)[:19] + "Z"
+    if (manifest := entry.manifest) is None:
+        return *known, "-", "-", "-", "-", "-"
+    sizes = f"{manifest.contexts:,}", f"{manifest.messages:,}", bytes_text(manifest.bytes)
+    shown = sizes if entry.is_finished else ("-", "-", "-")
+    return *known, manifest.cluster_id[:8], *shown, bytes_text(manifest.sent_bytes)
+
+
+def _described(entry: Entry) -> dict[str, Any]:
+    manifest = entry.manifest
+    return {
+        "name": entry.name,
+        "started_at": timestamp(entry.started_at_ms),
+        **({} if manifest is None else summary(manifest) | {"cluster_id": manifest.cluster_id}),
+        "id": entry.id,
+        "state": _state(entry),
+        "notes": _notes(entry),
+    }

@@ -14,20 +14,11 @@ from context_node.backup.errors import BackupError, BackupFailed, BackupRefused
 from context_node.backup.manifest import Manifest
 from context_node.backup.pages import Query
 from context_node.backup.sources import Origin, Source
-from context_node.cli.backup.results import contents, exit_codes, print_result, summary
-from context_node.cli.remote.client import (
-    open_client,
-    reason,
-)
+from context_node.cli.remote.client import open_client, reason
 from context_node.cli.remote.progress import ProgressBar
 from context_node.health.cluster_view import bytes_text
 from context_node.server.exits import CannotStart
-from contextstore import (
-    AsyncStore,
-    ContextStoreError,
-    ServerError,
-    Unavailable,
-)
+from contextstore import AsyncStore, ContextStoreError, ServerError, Unavailable
 
 PATH = "/v1/cluster/backup"
 MSGPACK = "application/msgpack"
@@ -77,7 +68,7 @@ def node_errors() -> Iterator[None]:
         raise BackupRefused(reason(error)) from None
 
 
-async def run_create(
+async def back_up_cluster(
     destination_url: str,
     url: str,
     key: str | None,
@@ -85,12 +76,11 @@ async def run_create(
     name: str | None,
     is_full: bool,
     exists_ok: bool,
-    as_json: bool,
     quiet: bool,
-) -> None:
-    """Make a backup of the cluster at `url`. Raises `WorkFailed` and `CannotStart`."""
+) -> Manifest:
+    """Make a backup of the cluster at `url`. Raises `BackupError`."""
     os.nice(NICENESS)
-    with exit_codes(), node_errors():
+    with node_errors():
         async with open_client(url, key) as client:
             source = NodeSource(client)
             origin = await source.origin()
@@ -108,7 +98,7 @@ async def run_create(
                 await source.note(manifest)
             except BackupError as error:
                 click.echo(f"The cluster has not recorded this backup. {error}", err=True)
-    print_created(manifest, as_json=as_json)
+    return manifest
 
 
 async def create_backup(
@@ -140,10 +130,3 @@ async def create_backup(
             on_progress=show,
             on_notice=bar.say,
         ).run()
-
-
-def print_created(manifest: Manifest, *, as_json: bool) -> None:
-    """Print the result of a backup."""
-    sent = bytes_text(manifest.sent_bytes)
-    sentence = f"Backup {manifest.name} is complete: {contents(manifest)}, of which {sent} are new."
-    print_result(summary(manifest), sentence, as_json=as_json)

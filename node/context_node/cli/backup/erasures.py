@@ -1,35 +1,14 @@
-"""Runs `contextstore backup erasures`, and collects the records that a restore repeats."""
+"""Collects the records of erasures that a restore repeats."""
 
 import os
 from pathlib import Path
 
-import click
-
 from context_node.backup.catalog import list_entries
-from context_node.backup.destination import Destination, open_destination
-from context_node.backup.erasures import KnownErasures, load_erasures, save_erasures, shard_erasures
+from context_node.backup.destination import Destination
+from context_node.backup.erasures import KnownErasures, load_erasures, shard_erasures
 from context_node.cli.archive.jobs import URI, open_archive
-from context_node.cli.backup.creation import NodeSource, node_errors
-from context_node.cli.backup.results import exit_codes, print_result
-from context_node.cli.remote.client import (
-    open_client,
-)
-from contextstore import (
-    AsyncStore,
-)
-
-
-async def run_save(destination_url: str, url: str, key: str | None, *, as_json: bool) -> None:
-    """Save the cluster's new records. Raises `WorkFailed` and `CannotStart`."""
-    with exit_codes(), node_errors():
-        async with open_client(url, key) as client:
-            source = NodeSource(client)
-            origin = await source.origin()
-            destination = open_destination(destination_url, os.environ, create=True)
-            count = await save_erasures(
-                destination, source, origin, lambda sentence: click.echo(sentence, err=True)
-            )
-    print_result({"erasures": count}, f"Saved {count:,} new records of erasures.", as_json=as_json)
+from context_node.cli.backup.creation import NodeSource
+from contextstore import AsyncStore
 
 
 async def add_from_destination(known: KnownErasures, destination: Destination) -> None:

@@ -16,13 +16,13 @@ from context_node.archive.reader import ArchiveReader
 from context_node.backup import pages
 from context_node.backup.destination import Destination, open_destination
 from context_node.backup.errors import BackupFailed, BackupRefused
+from context_node.backup.manifest import Manifest
 from context_node.backup.offline.files import read_file_page
 from context_node.backup.offline.repair import ReadArchive
 from context_node.backup.offline.survivors import Survivors, open_survivors
 from context_node.backup.sources import Origin
 from context_node.cli.archive.jobs import URI, open_archive
-from context_node.cli.backup.creation import create_backup, print_created
-from context_node.cli.backup.results import exit_codes
+from context_node.cli.backup.creation import create_backup
 from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.storage.disk import REAL_DISK
@@ -46,45 +46,43 @@ class FileSource:
             return pages.read_page(connection, query)
 
 
-async def run_offline(
+async def back_up_directories(
     destination_url: str,
     directories: Sequence[Path],
     archive_file: Path | None,
     archive_schema: str,
     *,
     name: str | None,
-    as_json: bool,
     quiet: bool,
-) -> None:
-    """Make a backup of what these directories have. Raises `WorkFailed` and `CannotStart`."""
-    with exit_codes():
-        destination = open_destination(destination_url, os.environ, create=True)
-        async with AsyncExitStack() as stack:
-            try:
-                scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-                survivors = stack.enter_context(open_survivors(directories, scratch))
-                read = None
-                if archive_file is not None or os.environ.get(URI):
-                    archive = open_archive(archive_file, archive_schema, 1)
-                    read = _reader(await stack.enter_async_context(archive), survivors.cluster_id)
-                source = await _recover(survivors, read, quiet)
-            except (OSError, StorageError, apsw.Error) as error:
-                raise BackupFailed(
-                    f"The directories cannot be copied: {error}. The copies need as much space as"
-                    " the data, in the folder that TMPDIR names."
-                ) from error
-            except msgspec.DecodeError as error:
-                raise BackupRefused("The log is of a newer version; use that one.") from error
-            origin = Origin(survivors.cluster_id, survivors.shards, time.time_ns() // 1_000_000)
-            warnings = survivors.warnings()
-            manifest = await create_backup(
-                destination, source, origin, name=name, is_full=True, quiet=quiet, warnings=warnings
-            )
+) -> Manifest:
+    """Make a backup of what these directories have. Raises `BackupError`, and as `open_archive`."""
+    destination = open_destination(destination_url, os.environ, create=True)
+    async with AsyncExitStack() as stack:
+        try:
+            scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            survivors = stack.enter_context(open_survivors(directories, scratch))
+            read = None
+            if archive_file is not None or os.environ.get(URI):
+                archive = open_archive(archive_file, archive_schema, 1)
+                read = _reader(await stack.enter_async_context(archive), survivors.cluster_id)
+            source = await _recover(survivors, read, quiet)
+        except (OSError, StorageError, apsw.Error) as error:
+            raise BackupFailed(
+                f"The directories cannot be copied: {error}. The copies need as much space as"
+                " the data, in the folder that TMPDIR names."
+            ) from error
+        except msgspec.DecodeError as error:
+            raise BackupRefused("The log is of a newer version; use that one.") from error
+        origin = Origin(survivors.cluster_id, survivors.shards, time.time_ns() // 1_000_000)
+        warnings = survivors.warnings()
+        manifest = await create_backup(
+            destination, source, origin, name=name, is_full=True, quiet=quiet, warnings=warnings
+        )
     for warning in manifest.warnings:
         click.echo(f"Warning: {warning}", err=True)
     if not manifest.warnings:
         click.echo("These directories have every write that was acknowledged.", err=True)
-    print_created(manifest, as_json=as_json)
+    return manifest
 
 
 async def _recover(survivors: Survivors, read: ReadArchive | None, quiet: bool) -> FileSource:

@@ -22,16 +22,12 @@ from context_node.backup.verification import check_backup
 from context_node.cli.backup import erasures
 from context_node.cli.backup.creation import MSGPACK, node_errors
 from context_node.cli.backup.results import contents, exit_codes, print_result, summary
-from context_node.cli.remote.client import (
-    open_client,
-)
+from context_node.cli.remote.client import open_client
 from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.api.backup_parts import ClusterRestore
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.apply.backup_restores import check_takes
-from contextstore import (
-    AsyncStore,
-)
+from contextstore import AsyncStore
 
 PARTS_AT_ONCE = 8
 """Maximum number of parts on their way. Each shard gets one at a time."""

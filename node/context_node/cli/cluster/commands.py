@@ -1,21 +1,63 @@
 """The commands `contextstore cluster …` with their options and help.
 
-Commands that change the cluster may be repeated, and continue after an interruption. Each command
-imports the admin client only when it runs, so that `--help` is fast.
+Commands that change the cluster may be repeated, and continue after an interruption.
 """
 
+import asyncio
+import json
 import sys
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from functools import wraps
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
+import msgspec
+from tqdm import tqdm  # type: ignore[import-untyped]
 
-from context_node.cli.remote.options import interruptible, node_options
-from context_node.placement.planner import MOVES_MAX
-from context_node.server.exits import WORK_FAILED
+from context_node.admin import balancer
+from context_node.admin.client import AdminClient, AdminError, TlsOptions
+from context_node.cli.cluster import secret_file
+from context_node.cli.cluster.text import comparison_text, shard_name, status_text
+from context_node.cli.remote.options import json_option, node_options, resumable
+from context_node.cli.remote.own_node import own_key, trusted
+from context_node.health.cluster_view import ClusterView, cluster_info
+from context_node.health.headline import headline, is_healthy
+from context_node.placement.planner import MOVES_MAX, plan
+from context_node.server.exits import WORK_FAILED, WorkFailed
 
-T = TypeVar("T")
+REBALANCE_EVERY_S = 0.3
+DRAIN_POLL_EVERY_S = 0.5
+POLL_EVERY_S = 0.5
+"""Interval of `status --wait` and `--watch`."""
+
+STUCK_LOOKS = 6
+"""A drain reports why it is stuck after this many looks in a row without a possible step."""
+
+
+@asynccontextmanager
+async def connected(url: str, key: str | None) -> AsyncIterator[AdminClient]:
+    """A client of the admin API. Its errors become `WorkFailed`."""
+    try:
+        async with AdminClient(url, key or own_key(url), tls=TlsOptions(trusted(url))) as admin:
+            yield admin
+    except AdminError as error:
+        raise WorkFailed(str(error)) from error
+
+
+def with_admin(command: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    """Add `--url` and `--key` to an asynchronous command, and pass it a client of the admin API as
+    its first argument."""
+
+    @node_options
+    @resumable
+    @wraps(command)
+    async def connect(url: str, key: str | None, **arguments: Any) -> None:
+        async with connected(url, key) as admin:
+            await command(admin, **arguments)
+
+    return connect
 
 
 @click.group("cluster")
@@ -35,11 +77,6 @@ def cluster() -> None:
     """
 
 
-def run(work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-    """Run a command that may be repeated after Ctrl-C."""
-    return interruptible(work, "Stopped. Run the same command again to continue.")
-
-
 @cluster.command("init")
 @click.argument("file", type=click.Path(path_type=Path), metavar="FILE")
 def init(file: Path) -> None:
@@ -53,9 +90,15 @@ def init(file: Path) -> None:
     \b
         contextstore cluster init secret
     """
-    from context_node.cli.cluster import admin_calls
-
-    admin_calls.make_secret(file)
+    secret_file.create(file)
+    click.echo(
+        f"The cluster secret is in {file}. Start the first node:\n\n  contextstore serve "
+        f"--cluster-secret-file {file} --node-name n1\n"
+    )
+    click.echo(
+        f"Then start each other node:\n\n  contextstore serve --cluster-secret-file {file} "
+        f"--node-name n2 --join HOST:4001"
+    )
 
 
 @cluster.group("secret")
@@ -75,7 +118,8 @@ def secret() -> None:
     ),
 )
 @node_options
-def rotate(file: Path, finish: bool, unchecked: bool, url: str, key: str | None) -> None:
+@resumable
+async def rotate(file: Path, finish: bool, unchecked: bool, url: str, key: str | None) -> None:
     """Change the secret in FILE while the cluster keeps serving.
 
     There are two steps. After each step, copy FILE to every node; nodes reload it within about a
@@ -87,17 +131,42 @@ def rotate(file: Path, finish: bool, unchecked: bool, url: str, key: str | None)
         contextstore cluster secret rotate secret            # then copy it to every node
         contextstore cluster secret rotate --finish secret   # then copy it to every node
     """
-    from context_node.cli.cluster import admin_calls
-
     if finish:
-        run(lambda: admin_calls.finish_rotation(url, key, file, checked=not unchecked))
-    else:
-        admin_calls.begin_rotation(file)
+        await finish_rotation(url, key, file, checked=not unchecked)
+        return
+    secret_file.begin_change(file)
+    click.echo(
+        f"{file} now has a new secret, and the old one on the second line. Copy the file to every "
+        f"node, then run:\n"
+    )
+    click.echo(f"  contextstore cluster secret rotate --finish {file}")
+
+
+async def finish_rotation(url: str, key: str | None, file: Path, *, checked: bool) -> None:
+    """Remove the old secret from the file. If `checked`, first check that every node accepts the
+    new one."""
+    new = secret_file.change_under_way(file)
+    if new is None:
+        click.echo(f"{file} has only one secret; there is nothing to finish.")
+        return
+    if checked:
+        async with connected(url, key) as admin:
+            view = await admin.get_cluster()
+        if late := [node.name for node in view.nodes if new not in node.secrets]:
+            raise WorkFailed(
+                f"These nodes are unavailable or do not have the new secret yet: "
+                f"{', '.join(late)}. Copy {file} to them first."
+            )
+    secret_file.end_change(file)
+    click.echo(
+        f"{file} now has only the new secret. Copy it to every node, so that they reject the old "
+        f"one."
+    )
 
 
 @cluster.command("status")
-@node_options
-@click.option("--json", "as_json", is_flag=True, help="Print the node's complete response as JSON.")
+@with_admin
+@json_option("Print the node's complete response as JSON.")
 @click.option(
     "--shards",
     "with_shards",
@@ -120,9 +189,8 @@ def rotate(file: Path, finish: bool, unchecked: bool, url: str, key: str | None)
     help="With --wait, the time after which the command gives up with exit code 1.",
 )
 @click.option("--watch", "watches", is_flag=True, help="Show the state again when it changes.")
-def status(
-    url: str,
-    key: str | None,
+async def status(
+    admin: AdminClient,
     as_json: bool,
     with_shards: bool,
     waits: bool,
@@ -142,28 +210,63 @@ def status(
         contextstore cluster status --watch
         contextstore cluster status --json | jq .shards_under_replicated
     """
-    from context_node.cli.cluster import admin_calls
-
     if waits + watches + as_json > 1:
         raise click.UsageError("Give only one of --wait, --watch and --json.")
     if waits:
-        end(run(lambda: admin_calls.wait_until_healthy(url, key, timeout_s)))
+        await wait_until_healthy(admin, timeout_s)
     elif watches:
-        run(lambda: admin_calls.watch_status(url, key, with_shards=with_shards))
+        await watch_status(admin, with_shards=with_shards)
     else:
-        end(
-            run(lambda: admin_calls.show_status(url, key, as_json=as_json, with_shards=with_shards))
-        )
+        view = await admin.get_cluster()
+        if as_json:
+            click.echo(json.dumps(msgspec.to_builtins(view), indent=1))
+        else:
+            click.echo(status_text(view, admin.url, with_shards))
+        if view.shards_healthy < view.shards_total or view.is_restoring:
+            sys.exit(WORK_FAILED)
 
 
-def end(is_good: bool) -> None:
-    """Exit with code 1 unless `is_good`. The command has already printed the reason."""
-    if not is_good:
-        sys.exit(WORK_FAILED)
+async def wait_until_healthy(admin: AdminClient, timeout_s: float) -> None:
+    """Wait until every node is ready and every shard has all its replicas. Prints the first
+    sentence of the state when it changes. Exits with code 1 after `timeout_s`."""
+    until, said = asyncio.get_running_loop().time() + timeout_s, ""
+    while True:
+        try:
+            view = await admin.get_cluster()
+            is_done, sentence = is_healthy(view), headline(view)
+        except AdminError as error:
+            if error.status in (401, 403):
+                raise
+            # The node may be starting.
+            is_done, sentence = False, str(error)
+        if sentence != said:
+            click.echo(sentence)
+            said = sentence
+        if is_done:
+            return
+        if asyncio.get_running_loop().time() >= until:
+            click.echo(f"This is still so after {timeout_s:g} s.", err=True)
+            sys.exit(WORK_FAILED)
+        await asyncio.sleep(POLL_EVERY_S)
+
+
+async def watch_status(admin: AdminClient, *, with_shards: bool) -> None:
+    """Print the state of the cluster again whenever it changes, until cancelled."""
+    shown = ""
+    while True:
+        try:
+            text = status_text(await admin.get_cluster(), admin.url, with_shards)
+        except AdminError as error:
+            text = str(error)
+        if text != shown:
+            click.clear()  # only on a terminal
+            click.echo(text)
+            shown = text
+        await asyncio.sleep(POLL_EVERY_S)
 
 
 @cluster.command("rebalance")
-@node_options
+@with_admin
 @click.option(
     "--moves",
     type=click.IntRange(1, 64),
@@ -172,7 +275,7 @@ def end(is_good: bool) -> None:
     help="Maximum number of shards moved concurrently.",
 )
 @click.option("--quiet", is_flag=True, help="Print only the last line.")
-def rebalance(url: str, key: str | None, moves: int, quiet: bool) -> None:
+async def rebalance(admin: AdminClient, moves: int, quiet: bool) -> None:
     """Move replicas and leaders until every shard is fully replicated and the nodes are balanced.
 
     The nodes do this automatically, unless they run with --rebalance manual.
@@ -183,16 +286,24 @@ def rebalance(url: str, key: str | None, moves: int, quiet: bool) -> None:
         contextstore cluster rebalance
         contextstore cluster rebalance --moves 16 --quiet
     """
-    from context_node.cli.cluster import admin_calls
-
-    end(run(lambda: admin_calls.rebalance(url, key, moves, quiet=quiet)))
+    await admin.get_cluster()  # Raises for a wrong URL or key. Later failures may pass.
+    while True:
+        made = await balancer.turn(admin, moves, None if quiet else click.echo)
+        if made is not None and not made.steps and (not made.moves_left or made.blocked):
+            break
+        await asyncio.sleep(REBALANCE_EVERY_S)
+    for sentence in made.blocked:
+        click.echo(sentence, err=True)
+    click.echo("Balanced." if not made.blocked else "Balanced as far as possible; see above.")
+    if made.blocked:
+        sys.exit(WORK_FAILED)
 
 
 @cluster.command("drain")
 @click.argument("node", metavar="NODE")
-@node_options
+@with_admin
 @click.option("--no-wait", is_flag=True, help="Start the drain, but do not wait for its end.")
-def drain(node: str, url: str, key: str | None, no_wait: bool) -> None:
+async def drain(admin: AdminClient, node: str, no_wait: bool) -> None:
     """Move all replicas off a node and keep it empty, before you remove it. NODE is a name or
     number.
 
@@ -205,15 +316,44 @@ def drain(node: str, url: str, key: str | None, no_wait: bool) -> None:
         contextstore cluster drain n3
         contextstore cluster drain n3 --no-wait
     """
-    from context_node.cli.cluster import admin_calls
+    await admin.mark_node(node, draining=True)
+    if no_wait:
+        click.echo(f"{node} is being drained.")
+        return
+    await until_empty(admin, node)
+    click.echo(f"{node} is empty. Stop it, then run: contextstore cluster remove {node}")
 
-    run(lambda: admin_calls.drain(url, key, node, waits=not no_wait))
+
+async def until_empty(admin: AdminClient, node: str) -> None:
+    """Show the progress of a drain until its end."""
+    view = await admin.get_cluster()
+    number = find_node_number(node, view)
+    total = replicas_on(number, view)
+    with tqdm(total=total, unit="replica", desc=f"draining {node}", disable=None) as bar:
+        stuck_looks = 0
+        while left := replicas_on(number, view):
+            bar.update(max(0, total - left - bar.n))
+            made = plan(cluster_info(view), MOVES_MAX)
+            stuck_looks = stuck_looks + 1 if not made.steps and made.blocked else 0
+            if stuck_looks > STUCK_LOOKS:
+                raise WorkFailed(
+                    " ".join(made.blocked)
+                    + " The drain continues when this is solved; `undrain` cancels it."
+                )
+            await asyncio.sleep(DRAIN_POLL_EVERY_S)
+            view = await admin.get_cluster()
+        bar.update(total - bar.n)
+
+
+def replicas_on(number: int | None, view: ClusterView) -> int:
+    """The number of replicas on a node, including those of the system group."""
+    return sum(one.node == number for shard in view.shards for one in shard.replicas)
 
 
 @cluster.command("undrain")
 @click.argument("node", metavar="NODE")
-@node_options
-def undrain(node: str, url: str, key: str | None) -> None:
+@with_admin
+async def undrain(admin: AdminClient, node: str) -> None:
     """Allow a drained node to receive replicas again.
 
     Example:
@@ -221,15 +361,14 @@ def undrain(node: str, url: str, key: str | None) -> None:
     \b
         contextstore cluster undrain n3
     """
-    from context_node.cli.cluster import admin_calls
-
-    run(lambda: admin_calls.undrain(url, key, node))
+    await admin.mark_node(node, draining=False)
+    click.echo(f"{node} can receive replicas again.")
 
 
 @cluster.command("cordon")
 @click.argument("node", metavar="NODE")
-@node_options
-def cordon(node: str, url: str, key: str | None) -> None:
+@with_admin
+async def cordon(admin: AdminClient, node: str) -> None:
     """Stop giving a node new replicas and leaders. Its current replicas stay.
 
     Example:
@@ -237,15 +376,14 @@ def cordon(node: str, url: str, key: str | None) -> None:
     \b
         contextstore cluster cordon n3
     """
-    from context_node.cli.cluster import admin_calls
-
-    run(lambda: admin_calls.cordon(url, key, node))
+    await admin.mark_node(node, cordoned=True)
+    click.echo(f"{node} gets no new replicas or leaders.")
 
 
 @cluster.command("uncordon")
 @click.argument("node", metavar="NODE")
-@node_options
-def uncordon(node: str, url: str, key: str | None) -> None:
+@with_admin
+async def uncordon(admin: AdminClient, node: str) -> None:
     """Allow a cordoned node to receive replicas again.
 
     Example:
@@ -253,15 +391,14 @@ def uncordon(node: str, url: str, key: str | None) -> None:
     \b
         contextstore cluster uncordon n3
     """
-    from context_node.cli.cluster import admin_calls
-
-    run(lambda: admin_calls.uncordon(url, key, node))
+    await admin.mark_node(node, cordoned=False)
+    click.echo(f"{node} can receive replicas again.")
 
 
 @cluster.command("remove")
 @click.argument("node", metavar="NODE")
-@node_options
-def remove(node: str, url: str, key: str | None) -> None:
+@with_admin
+async def remove(admin: AdminClient, node: str) -> None:
     """Permanently remove an empty node from the cluster. It cannot join again with its data.
 
     Example:
@@ -269,15 +406,14 @@ def remove(node: str, url: str, key: str | None) -> None:
     \b
         contextstore cluster drain n3 && contextstore cluster remove n3
     """
-    from context_node.cli.cluster import admin_calls
-
-    run(lambda: admin_calls.remove(url, key, node))
+    await admin.mark_node(node, removed=True)
+    click.echo(f"{node} was removed.")
 
 
 @cluster.command("replication")
 @click.argument("factor", type=click.IntRange(1, 9), metavar="FACTOR")
-@node_options
-def replication(factor: int, url: str, key: str | None) -> None:
+@with_admin
+async def replication(admin: AdminClient, factor: int) -> None:
     """Set the number of replicas of every shard to FACTOR, an odd number.
 
     With fewer nodes, shards get the largest possible odd number of replicas.
@@ -287,14 +423,13 @@ def replication(factor: int, url: str, key: str | None) -> None:
     \b
         contextstore cluster replication 5
     """
-    from context_node.cli.cluster import admin_calls
-
-    run(lambda: admin_calls.set_replication(url, key, factor))
+    await admin.set_replication(factor)
+    click.echo(f"The replication factor is now {factor}. The shards follow.")
 
 
 @cluster.command("finalize")
-@node_options
-def finalize(url: str, key: str | None) -> None:
+@with_admin
+async def finalize(admin: AdminClient) -> None:
     """Complete an upgrade and enable the features of the new version. Every node must run it.
 
     Before this, all nodes stay compatible with the previous version, so each can return to it.
@@ -305,16 +440,33 @@ def finalize(url: str, key: str | None) -> None:
     \b
         contextstore cluster finalize
     """
-    from context_node.cli.cluster import admin_calls
-
-    run(lambda: admin_calls.finalize(url, key))
+    view = await admin.get_cluster()
+    before = view.feature_level
+    level = min(node.revision for node in view.nodes)
+    if level > before:
+        await admin.raise_level(level)
+    elif any(node.revision > before for node in view.nodes):
+        behind = ", ".join(
+            f"{node.name} ({node.version or 'unavailable'})"
+            for node in view.nodes
+            if node.revision <= before
+        )
+        raise WorkFailed(
+            f"Some nodes still run the previous version: {behind}. Upgrade them first."
+        )
+    if level > before:
+        click.echo(f"Feature level {before} → {level}.")
+    else:
+        click.echo(f"Nothing to do: every node supports feature level {before}, but no higher one.")
 
 
 @cluster.command("compare")
-@node_options
-@click.option("--shard", type=int, multiple=True, help="Compare only this shard; may be repeated.")
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per shard.")
-def compare(url: str, key: str | None, shard: tuple[int, ...], as_json: bool) -> None:
+@with_admin
+@click.option(
+    "--shard", "shards", type=int, multiple=True, help="Compare only this shard; may be repeated."
+)
+@json_option("Print one JSON object per shard.")
+async def compare(admin: AdminClient, shards: tuple[int, ...], as_json: bool) -> None:
     """Compare the replicas of every shard by the hashes of their states at the same log entry.
 
     Writes continue. The exit code is 1 if replicas differ or could not be compared.
@@ -325,16 +477,29 @@ def compare(url: str, key: str | None, shard: tuple[int, ...], as_json: bool) ->
         contextstore cluster compare
         contextstore cluster compare --shard 3 --json | jq .replicas
     """
-    from context_node.cli.cluster import admin_calls
-
-    end(run(lambda: admin_calls.compare(url, key, shard, as_json=as_json)))
+    view = await admin.get_cluster()
+    wanted = shards or tuple(shard.shard for shard in view.shards)
+    found = [
+        await admin.compare(shard)
+        for shard in tqdm(wanted, unit="shard", desc="comparing", disable=None, leave=False)
+    ]
+    if as_json:
+        for one in found:
+            value = msgspec.to_builtins(one)
+            for replica in value["replicas"]:
+                replica["name"] = view.node_name(replica["node"])
+            click.echo(json.dumps({**value, "name": shard_name(one.shard, view)}))
+    else:
+        click.echo(comparison_text(found, view))
+    if not all(one.is_equal and all(replica.digest for replica in one.replicas) for one in found):
+        sys.exit(WORK_FAILED)
 
 
 @cluster.command("transfer")
 @click.argument("shard", type=int, metavar="SHARD")
 @click.argument("node", metavar="NODE")
-@node_options
-def transfer(shard: int, node: str, url: str, key: str | None) -> None:
+@with_admin
+async def transfer(admin: AdminClient, shard: int, node: str) -> None:
     """Transfer the leadership of a shard to its voter on a node. NODE is a name or number.
 
     Example:
@@ -342,6 +507,16 @@ def transfer(shard: int, node: str, url: str, key: str | None) -> None:
     \b
         contextstore cluster transfer 3 n2
     """
-    from context_node.cli.cluster import admin_calls
+    view = await admin.get_cluster()
+    number = find_node_number(node, view)
+    if number is None:
+        raise WorkFailed(
+            f"There is no node {node}. Nodes: {', '.join(each.name for each in view.nodes)}."
+        )
+    await admin.transfer_leader(shard, number)
+    click.echo(f"{node} now leads shard {shard}.")
 
-    run(lambda: admin_calls.transfer(url, key, shard, node))
+
+def find_node_number(node: str, view: ClusterView) -> int | None:
+    """The number of the node with this name or number, or None."""
+    return next((each.number for each in view.nodes if node in (each.name, str(each.number))), None)

@@ -2,6 +2,7 @@
 
 During a rotation the file has two secrets, and nodes accept both. They reload the file when it
 changes. It is replaced atomically, keeps its owner and permissions, and is never world-readable.
+The message of an error explains the solution and contains no secret.
 """
 
 import os
@@ -11,39 +12,35 @@ import tempfile
 from pathlib import Path
 
 from context_node.health.cluster_view import secret_name
-
-
-class SecretFileError(Exception):
-    """The file cannot be created or changed. The message explains the solution and contains no
-    secret."""
+from context_node.server.exits import WorkFailed
 
 
 def create(file: Path) -> None:
-    """Create a file with a new secret. Only its owner can read it. Raises `SecretFileError`, for
+    """Create a file with a new secret. Only its owner can read it. Raises `WorkFailed`, for
     example if the file exists."""
     try:
         with open(file, "x", opener=lambda path, flags: os.open(path, flags, 0o600)) as out:
             out.write(secrets.token_hex(32) + "\n")
     except FileExistsError:
-        raise SecretFileError(
+        raise WorkFailed(
             f"{file} already exists; change its secret with: contextstore cluster secret rotate"
             f" {file}"
         ) from None
     except OSError as error:
-        raise SecretFileError(f"{file} cannot be written: {error.strerror}.") from error
+        raise WorkFailed(f"{file} cannot be written: {error.strerror}.") from error
 
 
 def change_under_way(file: Path) -> str | None:
-    """The name of the new secret during a rotation, else None. Raises `SecretFileError`."""
+    """The name of the new secret during a rotation, else None. Raises `WorkFailed`."""
     known = _read(file)
     return secret_name(known[0]) if len(known) > 1 else None
 
 
 def begin_change(file: Path) -> None:
-    """Add a new secret before the current one. Raises `SecretFileError`."""
+    """Add a new secret before the current one. Raises `WorkFailed`."""
     known = _read(file)
     if len(known) > 1:
-        raise SecretFileError(
+        raise WorkFailed(
             f"{file} already has a new and an old secret. When every node has this file, complete"
             " the change with --finish."
         )
@@ -51,7 +48,7 @@ def begin_change(file: Path) -> None:
 
 
 def end_change(file: Path) -> None:
-    """Remove all secrets except the newest. Raises `SecretFileError`."""
+    """Remove all secrets except the newest. Raises `WorkFailed`."""
     _replace(file, _read(file)[:1])
 
 
@@ -59,13 +56,11 @@ def _read(file: Path) -> list[str]:
     try:
         lines = [line.strip() for line in file.read_text().splitlines() if line.strip()]
     except (OSError, UnicodeDecodeError) as error:
-        raise SecretFileError(
+        raise WorkFailed(
             f"{file} cannot be read: {getattr(error, 'strerror', None) or 'it is not text'}."
         ) from error
     if not lines:
-        raise SecretFileError(
-            f"{file} is empty; create a secret with: contextstore cluster init FILE"
-        )
+        raise WorkFailed(f"{file} is empty; create a secret with: contextstore cluster init FILE")
     return lines
 
 
@@ -90,6 +85,6 @@ def _replace(file: Path, lines: list[str]) -> None:
             Path(temporary).unlink(missing_ok=True)
             raise
     except OSError as error:
-        raise SecretFileError(
+        raise WorkFailed(
             f"{file} cannot be replaced: {error.strerror}. Run this as its owner."
         ) from error

@@ -233,7 +233,8 @@ def _comparison_row(found: ShardComparison, view: ClusterView) -> tuple[str, ...
     return shard_name(found.shard, view), str(found.index), state, " ".join(replicas)
 
 
-def table(rows: Sequence[tuple[str, ...]]) -> list[str]:
+def table(rows: Sequence[Sequence[str]]) -> list[str]:
+    """The lines of a table with aligned columns."""
     widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
     return [
         "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()

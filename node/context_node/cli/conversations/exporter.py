@@ -32,10 +32,7 @@ from context_node.cli.remote.client import (
 from context_node.cli.remote.progress import ProgressBar
 from context_node.http.schema.exported import exported_fields
 from context_node.server.exits import CannotStart
-from contextstore import (
-    AsyncStore,
-    NotFound,
-)
+from contextstore import AsyncStore, NotFound
 
 SPOOL_BYTES = 4 << 20
 TAIL_BYTES = 1 << 16

@@ -14,25 +14,17 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from hashlib import blake2b
 from typing import Any
+from weakref import WeakValueDictionary
 
 import msgspec
 
 from context_node.cli.conversations.files import ConversationFile, Entry
 from context_node.cli.conversations.named_policies import ImportedPolicies, PolicyMissing
 from context_node.cli.conversations.records import Conversation
-from context_node.cli.remote.client import (
-    REQUEST_ERRORS,
-    context_path,
-    find_context,
-    reason,
-)
+from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context, reason
 from context_node.cli.remote.progress import ProgressBar
 from context_node.formats import FormatError, read
-from contextstore import (
-    AsyncStore,
-    Conflict,
-    TooLarge,
-)
+from contextstore import AsyncStore, Conflict, TooLarge
 
 BATCH_BYTES_MAX = 4 << 20
 """Maximum size of a batch: half of a node's default limit for a body."""
@@ -42,11 +34,11 @@ PROBLEMS_SHOWN_MAX = 50
 
 @dataclass(frozen=True, slots=True)
 class ImportOptions:
-    """`prefix` is added before each id. `config` overrides the configuration in the file. `batch`
+    """`prefix` is added before each id. `token_budget` overrides the budgets in the file. `batch`
     is the maximum number of messages in one append."""
 
     prefix: str = ""
-    config: tuple[tuple[str, Any], ...] = ()
+    token_budget: int | None = None
     concurrency: int = 8
     batch: int = 100
     trusts_policies: bool = False
@@ -77,7 +69,8 @@ class Importer:
         self._client = client
         self._options = options
         self._progress = progress
-        self._locked: dict[str, asyncio.Event] = {}
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        """Serializes the import of conversations with the same id."""
         self._policies = ImportedPolicies(client, progress.say, is_trusted=options.trusts_policies)
 
     async def run(self, file: ConversationFile) -> ImportReport:
@@ -108,7 +101,7 @@ class Importer:
             self.report.left_out += conversation.left_out
             if conversation.left_out and not conversation.messages:
                 return
-            async with self._lock(conversation.id):
+            async with self._locks.setdefault(conversation.id, asyncio.Lock()):
                 await self._conversation(conversation)
             self.report.contexts += 1
         except (ImportFailed, PolicyMissing, *REQUEST_ERRORS) as failure:
@@ -116,9 +109,6 @@ class Importer:
         finally:
             free.release()
         self._progress.reached(file.position, self._figures())
-
-    def _lock(self, context_id: str) -> "ContextLock":
-        return ContextLock(self._locked, context_id)
 
     def _failed(self, entry: Entry, problem: str) -> None:
         self.report.failed += 1
@@ -165,7 +155,9 @@ class Importer:
 
     async def _prepare(self, path: str, conversation: Conversation) -> tuple[int, int]:
         """Create or configure the context. Returns its number of messages, and its head."""
-        config = {**conversation.config, **dict(self._options.config)}
+        config = dict(conversation.config)
+        if self._options.token_budget is not None:
+            config["token_budget"] = self._options.token_budget
         if isinstance(config.get("policy"), dict):
             # Exported lines may have the generation of a named policy, which requests do not
             # accept.
@@ -234,22 +226,6 @@ class Importer:
             )
             raise ImportFailed(position + reason(error)) from error
         self.report.appended += len(bodies)
-
-
-class ContextLock:
-    """Serializes the import of conversations with the same id."""
-
-    def __init__(self, locked: dict[str, asyncio.Event], context_id: str) -> None:
-        self._locked = locked
-        self._id = context_id
-
-    async def __aenter__(self) -> None:
-        while (other := self._locked.get(self._id)) is not None:
-            await other.wait()
-        self._locked[self._id] = asyncio.Event()
-
-    async def __aexit__(self, *_: object) -> None:
-        self._locked.pop(self._id).set()
 
 
 def batches(

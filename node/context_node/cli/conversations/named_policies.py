@@ -14,11 +14,7 @@ import msgspec
 from context_node.contexts.api.errors import InvalidPolicy
 from context_node.contexts.compaction.strategies import parse_strategy
 from context_node.http.handlers.policies import REDACTED
-from contextstore import (
-    AccessDenied,
-    AsyncStore,
-    NotFound,
-)
+from contextstore import AccessDenied, AsyncStore, NotFound
 
 FIELDS = (
     *("strategy", "config", "token_budget", "trigger_ratio", "target_ratio", "tokenizer"),

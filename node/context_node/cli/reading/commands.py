@@ -1,22 +1,26 @@
-"""`list`, `show`, `tail` and `window`, with their options and help."""
+"""`list`, `search`, `show`, `tail` and `window`, with their options and help."""
 
-from collections.abc import Callable, Coroutine
-from typing import Any
+import json
 
 import click
 
-from context_node.cli.remote.options import interruptible, node_options
+from context_node.cli.reading.text import (
+    Printer,
+    context_lines,
+    message_text,
+    result_text,
+    usage_text,
+    window_texts,
+    window_title,
+)
+from context_node.cli.remote.client import context_path, with_client
+from context_node.cli.remote.options import json_option, limit_option, metadata_query, where_option
+from contextstore import AsyncStore, NotFound
 
 PAGE = 500
 
 unfolded = click.option(
     "--full", is_flag=True, help="Show tool calls, their results and reasoning completely."
-)
-where_option = click.option(
-    "--where",
-    multiple=True,
-    metavar="KEY=VALUE",
-    help="Only contexts with this metadata field. May be repeated.",
 )
 last = click.option(
     "--last",
@@ -30,19 +34,12 @@ last = click.option(
 
 @click.command("list")
 @click.argument("prefix", default="")
-@node_options
-@where_option
+@with_client
+@where_option()
 @click.option("--forks-of", metavar="ID", help="Only the forks of this context.")
-@click.option(
-    "--limit",
-    type=click.IntRange(1, PAGE),
-    default=20,
-    show_default=True,
-    metavar="N",
-    help="Maximum number of contexts.",
-)
-def list_command(
-    prefix: str, url: str, key: str | None, where: tuple[str, ...], forks_of: str | None, limit: int
+@limit_option("contexts", default=20, most=PAGE)
+async def list_command(
+    client: AsyncStore, prefix: str, metadata: dict[str, str], forks_of: str | None, limit: int
 ) -> None:
     """List contexts, by their last message. PREFIX is the beginning of their ids.
 
@@ -52,28 +49,69 @@ def list_command(
         contextstore list
         contextstore list chat- --where user=42
     """
-    from context_node.cli.reading.text import context_lines
+    page = await client.list_page(
+        prefix, metadata=metadata, forked_from=forks_of, newest_first=True, limit=limit
+    )
+    for line in context_lines(page.contexts):
+        click.echo(line)
+    if not page.contexts:
+        is_filtered = prefix or metadata or forks_of
+        click.echo("No context matches." if is_filtered else "No contexts yet.", err=True)
+    if page.next_cursor:
+        click.echo("There are more: use --limit, PREFIX or --where.", err=True)
 
-    metadata = metadata_fields(where)
 
-    async def work(client: Any) -> None:
-        page = await client.list_page(
-            prefix, metadata=metadata, forked_from=forks_of, newest_first=True, limit=limit
-        )
-        for line in context_lines(page.contexts):
-            click.echo(line)
-        if not page.contexts:
-            is_filtered = prefix or where or forks_of
-            click.echo("No context matches." if is_filtered else "No contexts yet.", err=True)
-        if page.next_cursor:
-            click.echo("There are more: use --limit, PREFIX or --where.", err=True)
+@click.command("search")
+@click.argument("words", metavar="WORDS", nargs=-1, required=True)
+@with_client
+@click.option("--in", "context_id", metavar="ID", help="Search only this conversation.")
+@click.option("--prefix", metavar="TEXT", help="Only contexts whose id starts with this.")
+@where_option()
+@click.option("--all-branches", is_flag=True, help="With --in: also the branches that were left.")
+@limit_option("messages", default=10, most=100)
+@json_option("Print each result as a line of JSON.")
+async def search_command(
+    client: AsyncStore,
+    words: tuple[str, ...],
+    context_id: str | None,
+    prefix: str | None,
+    metadata: dict[str, str],
+    all_branches: bool,
+    limit: int,
+    as_json: bool,
+) -> None:
+    """Find messages by their words, the best first, also those that have left the window. A
+    message needs only one of the words. Without --in, a conversation has at most three results.
 
-    run(url, key, work)
+    Examples:
+
+    \b
+        contextstore search refund
+        contextstore search late parcel --where user=42
+        contextstore search order number --in chat-1
+    """
+    if context_id is None and all_branches:
+        raise click.UsageError("--all-branches needs --in ID.")
+    if context_id is not None and (prefix or metadata):
+        raise click.UsageError("Use either --in, or --prefix and --where.")
+    query = {"q": " ".join(words), "limit": limit, "prefix": prefix or None}
+    query |= metadata_query(metadata)
+    query |= {"branch": "all"} if all_branches else {}
+    path = "/v1" if context_id is None else context_path(context_id)
+
+    found = await client.request("GET", f"{path}/search", query=query)
+    for result in found["results"]:
+        click.echo(json.dumps(result) if as_json else result_text(result) + "\n")
+    if not found["results"]:
+        click.echo("No message matches.", err=True)
+    if not found["complete"]:
+        hint = "try again later" if context_id else "use --prefix or --where, or try again"
+        click.echo(f"Some messages were not searched: {hint}.", err=True)
 
 
 @click.command("show")
 @click.argument("context_id", metavar="ID")
-@node_options
+@with_client
 @last
 @click.option("--all", "is_all", is_flag=True, help="Show the whole conversation.")
 @click.option(
@@ -83,14 +121,8 @@ def list_command(
     help="Show the newest branch with this message, instead of the active one.",
 )
 @unfolded
-def show_command(
-    context_id: str,
-    url: str,
-    key: str | None,
-    last: int,
-    is_all: bool,
-    through: int | None,
-    full: bool,
+async def show_command(
+    client: AsyncStore, context_id: str, last: int, is_all: bool, through: int | None, full: bool
 ) -> None:
     """Show the newest messages of a conversation, and its usage by model.
 
@@ -100,36 +132,30 @@ def show_command(
         contextstore show chat-1
         contextstore show chat-1 --all --full | less -R
     """
-    from context_node.cli.reading.text import message_text, usage_text
-    from context_node.cli.remote.client import context_path
-
-    async def work(client: Any) -> None:
-        path = context_path(context_id)
-        first = f"/messages?after_seq=0&limit={PAGE}" if is_all else f"/tail?limit={max(1, last)}"
-        options = "&media=reference" + ("" if through is None else f"&through={through}")
-        page = await client.request("GET", path + first + options)
-        if page["previous"]:
-            click.echo("There are earlier messages: use --all.\n", err=True)
-        while True:
-            for message in page["messages"]:
-                siblings = page["siblings"].get(str(message["seq"]), ())
-                click.echo(message_text(message, full, siblings) + "\n")
-            if page["next"] is None:
-                break
-            after = f"/messages?after_seq={page['next']}&limit={PAGE}"
-            page = await client.request("GET", path + after + options)
-        for model, usage in (await client.request("GET", path))["usage"].items():
-            click.echo(f"Total for {usage_text(model, usage)}")
-
-    run(url, key, work)
+    path = context_path(context_id)
+    first = f"/messages?after_seq=0&limit={PAGE}" if is_all else f"/tail?limit={max(1, last)}"
+    options = "&media=reference" + ("" if through is None else f"&through={through}")
+    page = await client.request("GET", path + first + options)
+    if page["previous"]:
+        click.echo("There are earlier messages: use --all.\n", err=True)
+    while True:
+        for message in page["messages"]:
+            siblings = page["siblings"].get(str(message["seq"]), ())
+            click.echo(message_text(message, full, siblings) + "\n")
+        if page["next"] is None:
+            break
+        after = f"/messages?after_seq={page['next']}&limit={PAGE}"
+        page = await client.request("GET", path + after + options)
+    for model, usage in (await client.request("GET", path))["usage"].items():
+        click.echo(f"Total for {usage_text(model, usage)}")
 
 
 @click.command("tail")
 @click.argument("context_id", metavar="ID")
-@node_options
+@with_client
 @last
 @unfolded
-def tail_command(context_id: str, url: str, key: str | None, last: int, full: bool) -> None:
+async def tail_command(client: AsyncStore, context_id: str, last: int, full: bool) -> None:
     """Follow a conversation live. It may begin later. Ctrl-C ends the command.
 
     Examples:
@@ -138,31 +164,24 @@ def tail_command(context_id: str, url: str, key: str | None, last: int, full: bo
         contextstore tail chat-1
         contextstore tail chat-1 --last 0
     """
-    from context_node.cli.reading.follow import Printer
-    from context_node.cli.remote.client import context_path
-    from contextstore import NotFound
-
-    async def work(client: Any) -> None:
-        path = f"{context_path(context_id)}/tail?limit=1&offset={last}&media=reference"
-        try:
-            before = (await client.request("GET", path))["messages"]
-        except NotFound:
-            before = []
-        printer = Printer(full)
-        async for message in client.context(context_id).follow(
-            before[0]["seq"] if before else 0,
-            media="reference",
-            on_branch=printer.switch,
-            on_erased=printer.erased,
-        ):
-            printer.show(message)
-
-    run(url, key, work)
+    path = f"{context_path(context_id)}/tail?limit=1&offset={last}&media=reference"
+    try:
+        before = (await client.request("GET", path))["messages"]
+    except NotFound:
+        before = []
+    printer = Printer(full)
+    async for message in client.context(context_id).follow(
+        before[0]["seq"] if before else 0,
+        media="reference",
+        on_branch=printer.switch,
+        on_erased=printer.erased,
+    ):
+        printer.show(message)
 
 
 @click.command("window")
 @click.argument("context_id", metavar="ID")
-@node_options
+@with_client
 @click.option("--explain", is_flag=True, help="Also show what became of the other messages.")
 @click.option(
     "--at",
@@ -171,8 +190,8 @@ def tail_command(context_id: str, url: str, key: str | None, last: int, full: bo
     help="Show the window as it was at this version.",
 )
 @unfolded
-def window_command(
-    context_id: str, url: str, key: str | None, explain: bool, at: int | None, full: bool
+async def window_command(
+    client: AsyncStore, context_id: str, explain: bool, at: int | None, full: bool
 ) -> None:
     """Show the window of a conversation: what the model gets.
 
@@ -183,36 +202,11 @@ def window_command(
         contextstore window chat-1 --explain
         contextstore window chat-1 --at 52
     """
-    from context_node.cli.reading.text import window_texts, window_title
-    from context_node.cli.remote.client import context_path
-
     query = {"explain": "true" if explain else "false", "at_version": at, "media": "reference"}
 
-    async def work(client: Any) -> None:
-        window = await client.request("GET", f"{context_path(context_id)}/context", query=query)
-        click.echo(click.style(f"{window_title(window)}\n", bold=True))
-        for warning in window.get("warnings", ()):
-            click.echo(click.style(f"{warning}\n", fg="yellow"))
-        for text in window_texts(window, full):
-            click.echo(text + "\n")
-
-    run(url, key, work)
-
-
-def metadata_fields(where: tuple[str, ...]) -> dict[str, str]:
-    """The metadata in the values of `--where`. Raises `click.UsageError`."""
-    fields = [field.partition("=") for field in where]
-    if any(not name or not sign for name, sign, _ in fields):
-        raise click.UsageError("--where needs KEY=VALUE, such as user=42.")
-    return {name: value for name, _, value in fields}
-
-
-def run(url: str, key: str | None, work: Callable[[Any], Coroutine[Any, Any, None]]) -> None:
-    """Run `work` with a client. Raises `WorkFailed` with the reason if the node refuses."""
-    from context_node.cli.remote.client import connected
-
-    async def connect() -> None:
-        async with connected(url, key) as client:
-            await work(client)
-
-    interruptible(connect, "\nStopped.")
+    window = await client.request("GET", f"{context_path(context_id)}/context", query=query)
+    click.echo(click.style(f"{window_title(window)}\n", bold=True))
+    for warning in window.get("warnings", ()):
+        click.echo(click.style(f"{warning}\n", fg="yellow"))
+    for text in window_texts(window, full):
+        click.echo(text + "\n")

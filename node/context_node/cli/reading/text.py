@@ -18,6 +18,7 @@ FOLDED_CHARACTERS = 100
 ID_CHARACTERS = 40
 """Longer ids do not widen the column of the others."""
 COLOURS = {"user": "green", "assistant": "cyan", "system": "yellow", "developer": "yellow"}
+NOT_READ = "Only the archive has this message, and it cannot be read now."
 _CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069]")
 
 STATES = {
@@ -210,3 +211,44 @@ def explanation_text(found: dict[str, Any]) -> str:
     if reason := found.get("reason"):
         text += f", because {REASONS.get(reason, reason)}"
     return click.style(text, dim=found["state"] not in SEEN)
+
+
+def result_text(result: dict[str, Any]) -> str:
+    """A title line, and the snippet with its matches in bold."""
+    place = f"{result['context_id']}  #{result['seq']}"
+    if (snippet := result["snippet"]) is None:
+        return f"{place}\n{click.style(NOT_READ, dim=True)}"
+    role = click.style(safe(result["role"]), fg=COLOURS.get(result["role"], "magenta"), bold=True)
+    text, done = "", 0
+    for start, end in result["highlights"]:
+        text += safe(snippet[done:start]) + click.style(safe(snippet[start:end]), bold=True)
+        done = end
+    time = click.style(local_time(result["inserted_at"]), dim=True)
+    return f"{place}  {role}  {time}\n{text}{safe(snippet[done:])}"
+
+
+class Printer:
+    """Prints messages one after the other. Of one that has grown, it prints what is new."""
+
+    def __init__(self, is_unfolded: bool) -> None:
+        self._is_unfolded = is_unfolded
+        self._seq = 0
+        self._shown = ""
+
+    def switch(self, event: dict[str, Any]) -> None:
+        """Say that the next messages follow an earlier one. `event` is the stream's `branch`."""
+        keep_seq = event["keep_seq"]
+        text = "── another branch, " + (f"after #{keep_seq}" if keep_seq else "from the beginning")
+        click.echo(("\n\n" if self._shown else "") + click.style(text, dim=True), nl=False)
+        self._seq, self._shown = 0, text
+
+    def erased(self, seq: int) -> None:
+        click.echo(f"\n\nMessage #{seq} is erased.", err=True)
+
+    def show(self, message: dict[str, Any]) -> None:
+        text = message_text(message, self._is_unfolded)
+        if message["seq"] == self._seq and text.startswith(self._shown):
+            click.echo(text[len(self._shown) :], nl=False)
+        else:
+            click.echo(("\n\n" if self._shown else "") + text, nl=False)
+        self._seq, self._shown = message["seq"], text

@@ -1,1 +1,1 @@
-"""Shared parts of the commands that call a node: HTTP client, options, progress bar."""
+"""Shared parts of the commands that call a node: connection, options, progress bar."""

@@ -4,13 +4,15 @@ async with connected(url, key) as client:
     view = await client.request("GET", context_path("chat-1"))
 """
 
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import wraps
 from typing import Any
 from urllib.parse import quote
 
 import httpx
 
+from context_node.cli.remote.options import interruptible, node_options
 from context_node.cli.remote.own_node import own_key, trusted
 from context_node.server.exits import CannotStart, WorkFailed
 from contextstore import (
@@ -36,6 +38,20 @@ LIST_LIMIT = 200
 REQUEST_ERRORS = (InvalidRequest, NotFound, TooLarge, Conflict, Unavailable, ServerError)
 """Errors after which a command can continue with another context. After a rejected API key or at
 the key's storage limit, all further requests would fail too."""
+
+
+def with_client(command: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    """Add `--url` and `--key` to an asynchronous command, and pass it a client as its first
+    argument."""
+
+    @node_options
+    @interruptible()
+    @wraps(command)
+    async def connect(url: str, key: str | None, **arguments: Any) -> None:
+        async with connected(url, key) as client:
+            await command(client, **arguments)
+
+    return connect
 
 
 @asynccontextmanager

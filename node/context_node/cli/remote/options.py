@@ -4,7 +4,8 @@ import asyncio
 import signal
 import sys
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from functools import wraps
+from typing import Any, ParamSpec, TypeVar
 
 import click
 from yarl import URL
@@ -12,8 +13,13 @@ from yarl import URL
 from context_node.cli.remote.own_node import own_url
 from context_node.server.exits import CannotStart, stopped_by
 
+P = ParamSpec("P")
 T = TypeVar("T")
+Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
+
 DEFAULT_URL = "http://127.0.0.1:4000"
+
+quiet_option = click.option("--quiet", is_flag=True, help="Show no progress.")
 
 
 def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -35,6 +41,88 @@ def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return url(key(command))
 
 
+def json_option(help: str = "Print the result as JSON.") -> Decorator:
+    return click.option("--json", "as_json", is_flag=True, help=help)
+
+
+def limit_option(what: str, *, default: int, most: int | None = None) -> Decorator:
+    return click.option(
+        "--limit",
+        type=click.IntRange(1, most),
+        default=default,
+        show_default=True,
+        metavar="N",
+        help=f"Maximum number of {what}.",
+    )
+
+
+def concurrency_option(what: str, *, default: int, most: int) -> Decorator:
+    return click.option(
+        "--concurrency",
+        type=click.IntRange(1, most),
+        default=default,
+        show_default=True,
+        help=f"Maximum number of {what} concurrently.",
+    )
+
+
+def where_option(help: str = "Only contexts with this metadata field.") -> Decorator:
+    """Add `--where`. The command receives `metadata`, the values by key."""
+    return click.option(
+        "--where",
+        "--metadata",
+        "metadata",
+        multiple=True,
+        metavar="KEY=VALUE",
+        callback=_metadata,
+        help=f"{help} May be repeated.",
+    )
+
+
+def selector_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add `--prefix` and `--where`, which select the contexts of a user."""
+    prefix = click.option(
+        "--prefix",
+        metavar="TEXT",
+        callback=_prefix,
+        help="Contexts whose id starts with this, and their forks.",
+    )
+    where = where_option("Contexts with this metadata field, and their forks.")
+    return prefix(where(command))
+
+
+def metadata_query(metadata: dict[str, str]) -> dict[str, str]:
+    """The parameters of a URL that select contexts by the values of `--where`."""
+    return {f"metadata.{name}": value for name, value in metadata.items()}
+
+
+def interruptible(
+    message: str = "Stopped.",
+) -> Callable[[Callable[P, Coroutine[Any, Any, T]]], Callable[P, T]]:
+    """A decorator that runs a coroutine function in an event loop of its own. Ctrl-C prints
+    `message` and ends the process without a traceback."""
+
+    def decorate(work: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:
+        @wraps(work)
+        def run(*args: P.args, **kwargs: P.kwargs) -> T:
+            try:
+                return asyncio.run(work(*args, **kwargs))
+            except KeyboardInterrupt:
+                click.echo(message, err=True)
+                sys.exit(stopped_by(signal.SIGINT))
+            except BrokenPipeError:
+                # The reader of the output has closed the pipe, as in `| head`. This is no error.
+                sys.stderr.close()
+                sys.exit(stopped_by(signal.SIGPIPE))
+
+        return run
+
+    return decorate
+
+
+resumable = interruptible("Stopped. Run the same command again to continue.")
+
+
 def base_url(given: str) -> str:
     """The node's URL without `/v1` and trailing slashes. Raises `CannotStart` for an invalid
     URL."""
@@ -49,15 +137,16 @@ def base_url(given: str) -> str:
     return url
 
 
-def interruptible(work: Callable[[], Coroutine[Any, Any, T]], message: str) -> T:
-    """Run the work and return its result. Ctrl-C prints `message` and ends the process without a
-    traceback."""
-    try:
-        return asyncio.run(work())
-    except KeyboardInterrupt:
-        click.echo(message, err=True)
-        sys.exit(stopped_by(signal.SIGINT))
-    except BrokenPipeError:
-        # The reader of the output has closed the pipe, as in `| head`. This is not an error.
-        sys.stderr.close()
-        sys.exit(stopped_by(signal.SIGPIPE))
+def _prefix(_context: click.Context, _option: click.Parameter, text: str | None) -> str:
+    if text == "":  # An unset variable must not widen the selection.
+        raise click.BadParameter("it is empty; give the beginning of ids, or omit the option.")
+    return text or ""
+
+
+def _metadata(
+    _context: click.Context, _option: click.Parameter, given: tuple[str, ...]
+) -> dict[str, str]:
+    fields = {name: value for name, _, value in (text.partition("=") for text in given)}
+    if len(fields) < len(given) or not all([*fields, *fields.values()]):
+        raise click.BadParameter("use KEY=VALUE, such as user=42, and each KEY once.")
+    return fields

@@ -1,0 +1,200 @@
+"""The commands `import` and `export`: their options, help, files and summaries."""
+
+import gzip
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import IO, cast
+
+import click
+
+from context_node.cli.conversations.exporter import Exporter, resume_point
+from context_node.cli.conversations.files import open_conversations
+from context_node.cli.conversations.importer import Importer, ImportOptions
+from context_node.cli.remote.client import REQUEST_ERRORS, connected, reason
+from context_node.cli.remote.options import (
+    concurrency_option,
+    interruptible,
+    metadata_query,
+    node_options,
+    quiet_option,
+    resumable,
+    selector_options,
+)
+from context_node.cli.remote.progress import ProgressBar
+from context_node.server.exits import CannotStart, WorkFailed
+
+
+@click.command("import")
+@click.argument("file", metavar="FILE")
+@node_options
+@click.option("--prefix", default="", metavar="TEXT", help="Text to add before every id.")
+@click.option(
+    "--token-budget",
+    type=click.IntRange(1, 10_000_000),
+    metavar="TOKENS",
+    help="Budget of every context. Default: the budget in the file, or the node's default.",
+)
+@concurrency_option("conversations imported", default=8, most=256)
+@click.option(
+    "--batch",
+    type=click.IntRange(1, 1000),
+    default=100,
+    show_default=True,
+    help="Maximum number of messages in one append.",
+)
+@click.option(
+    "--trust-policies",
+    is_flag=True,
+    help="Also create the file's policies that call a model, a webhook, a worker or a plugin.",
+)
+@quiet_option
+@resumable
+async def import_command(
+    file: str,
+    url: str,
+    key: str | None,
+    prefix: str,
+    token_budget: int | None,
+    concurrency: int,
+    batch: int,
+    trust_policies: bool,
+    quiet: bool,
+) -> None:
+    """Import conversations from FILE; `-` is standard input. The content decides how it is read:
+
+    \b
+    - JSON Lines or a JSON array of {"id": "chat-1", "messages": […]}, with messages of any SDK
+    - ShareGPT: {"conversations": [{"from": "human", "value": "Hi"}]}
+    - an export of ChatGPT or Claude: the ZIP archive, or its conversations.json
+
+    FILE may be compressed with gzip. Without an id, a conversation gets one from its content. It
+    may have the settings of a context, as written by `export`; other fields become metadata. Of a
+    chat with edited or regenerated messages, the branch that the app shows is imported. Named
+    policies of an export are created if the cluster lacks them, which needs a key of scope admin.
+
+    The command is safe to repeat: it skips messages that already exist. After an interruption, or
+    after you corrected failed conversations, run the same command again. These are reported with
+    their positions, the others are imported, and the exit code is 1.
+
+    Examples:
+
+    \b
+        contextstore import chats.jsonl
+        contextstore import chats.jsonl.gz --token-budget 4000 --prefix archive:
+        contextstore import chatgpt-export.zip --prefix chatgpt:
+        zcat chats.jsonl.gz | contextstore import - --url http://node:4000
+    """
+    started = time.monotonic()
+    options = ImportOptions(prefix, token_budget, concurrency, batch, trust_policies)
+    with open_conversations(file) as conversations:
+        async with connected(url, key) as client:
+            with ProgressBar(
+                "import", conversations.size, unit="B", is_bytes=True, quiet=quiet
+            ) as progress:
+                report = await Importer(client, options, progress).run(conversations)
+    seconds = time.monotonic() - started
+    rate = f" ({report.appended / seconds:,.0f} messages/s)" if report.appended and seconds else ""
+    click.echo(
+        f"Imported {report.contexts:,} contexts: {report.appended:,} messages appended,"
+        f" {report.present:,} already existed, in {seconds:.1f} s{rate}."
+    )
+    for what, number in report.left_out.most_common():
+        click.echo(f"Left out {what}: {number:,}", err=True)
+    if report.failed:
+        noun = "conversation" if report.failed == 1 else "conversations"
+        raise WorkFailed(
+            f"{report.failed:,} {noun} failed; see above. Correct them and run the same"
+            " command again. It skips messages that already exist."
+        )
+
+
+@click.command("export")
+@click.argument("file", metavar="FILE", default="-")
+@node_options
+@selector_options
+@click.option(
+    "--resume",
+    is_flag=True,
+    help="Continue after the last complete line of FILE, after an interruption.",
+)
+@concurrency_option("contexts fetched", default=4, most=64)
+@quiet_option
+@interruptible("Stopped. To continue a FILE, run the same command with --resume.")
+async def export_command(
+    file: str,
+    url: str,
+    key: str | None,
+    prefix: str,
+    metadata: dict[str, str],
+    resume: bool,
+    concurrency: int,
+    quiet: bool,
+) -> None:
+    """Export contexts with their whole histories as JSON Lines, ordered by id. Without FILE, or
+    with `-`, the output is standard output.
+
+    Each line has the id, configuration, metadata, named policy and all messages of one context, in
+    the format of `import`. Each line is a consistent snapshot of its context.
+
+    --prefix and --where select all of one user, as `erase` does: also deleted contexts and forks.
+    Without them, the export has all active contexts.
+
+    An export is no backup: after an import, pins, summaries, past windows and times are gone.
+    `contextstore backup` keeps them.
+
+    Examples:
+
+    \b
+        contextstore export chats.jsonl
+        contextstore export chats.jsonl --resume
+        contextstore export --prefix user-42: | gzip > user-42.jsonl.gz
+        contextstore export | contextstore import - --url http://other:4000
+    """
+    if resume and (file == "-" or file.endswith(".gz")):
+        raise CannotStart("--resume works only with an uncompressed FILE.")
+    selector = ({"prefix": prefix} if prefix else {}) | metadata_query(metadata)
+    async with connected(url, key) as client:
+        after = resume_point(Path(file)) if resume else ""
+        with (
+            output(file, resume) as out,
+            ProgressBar("export", None, unit=" contexts", quiet=quiet) as progress,
+        ):
+            try:
+                report = await Exporter(client, out, progress, concurrency=concurrency).run(
+                    selector, after
+                )
+            except REQUEST_ERRORS as error:
+                raise WorkFailed(
+                    f"{reason(error)} The output has only complete lines; continue with --resume."
+                ) from error
+    skipped = f" ({report.skipped:,} already existed)" if report.skipped else ""
+    click.echo(
+        f"Exported {report.contexts:,} contexts, {report.messages:,} messages{skipped}.", err=True
+    )
+    if report.failed:
+        raise WorkFailed(
+            f"{report.failed:,} contexts failed; see above. The output does not contain them."
+        )
+
+
+@contextmanager
+def output(file: str, resume: bool) -> Iterator[IO[bytes]]:
+    """Open the output: standard output for `-`, gzip for a name with `.gz`. Raises `CannotStart`
+    if the file exists or cannot be written."""
+    if file == "-":
+        yield sys.stdout.buffer
+        return
+    path = Path(file)
+    try:
+        if not resume and path.exists() and path.stat().st_size:
+            raise CannotStart(
+                f"{file} already exists. Continue it with --resume, or use another name."
+            )
+        opened = gzip.GzipFile(path, "wb") if file.endswith(".gz") else path.open("ab")
+    except OSError as error:
+        raise CannotStart(f"{file} cannot be written: {error.strerror}.") from error
+    with opened as out:
+        yield cast(IO[bytes], out)
