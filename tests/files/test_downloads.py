@@ -2,8 +2,8 @@
 
 import pytest
 
-from context_node.http.deadlines import Deadlines
 from context_node.http.handlers.files import byte_range
+from context_node.http.middlewares import Deadlines
 from contextstore import AsyncStore, NotFound
 from support.media import b64
 from support.nodes.http_api import http_api

@@ -8,7 +8,7 @@ import pytest
 
 from context_node.contexts.api.errors import Unavailable
 from context_node.http.app import build_app
-from context_node.http.hosts import Hosts
+from context_node.http.auth import Hosts
 from context_node.http.limits import HttpLimits
 from context_node.http.routes import all_routes
 from context_node.security.api_keys import KeyRing, keys_from_environment

@@ -12,7 +12,7 @@ import pytest
 import zstandard
 
 from context_node.http.limits import HttpLimits
-from context_node.http.schema import json_body
+from context_node.http.schema import parsing
 from support.nodes.controlled_service import ControlledService
 from support.nodes.http_api import JSON, Api, http_api
 
@@ -160,8 +160,8 @@ async def test_values_outside_i_json_are_rejected(node: Shared, value: bytes) ->
 )
 def test_half_a_surrogate_pair_in_a_message_is_repaired(value: bytes, text: str) -> None:
     decoder = msgspec.json.Decoder(str)
-    assert json_body.decode_repaired(value, decoder, 9) == (text, True)
-    assert json_body.decode_repaired(b'"ok"', decoder, 9) == ("ok", False)
+    assert parsing.decode_repaired(value, decoder, 9) == (text, True)
+    assert parsing.decode_repaired(b'"ok"', decoder, 9) == ("ok", False)
 
 
 @pytest.mark.parametrize(

@@ -10,15 +10,15 @@ from hypothesis import strategies as st
 
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.http import compression
-from context_node.http.schema import json_body
+from context_node.http.schema import parsing
 from support.machine.effort import examples
 
 ANYTHING = msgspec.json.Decoder(Any)
 DEPTH_MAX = 5
 
 values = st.recursive(
-    st.none() | st.booleans() | st.integers(json_body.INTEGER_MIN,
-    json_body.INTEGER_MAX) | st.text() | st.text("[]{}\"\\,:"),
+    st.none() | st.booleans() | st.integers(parsing.INTEGER_MIN,
+    parsing.INTEGER_MAX) | st.text() | st.text("[]{}\"\\,:"),
     lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.text("[]{}\"\\ab"), inner,
     max_size=4),
     max_leaves=60,
@@ -39,7 +39,7 @@ def depth(value: Any) -> int:
 def test_only_values_nested_too_deep_are_rejected(value: Any, ascii_only: bool) -> None:
     data = json.dumps(value, ensure_ascii=ascii_only).encode()
     try:
-        decoded = json_body.decode(data, ANYTHING, DEPTH_MAX)
+        decoded = parsing.decode(data, ANYTHING, DEPTH_MAX)
     except InvalidRequest as error:
         assert depth(value) > DEPTH_MAX, error.message
     else:
@@ -53,7 +53,7 @@ def test_only_values_nested_too_deep_are_rejected(value: Any, ascii_only: bool) 
 @example(b'"' + b"\\" * 9)
 def test_any_bytes_are_rejected_or_decoded_like_the_standard_library(data: bytes) -> None:
     try:
-        decoded = json_body.decode(data, ANYTHING, 3)
+        decoded = parsing.decode(data, ANYTHING, 3)
     except InvalidRequest:
         return
     assert json.loads(data) == decoded
@@ -63,11 +63,11 @@ def test_any_bytes_are_rejected_or_decoded_like_the_standard_library(data: bytes
 def test_only_integers_within_64_bits_are_accepted(number: int) -> None:
     data = b'{"a":[%d]}' % number
     try:
-        assert json_body.decode(data, ANYTHING, 3) == {"a": [number]}
+        assert parsing.decode(data, ANYTHING, 3) == {"a": [number]}
     except InvalidRequest:
-        assert not json_body.INTEGER_MIN <= number <= json_body.INTEGER_MAX
+        assert not parsing.INTEGER_MIN <= number <= parsing.INTEGER_MAX
     else:
-        assert json_body.INTEGER_MIN <= number <= json_body.INTEGER_MAX
+        assert parsing.INTEGER_MIN <= number <= parsing.INTEGER_MAX
 
 
 @given(st.text("gzipstd,;q=0.19* ", max_size=40))

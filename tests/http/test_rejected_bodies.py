@@ -8,7 +8,7 @@ import re
 import msgspec
 import pytest
 
-from context_node.http import connections, requests
+from context_node.http import calls, connections
 from context_node.http.limits import HttpLimits
 from context_node.security.api_keys import KeyRing, keys_from_environment
 from support.nodes.http_api import RAW_TIMEOUT_S, Api, has_responses, http_api
@@ -31,7 +31,7 @@ def unpacked(monkeypatch: pytest.MonkeyPatch) -> list[int]:
         sizes.append(len(data))
         return gzip.decompress(data)
 
-    monkeypatch.setattr(requests, "decompress", counted)
+    monkeypatch.setattr(calls, "decompress", counted)
     return sizes
 
 

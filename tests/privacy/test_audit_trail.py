@@ -119,4 +119,4 @@ async def test_a_tenant_erases_and_sees_only_its_own_even_above_its_limit(tmp_pa
 def test_every_administrative_write_is_audited() -> None:
     writes = [route for route in all_routes() if route.scope is Scope.ADMIN and route.is_write]
 
-    assert {route.handler.__module__ for route in writes} == {"context_node.http.audit"}
+    assert writes and all(route.is_audited for route in writes)

@@ -8,7 +8,7 @@ from context_node.contexts.api.errors import ContextNotFound
 from context_node.contexts.api.results import ErrorResult
 from context_node.contexts.shard.commands import Purge, Rules
 from context_node.contexts.shard.retention import HOLD_MS, WATCH_MS
-from context_node.http.handlers.contexts import timestamp
+from context_node.contexts.window.items import timestamp
 from context_node.replication.audit_log import erasure_counts
 from context_node.service.privacy import expiry
 from support.nodes.running_nodes import append

@@ -12,7 +12,7 @@ import pytest
 from aiohttp import ClientSession, WSMsgType, WSServerHandshakeError
 
 from context_node.http.responses import Forbidden
-from context_node.http.routing import Route
+from context_node.http.routing import Routes
 from context_node.http.tenants import confine
 from context_node.replication.shards import shard_for
 from context_node.security.key_format import Identity, Scope
@@ -357,8 +357,12 @@ def test_a_waiting_worker_gets_nothing_after_its_key_is_revoked(
 
 
 def test_a_new_route_is_closed_to_keys_with_a_prefix() -> None:
-    nothing: Any = None
-    route = Route(method="GET", path="/new", name="", summary="", handler=nothing, scope=Scope.READ)
+    routes = Routes("Contexts")
+
+    @routes.add("GET", "/new", Scope.READ)
+    async def get_new() -> None: ...
+
+    (route,) = routes
     confine(Identity("id", "app", frozenset(Scope)), route, {})
     with pytest.raises(Forbidden):
         confine(Identity("id", "app", frozenset(Scope), "acme:"), route, {})

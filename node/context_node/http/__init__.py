@@ -5,11 +5,11 @@
     ...
     await server.stop()
 
-`server` listens, and `connections` limits what clients can send before a key is checked. `routes`
-is the table from which `app` fills aiohttp's router. `middlewares` give a request its id, and check
-its key (`auth`), and wait for `admission`. One of the `handlers` parses it into the types of
-`schema`, and calls the service. `responses` maps each error to a status.
+`server` listens, and `connections` limits what clients can send before a key is checked. The
+`middlewares` give a request its id, check its key (`auth`), and wait for `admission`. `calls`
+parses the request into the types of `schema`, and one of the `handlers` calls the service. Each
+handler declares its route, as `routing` shows. `responses` maps each error to a status.
 
-Only validated values reach the service. `schema.json_body` is the only parser of clients' JSON. No
+Only validated values reach the service. `schema.parsing` is the only parser of clients' JSON. No
 response carries a stack trace. aiohttp is used only through its public API.
 """

@@ -1,6 +1,5 @@
 """Assembles the HTTP API of one node from its service and its settings."""
 
-import itertools
 import os
 import time
 from collections.abc import Callable, Iterable
@@ -15,16 +14,13 @@ from context_node.admission.storage_limits import StorageLimits
 from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.status.standalone import StandaloneStatus
 from context_node.http import openapi, pages
-from context_node.http.auth import Access, KeyVerifier
+from context_node.http.auth import Access, Hosts, KeyVerifier
 from context_node.http.connections import track_request
-from context_node.http.deadlines import Deadlines
 from context_node.http.environment import ENVIRONMENT, Environment, OpenStreams
-from context_node.http.hosts import Hosts
 from context_node.http.limits import HttpLimits
 from context_node.http.metrics import HttpMetrics
-from context_node.http.middlewares import Middlewares
-from context_node.http.routes import all_routes
-from context_node.http.routing import add_routes
+from context_node.http.middlewares import Deadlines, Middlewares
+from context_node.http.routes import add_routes, all_routes
 from context_node.http.tickets import Tickets
 from context_node.service.service import Service
 
@@ -81,6 +77,7 @@ def build_app(
     streams = OpenStreams(limits.streams_max, metrics)
     if keyring is not None:
         keyring.on_change(lambda: streams.stop_revoked(access.still_allows))
+    deadlines = Deadlines(limits.request_timeout_s)
     own_key, boot_id = random(32), random(6).hex()
 
     async def measure(prefix: str) -> int:
@@ -96,19 +93,18 @@ def build_app(
         registry=registry,
         streams=streams,
         tickets=Tickets(ticket_keys or (lambda: (own_key,)), limits.ticket_ttl_s, now),
-        deadlines=Deadlines(limits.request_timeout_s),
+        renew_deadline=deadlines.renew,
         clock=clock,
         version=version,
         node_name=node_name,
         access=access,
         routes=add_routes(app.router, routes),
         page=partial(_static_page, version=version, needs_key=keyring is not None),
-        ids=(f"{boot_id}-{number:x}" for number in itertools.count(1)),
         access_log=access_log,
         admin=admin,
         overview=overview or admin,
     )
-    middlewares = Middlewares(environment)
+    middlewares = Middlewares(environment, deadlines, boot_id)
     app.middlewares.append(track_request)  # The first is the outermost.
     if tracer is not None:
         from context_node.http.tracing import trace_requests  # needs the extra `tracing`

@@ -2,14 +2,15 @@
 after the event is recorded."""
 
 import asyncio
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from aiohttp import web
+from aiohttp.typedefs import Handler
 
 from context_node.contexts.api.errors import ApiError, OutcomeUnknown
 from context_node.contexts.shard.audit import AuditEvent, subject_hash
-from context_node.http.environment import ENVIRONMENT, Environment
-from context_node.http.requests import read_actor
+from context_node.http.calls import Call
+from context_node.http.environment import Environment
 from context_node.http.responses import InternalError
 from context_node.http.routing import Route
 
@@ -35,10 +36,10 @@ class CallDetails:
 DETAILS = web.RequestKey("audit", CallDetails)
 
 
-def audited(route: Route) -> Route:
-    """The route with a handler that records its calls."""
+def audited(route: Route, handler: Handler) -> Handler:
+    """The route's `handler`, with an event for each call."""
 
-    async def handler(request: web.Request) -> web.StreamResponse:
+    async def handle(request: web.Request) -> web.StreamResponse:
         named = {**request.match_info}
         context_id = named.pop("id", "")
         details = request[DETAILS] = CallDetails(
@@ -46,7 +47,7 @@ def audited(route: Route) -> Route:
             " ".join(f"{name}={ascii(value)[1:-1]}" for name, value in named.items()),
         )
         try:
-            return await route.handler(request)
+            return await handler(request)
         except ApiError as error:
             details.outcome = error.code
             raise
@@ -58,19 +59,19 @@ def audited(route: Route) -> Route:
             raise
         finally:
             if details.is_recorded:
-                await _record(request, route, details)
+                await _record(Call(request, route.statuses[0]), route, details)
 
-    return replace(route, handler=handler)
+    return handle
 
 
-async def _record(request: web.Request, route: Route, details: CallDetails) -> None:
-    environment, actor = request.app[ENVIRONMENT], read_actor(request)
+async def _record(call: Call, route: Route, details: CallDetails) -> None:
+    environment, actor = call.environment, call.actor()
     target = details.target[:TARGET_CHARACTERS_MAX]
     event = AuditEvent(
         0, route.name, actor, details.subject, target, details.outcome, details.count
     )
-    call = actor.key_id, route.name, target, details.outcome
-    if not (route.is_repeated and _is_repeat(environment, call)):
+    kind = actor.key_id, route.name, target, details.outcome
+    if not (route.is_repeated and _is_repeat(environment, kind)):
         await environment.service.audit.record_call(event)
 
 

@@ -10,16 +10,17 @@ Invariants:
   host name that is not allowed are rejected.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from ipaddress import ip_address
 from typing import Protocol
 
 from aiohttp import web
 
-from context_node.http.hosts import Hosts
 from context_node.http.responses import Forbidden, Unauthenticated
 from context_node.security.key_format import Identity, Scope
 
+KNOWN_HOSTS_MAX = 1000
 PROTOCOL = "contextstore.v1"
 PROTOCOL_BEARER = "contextstore.bearer."
 
@@ -35,6 +36,47 @@ class KeyVerifier(Protocol):
     def current(self, key_id: str) -> Identity | None: ...
     def identities(self) -> list[Identity]: ...
     def on_change(self, callback: Callable[[], None]) -> None: ...
+
+
+class Hosts:
+    """The host names that a node without API keys accepts, as a protection against DNS rebinding.
+
+    A web page can send requests to any address, but can read responses only from its own host. With
+    DNS rebinding, an attacker makes the page's host name resolve to the address of a developer's
+    node. The `Host` header (RFC 9110, 7.2) still has the attacker's name, so the node can reject
+    the request. An IP address in `Host` cannot be rebound.
+
+    `configured` is the host that the node listens on. If it is not a loopback address, every IP
+    address is allowed. `names` are additional host names; `.example.com` allows example.com and all
+    its subdomains."""
+
+    def __init__(self, configured: str, names: Iterable[str] = ()) -> None:
+        given = [_host_name(one) for one in (configured, ".localhost", *names)]
+        self._names = frozenset(one.removeprefix(".") for one in given)
+        self._domains = tuple(one for one in given if one.startswith("."))
+        self._takes_any_address = not _is_loopback(configured)
+        self._known: set[str] = set()
+        """Header values that were already accepted, at most `KNOWN_HOSTS_MAX`."""
+
+    def allows(self, header: str) -> bool:
+        """Whether to accept a request with this `Host` header."""
+        if header in self._known:
+            return True
+        name = _host_name(header)
+        if not self._is_allowed(name):
+            return False
+        if len(self._known) < KNOWN_HOSTS_MAX:
+            self._known.add(header)
+        return True
+
+    def _is_allowed(self, name: str) -> bool:
+        if name in self._names or name.endswith(self._domains):
+            return True
+        try:
+            address = ip_address(name)
+        except ValueError:
+            return False
+        return self._takes_any_address or address.is_loopback
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,3 +228,19 @@ PREFLIGHT_HEADERS = {
     ),
     "Access-Control-Max-Age": "600",
 }
+
+
+def _host_name(header: str) -> str:
+    """The host without port, brackets and trailing dot, in lower case."""
+    if header.startswith("["):
+        return header[1:].partition("]")[0].lower()
+    name, _, rest = header.partition(":")
+    # More than one colon means an IPv6 address without brackets.
+    return (header if ":" in rest else name).rstrip(".").lower()
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

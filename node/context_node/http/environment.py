@@ -14,7 +14,6 @@ from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.status.standalone import StandaloneStatus
 from context_node.contexts.api.errors import Overloaded, Unavailable
 from context_node.http.auth import Access
-from context_node.http.deadlines import Deadlines
 from context_node.http.limits import HttpLimits
 from context_node.http.metrics import HttpMetrics
 from context_node.http.pages import StaticPage
@@ -116,18 +115,17 @@ class Environment:
     """The metrics that `/metrics` returns."""
     streams: OpenStreams
     tickets: Tickets
-    deadlines: Deadlines
+    renew_deadline: Callable[[], None]
+    """Starts the timeout of the current request again."""
     clock: Callable[[], float]
     """Monotonic seconds."""
     version: str
     node_name: str
     access: Access
     routes: Mapping[web.AbstractRoute, Route]
-    """The row in the table of routes for each route of aiohttp's router."""
+    """The declaration of each route of aiohttp's router."""
     page: Callable[[str], StaticPage]
     """Returns the static page at a path. Safe from any thread; the first call may take 0.1 s."""
-    ids: Iterator[str]
-    """Ids for requests that have none."""
     access_log: bool
     admin: ClusterAdmin | None = None
     """None for a standalone node."""

@@ -1,11 +1,12 @@
 """The limits of the HTTP API. Sizes are in bytes, times in seconds."""
 
 from dataclasses import dataclass
+from functools import cached_property
 
 KIB, MIB = 2**10, 2**20
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class HttpLimits:
     """The limits of one node. docs/reference/settings.md describes them."""
 
@@ -53,7 +54,7 @@ class HttpLimits:
     compression_bytes_min: int = KIB
     """Minimum size of a compressed response."""
 
-    @property
+    @cached_property
     def append_bytes_max(self) -> int:
         """Maximum size of the body of an append, which has its files as base64."""
         return self.batch_bytes_max + self.file_bytes_max * 4 // 3

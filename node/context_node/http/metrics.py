@@ -47,8 +47,9 @@ class HttpMetrics(Collector):
             buckets=BUCKETS_S,
         )
         # These series begin at 0. A rate misses all that a series has at its first scrape.
-        self._durations = {one.path: durations.labels(one.path) for one in routes if one.is_timed}
-        self._requests.update({(path, kind): 0 for path in self._durations for kind in (2, 4, 5)})
+        timed = [route for route in routes if route.is_timed]
+        self._durations = {route.name: durations.labels(route.path) for route in timed}
+        self._requests.update({(route.path, kind): 0 for route in timed for kind in (2, 4, 5)})
         registry.register(self)
 
     @property
@@ -58,8 +59,8 @@ class HttpMetrics(Collector):
     def observe(self, route: Route | None, status: int, seconds: float) -> None:
         """Record a completed request. `route` is None if it matched none."""
         self._requests[NO_ROUTE if route is None else route.path, status // 100] += 1
-        if route is not None and route.is_timed:
-            self._durations[route.path].observe(seconds)
+        if route is not None and route.name in self._durations:
+            self._durations[route.name].observe(seconds)
 
     def collect(self) -> Iterable[Metric]:
         requests = CounterMetricFamily(

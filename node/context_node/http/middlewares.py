@@ -5,9 +5,12 @@ body is read before the key is checked.
 """
 
 import asyncio
+import itertools
 import logging
 import re
 from contextlib import nullcontext
+from itertools import takewhile
+from typing import Any
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
@@ -24,11 +27,11 @@ from context_node.contexts.api.errors import (
 )
 from context_node.http import auth, compression, tenants
 from context_node.http.auth import ANYONE
+from context_node.http.calls import CONTEXT_ID, IDENTITY, REQUEST_ID, RESERVE, TICKET
 from context_node.http.connections import ClientConnection
 from context_node.http.environment import ENVIRONMENT, Environment
 from context_node.http.handlers.streams import reconnect_response
 from context_node.http.limits import KIB, HttpLimits
-from context_node.http.requests import IDENTITY, REQUEST_ID, RESERVE, TICKET, read_query
 from context_node.http.responses import (
     ERROR_STATUS,
     InternalError,
@@ -37,6 +40,7 @@ from context_node.http.responses import (
     error_response,
 )
 from context_node.http.routing import Route
+from context_node.http.schema.parsing import parse_query
 from context_node.http.schema.queries import StreamQuery
 from context_node.http.tickets import Ticket, ticket_in
 from context_node.security.key_format import Identity
@@ -48,13 +52,59 @@ UNKNOWN_BODY_BYTES = 512 * KIB
 """What a body without a length counts while it arrives."""
 INTERNAL_ERROR = "Internal error; search the node's log for this request's id."
 
+Task = asyncio.Task[Any]
+
+
+class Deadlines:
+    """Cancels the task of a request `timeout_s` after it began, with one timer for all requests.
+
+    `asyncio.timeout` would arm and disarm a timer for each request, a tenth of the work of a small
+    one. All requests have the same limit, so they expire in the order in which they began."""
+
+    def __init__(self, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
+        self._ends: dict[Task, float] = {}
+        """The time of the event loop at which each request expires, oldest first."""
+        self._timer: asyncio.TimerHandle | None = None
+
+    def begin(self, task: Task) -> None:
+        """Start the timeout of the request that `task` handles. The task must call `end`."""
+        loop = task.get_loop()
+        self._ends[task] = end = loop.time() + self._timeout_s
+        if self._timer is None:
+            self._timer = loop.call_at(end, self._expire, loop)
+
+    def renew(self) -> None:
+        """Start the timeout of the current task again, if it has one that has not expired."""
+        if (task := asyncio.current_task()) is not None and self._ends.pop(task, None) is not None:
+            self.begin(task)
+
+    def has_expired(self, task: Task) -> bool:
+        """Between `begin` and `end`: whether the timeout cancelled the task."""
+        return task not in self._ends
+
+    def end(self, task: Task) -> None:
+        if self._ends.pop(task, None) is None:
+            task.uncancel()
+
+    def _expire(self, loop: asyncio.AbstractEventLoop) -> None:
+        now = loop.time()
+        for task in list(takewhile(lambda task: self._ends[task] <= now, self._ends)):
+            del self._ends[task]
+            task.cancel()
+        end = next(iter(self._ends.values()), None)
+        self._timer = None if end is None else loop.call_at(end, self._expire, loop)
+
 
 class Middlewares:
     """The middlewares of one application. Each costs time on every request, so they are few:
     `respond` is the outer one, `admit` the inner one."""
 
-    def __init__(self, environment: Environment) -> None:
+    def __init__(self, environment: Environment, deadlines: Deadlines, boot_id: str) -> None:
         self._environment = environment
+        self._deadlines = deadlines
+        self._ids = (f"{boot_id}-{number:x}" for number in itertools.count(1))
+        """Ids for requests that have none."""
 
     @web.middleware
     async def respond(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -62,7 +112,7 @@ class Middlewares:
         environment = self._environment
         metrics, started = environment.metrics, environment.clock()
         given = request.headers.get("X-Request-Id")
-        request[REQUEST_ID] = given if given and _REQUEST_ID.match(given) else next(environment.ids)
+        request[REQUEST_ID] = given if given and _REQUEST_ID.match(given) else next(self._ids)
         metrics.in_flight += 1
         try:
             response = await handler(request)
@@ -135,19 +185,19 @@ class Middlewares:
                 return await handler(request)
             task = asyncio.current_task()
             assert task is not None
-            environment.deadlines.begin(task)
+            self._deadlines.begin(task)
             try:
                 if identity.storage_bytes and admitted and _may_add_data(route):
                     response = await self._write_within_limit(request, handler, admitted)
                 else:
                     response = await handler(request)
             except asyncio.CancelledError:
-                if environment.deadlines.has_expired(task):
+                if self._deadlines.has_expired(task):
                     timeout_s = environment.limits.request_timeout_s
                     raise _timeout_error(route.is_write, timeout_s) from None
                 raise
             finally:
-                environment.deadlines.end(task)
+                self._deadlines.end(task)
             limits = environment.limits
             if (
                 limits.compression
@@ -183,6 +233,8 @@ class Middlewares:
         headers["X-Context-Node"] = environment.node_name
         if node_id := environment.service.node_id:
             headers["X-Context-Node-Id"] = node_id
+        if response.status < 400 and (context_id := request.get(CONTEXT_ID)):
+            headers["X-Context-Leader"] = environment.service.leader_name(context_id)
         headers["X-Request-Id"] = request[REQUEST_ID]
         if environment.access.cors_origins and (origin := request.headers.get("Origin")):
             headers.extend(auth.cors_headers(origin, environment.access.cors_origins))
@@ -269,9 +321,9 @@ def _flow(request: web.Request, identity: Identity, route: Route, body_bytes: in
 
 
 def _verify_ticket(environment: Environment, request: web.Request) -> Ticket | None:
-    if "ticket=" not in request.rel_url.raw_query_string:
+    if "ticket=" not in (query := request.rel_url.raw_query_string):
         return None
-    ticket, context_id = read_query(request, StreamQuery).ticket, request.match_info["id"]
+    ticket, context_id = parse_query(query, StreamQuery).ticket, request.match_info["id"]
     if ticket is None or not context_id.isascii():
         # A non-ASCII id is invalid and cannot be signed. The handler reports the error.
         return None

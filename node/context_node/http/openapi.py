@@ -1,6 +1,6 @@
-"""Generates the OpenAPI 3.1 document from the table of routes and the types that validate requests.
+"""Generates the OpenAPI 3.1 document from the routes and the types that validate requests.
 
-Fields, ranges and parameters come from `bodies`, `responses` and `queries`, statuses from `routes`.
+Fields, ranges and parameters come from the signatures of the handlers, statuses from their routes.
 So the document cannot contradict the handlers. A test sends all examples to a node. Invariant:
 equal code generates equal bytes.
 """
@@ -11,11 +11,10 @@ from typing import Any, get_args
 
 import msgspec
 
-from context_node.http.routing import Route
+from context_node.http.routing import JSON, MERGE_PATCH, MSGPACK, Route
 from context_node.http.schema import bodies, examples, fields, queries, responses
 from context_node.http.schema.examples import Example
-from context_node.http.schema.privacy import UserExportQuery
-from context_node.http.schema.searches import ContextsSearchQuery
+from context_node.http.schema.parsing import METADATA_PREFIX
 
 REF = "#/components/schemas/{name}"
 PROBLEM = {"$ref": REF.format(name="Problem")}
@@ -73,7 +72,7 @@ SECURITY_SCHEMES = {
     },
 }
 METADATA_FILTERS = {
-    "name": f"{queries.METADATA_PREFIX}KEY",
+    "name": f"{METADATA_PREFIX}KEY",
     "in": "query",
     "description": "`metadata.user=ana` selects contexts whose metadata field `user` is `ana`. "
     "Several select by all of them.",
@@ -119,7 +118,7 @@ def build(routes: tuple[Route, ...], version: str) -> dict[str, Any]:
         bodies.MessageBody,
     ]
     for route in routes:
-        for one in (route.body, *route.responses.values()):
+        for one in (route.body if JSON in route.body_types else None, route.returns):
             types.extend(option for option in _options(one) if option is not dict)
     _, components = msgspec.json.schema_components(list(dict.fromkeys(types)), ref_template=REF)
     paths: dict[str, dict[str, Any]] = {}
@@ -211,15 +210,15 @@ def _query_parameters(route: Route) -> list[dict[str, Any]]:
                 "schema": schema,
             }
         )
-    if route.query in (queries.ListQuery, UserExportQuery, ContextsSearchQuery):
+    if "filters" in route.parameters:
         found.append(dict(METADATA_FILTERS))
     return found
 
 
 def _header_parameters(route: Route) -> list[dict[str, Any]]:
     names = {
-        "Idempotency-Key": route.is_keyed,
-        "If-None-Match": 304 in route.responses,
+        "Idempotency-Key": "key" in route.parameters,
+        "If-None-Match": 304 in route.statuses,
         "Range": route.has_ranges,
         "Last-Event-ID": route.query is queries.StreamQuery,
     }
@@ -237,48 +236,41 @@ def _header_parameters(route: Route) -> list[dict[str, Any]]:
 
 
 def _request_body(route: Route, shown: list[Example]) -> dict[str, Any]:
-    assert route.body is not None
-    schema = {"$ref": REF.format(name=route.body.__name__)}
-    content: dict[str, Any] = {}
-    for media in route.request_content_types:
-        other = (
-            {"type": "object"} if media.endswith("json") else {"type": "string", "format": "binary"}
-        )
-        content[media] = {"schema": schema if media == "application/json" else other}
+    schemas = {
+        JSON: {"$ref": REF.format(name=route.body.__name__)},
+        MERGE_PATCH: {"type": "object"},
+        MSGPACK: {"type": "string", "format": "binary"},
+    }
+    content: dict[str, Any] = {media: {"schema": schemas[media]} for media in route.body_types}
     if found := {one.title: one.body for one in shown if one.body is not None}:
-        content["application/json"]["examples"] = _examples(found)
+        content[JSON]["examples"] = _examples(found)
     return {"required": True, "content": content}
 
 
 def _responses(route: Route, shown: list[Example]) -> dict[str, Any]:
     responses: dict[str, Any] = {}
-    for status, body in sorted(route.responses.items()):
+    for status in sorted(route.statuses):
         response: dict[str, Any] = {"description": STATUS_TEXT[status]}
-        if body is not None:
+        if route.returns is not None and status != 304:
             options = [
                 {"type": "object"} if one is dict else {"$ref": REF.format(name=one.__name__)}
-                for one in _options(body)
+                for one in _options(route.returns)
             ]
             schema = options[0] if len(options) == 1 else {"anyOf": options}
-            response["content"] = {"application/json": {"schema": schema}}
+            response["content"] = {JSON: {"schema": schema}}
         elif status in (200, 206):
-            response["content"] = {
-                media: {"schema": {"type": "string"}} for media in route.content_types
-            }
+            response["content"] = {route.content_type: {"schema": {"type": "string"}}}
         if found := {
             one.title: one.response for one in shown if one.status == status and one.response
         }:
             for content in response["content"].values():
                 content["examples"] = _examples(found)
         responses[str(status)] = response
-    for status in sorted((*route.errors, 429)) if route.scope is not None else route.errors:
-        responses.setdefault(
-            str(status),
-            {
-                "description": STATUS_TEXT[status],
-                "content": {"application/json": {"schema": PROBLEM}},
-            },
-        )
+    of_key = () if route.scope is None else (400, 401, 403, 429, 503)
+    of_body = () if route.body is None else (413, 415)
+    problem = {JSON: {"schema": PROBLEM}}
+    for status in sorted((*route.errors, *of_key, *of_body)):
+        responses[str(status)] = {"description": STATUS_TEXT[status], "content": problem}
     return responses
 
 

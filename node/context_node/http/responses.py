@@ -1,4 +1,4 @@
-"""JSON responses, and the HTTP status of each error.
+"""The response and the HTTP status of each error.
 
 The body of an error is `{"error", "message", "details"}`. An error without a status in
 `ERROR_STATUS` is a bug: the client receives a 500 without the error's text.
@@ -9,17 +9,9 @@ from typing import Any
 
 import msgspec
 from aiohttp import web
-from aiohttp.typedefs import LooseHeaders
 
 from context_node.contexts.api import errors
 from context_node.contexts.api.errors import ApiError
-
-
-def json_response(
-    status: int, body: bytes | bytearray, headers: LooseHeaders | None = None
-) -> web.Response:
-    """A response with JSON that is already encoded."""
-    return web.Response(status=status, body=body, headers=headers, content_type="application/json")
 
 
 class Unauthenticated(ApiError):
@@ -124,7 +116,8 @@ def error_response(error: ApiError) -> web.Response:
         headers.append(("WWW-Authenticate", 'Bearer realm="contextstore"'))
     elif status == 405:
         headers.append(("Allow", str(error.details.get("allow", ""))))
-    return json_response(status, encode_error(error.code, error.message, error.details), headers)
+    body = encode_error(error.code, error.message, error.details)
+    return web.Response(status=status, body=body, headers=headers, content_type="application/json")
 
 
 def _retry_after_s(error: ApiError) -> int:

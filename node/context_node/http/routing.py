@@ -1,14 +1,29 @@
-"""A row of the table of routes, and its registration on aiohttp's router."""
+"""Declares routes. A route is a handler with a decorator:
+
+    routes = Routes("Contexts")
+
+    @routes.add("PUT", CONTEXT + "/branch", WRITE, PATH, errors=WRITE_ERRORS)
+    async def switch_branch(call: Call, context_id: str, body: BranchBody) -> ContextView:
+        "Make another branch of the history the active one."
+
+The router and the OpenAPI document both follow from this declaration. The handler's name is the
+operation id, and its docstring is the public summary and description. After `call`, a handler takes
+what it needs by name: the parameters of its path, `query`, `filters` (the `metadata.KEY=VALUE` of
+the query), `body`, and `key` (the idempotency key). `calls.endpoint` parses these arguments and
+encodes the result. A handler that builds its own response names the type of the JSON in `returns`.
+"""
 
 import re
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from enum import Enum, auto
-from types import UnionType
+from inspect import getdoc
+from types import NoneType, UnionType
+from typing import Any, get_type_hints
 
 from aiohttp import web
-from aiohttp.typedefs import Handler
 
+from context_node.http.limits import HttpLimits
 from context_node.security.key_format import Scope
 
 
@@ -26,35 +41,56 @@ class Confinement(Enum):
     """The response is the same for all keys, and says nothing about contexts."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+READ, WRITE, ADMIN = Scope.READ, Scope.WRITE, Scope.ADMIN
+PATH, HANDLER, SHARED = Confinement.PATH, Confinement.HANDLER, Confinement.SHARED
+CONTEXT = "/v1/contexts/{id}"
+WRITE_ERRORS = (404, 409, 422)
+JSON, MERGE_PATCH = "application/json", "application/merge-patch+json"
+JSON_LINES, MSGPACK = "application/x-ndjson", "application/msgpack"
+
+RouteHandler = Callable[..., Awaitable[Any]]
+
+
+@dataclass(frozen=True, slots=True)
 class Route:
     """One method on one path."""
 
     method: str
     path: str
-    name: str
-    """The operation id in the OpenAPI document."""
-    summary: str
-    handler: Handler
     scope: Scope | None
     """The scope that the API key needs. None: no key is needed."""
+    confinement: Confinement
+    handler: RouteHandler
+    name: str
+    """The operation id in the OpenAPI document."""
+    tag: str
+    summary: str
+    description: str
+    parameters: tuple[str, ...]
+    """The names of the handler's parameters."""
+    query: type | None
+    body: Any
+    returns: type | UnionType | None
+    """The type of the response's JSON body. None: no JSON body."""
+    statuses: tuple[int, ...]
+    """The statuses of a success. The first is the default."""
+    errors: tuple[int, ...] = ()
+    """The documented error statuses, besides those that any key or body can cause."""
     tenant_scope: Scope | None = None
     """The scope that a key with a prefix needs, if that is another one."""
-    confinement: Confinement = Confinement.CLOSED
-    query: type | None = None
-    body: type | None = None
-    responses: Mapping[int, type | UnionType | None] = field(default_factory=dict)
-    """The type of the JSON body for each successful status. None: no JSON body."""
-    errors: tuple[int, ...] = ()
-    """The documented error statuses."""
-    content_types: tuple[str, ...] = ("application/json",)
-    """Content types of a response that is not JSON."""
-    request_content_types: tuple[str, ...] = ("application/json",)
-    tag: str = ""
+    content_type: str = JSON
+    """Content type of a response that is not JSON."""
+    body_types: tuple[str, ...] = (JSON,)
+    """The accepted content types of the body. The first is the default."""
+    body_bytes_max: Callable[[HttpLimits], int] = lambda limits: limits.batch_bytes_max
+    is_body_optional: bool = False
+    """Whether an empty body means `{}`."""
+    ignores_query: bool = False
+    """Whether unknown query parameters are accepted."""
     is_write: bool = False
     """Whether the request changes state, so that its outcome is unknown after a timeout."""
-    is_keyed: bool = False
-    """Whether the route accepts an `Idempotency-Key`."""
+    is_audited: bool = False
+    """Whether each call makes an audit event. Every administrative write does."""
     makes_room: bool = False
     """Whether a write only removes data, so that no storage limit refuses it. Any DELETE does."""
     is_repeated: bool = False
@@ -70,7 +106,6 @@ class Route:
     """Whether a request mostly waits for events, so that it is not counted as in progress."""
     is_frequent: bool = False
     """Whether the router tries this path first. It tries one path after the other."""
-    description: str = ""
 
     @property
     def is_timed(self) -> bool:
@@ -81,38 +116,47 @@ class Route:
         return self.scope in (Scope.READ, Scope.WRITE) and not (is_long or self.is_exempt)
 
 
-def add_routes(
-    router: web.UrlDispatcher, routes: Iterable[Route]
-) -> dict[web.AbstractRoute, Route]:
-    """Register the routes, with HEAD for each GET that is not a stream. Returns the row for each of
-    aiohttp's routes. If two paths match a request, the first in `routes` wins."""
-    by_path: dict[str, dict[str, Route]] = {}
-    for route in sorted(routes, key=lambda route: not route.is_frequent):
-        by_path.setdefault(route.path, {})[route.method] = route
-        if route.method == "GET" and (route.has_ranges or not route.is_stream):
-            by_path[route.path]["HEAD"] = route
-    rows: dict[web.AbstractRoute, Route] = {}
-    for path, methods in by_path.items():
-        # A parameter matches any segment: the handler says what is wrong with it.
-        resource = router.add_resource(re.sub(r"\{(\w+)\}", r"{\1:[^/]*}", path))
-        for method, route in methods.items():
-            rows[resource.add_route(method, route.handler, expect_handler=_defer_continue)] = route
-        resource.add_route("*", _reject_method(tuple(methods)), expect_handler=_defer_continue)
-    # aiohttp's own 404 and 405 would first ask the client for the body.
-    router.add_route("*", r"/{path:[\s\S]*}", _reject_path, expect_handler=_defer_continue)
-    return rows
+class Routes(list[Route]):
+    """The routes of one module. `tag` is their section of the OpenAPI document, and `defaults` are
+    fields of `Route`."""
+
+    def __init__(self, tag: str, **defaults: Any) -> None:
+        self._defaults = {"tag": tag, **defaults}
+
+    def add(
+        self,
+        method: str,
+        path: str,
+        scope: Scope | None,
+        confinement: Confinement = Confinement.CLOSED,
+        **options: Any,
+    ) -> Callable[[RouteHandler], None]:
+        """The decorator of a handler. `options` are fields of `Route`, and override those that
+        follow from the handler."""
+        is_admin_write = scope is ADMIN and options.get("is_write", method != "GET")
+        is_write = scope is WRITE or is_admin_write
+        fields: dict[str, Any] = {"is_write": is_write, "is_audited": is_admin_write}
+
+        def declare(handler: RouteHandler) -> None:
+            declared = fields | _read_signature(handler) | self._defaults | options
+            self.append(Route(method, path, scope, confinement, **declared))
+
+        return declare
 
 
-async def _defer_continue(request: web.Request) -> None:
-    """Ignore `Expect` until the key is checked. `read_body` responds to it."""
-
-
-def _reject_method(allowed: tuple[str, ...]) -> Handler:
-    async def reject(request: web.Request) -> web.Response:
-        raise web.HTTPMethodNotAllowed(request.method, allowed)
-
-    return reject
-
-
-async def _reject_path(request: web.Request) -> web.Response:
-    raise web.HTTPNotFound
+def _read_signature(handler: RouteHandler) -> dict[str, Any]:
+    """The fields of `Route` that follow from a handler's name, docstring and types."""
+    types = get_type_hints(handler, include_extras=True)
+    returns = types.pop("return")
+    summary, _, description = (getdoc(handler) or "").partition("\n\n")
+    return {
+        "handler": handler,
+        "name": re.sub(r"_(.)", lambda found: found[1].upper(), handler.__name__),
+        "summary": summary.replace("\n", " ").removesuffix("."),
+        "description": description.replace("\n", " "),
+        "parameters": tuple(types),
+        "query": types.get("query"),
+        "body": types.get("body"),
+        "returns": None if returns in (NoneType, web.Response, web.StreamResponse) else returns,
+        "statuses": (204,) if returns is NoneType else (200,),
+    }

@@ -12,8 +12,8 @@ from opentelemetry import propagate
 from opentelemetry.trace import SpanKind, StatusCode, Tracer
 
 from context_node.contexts.api.errors import InvalidRequest
+from context_node.http.calls import REQUEST_ID, read_context_id
 from context_node.http.environment import ENVIRONMENT
-from context_node.http.requests import REQUEST_ID, read_context_id
 
 
 def trace_requests(tracer: Tracer) -> Middleware:

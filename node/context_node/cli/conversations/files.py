@@ -23,7 +23,7 @@ from typing import IO, cast
 import msgspec
 
 from context_node.cli.conversations.records import Conversation, InvalidRecord, parse_record
-from context_node.http.schema.json_body import without_lone_surrogates
+from context_node.http.schema.parsing import without_lone_surrogates
 from context_node.server.exits import CannotStart
 
 LINE_BYTES_MAX = 2 << 30

@@ -4,166 +4,131 @@ Every change may be repeated. A change with an older `epoch` than the newest see
 that a replaced administrator cannot undo the changes of its successor.
 """
 
-from typing import Any, TypeVar
-
 import msgspec
-from aiohttp import web
 
 from context_node.cluster.admin import ClusterAdmin
+from context_node.cluster.shard_map import ShardMap
 from context_node.contexts.api.errors import InvalidRequest, Unprocessable
-from context_node.http.environment import ENVIRONMENT, Environment
-from context_node.http.requests import (
-    check_content_type,
-    read_body,
-    read_query,
-)
-from context_node.http.responses import json_response
-from context_node.http.schema import json_body
-from context_node.http.schema.cluster_bodies import (
+from context_node.health.cluster_view import ClusterView, SelfView, ShardComparison
+from context_node.http.calls import Call
+from context_node.http.routing import ADMIN, READ, SHARED, Routes
+from context_node.http.schema.bodies import (
     BeginBody,
     ClusterBody,
     LeaderBody,
     LearnerBody,
     MembersBody,
     NodeBody,
-    NodePoliciesResponse,
 )
-from context_node.http.schema.queries import NoQuery
+from context_node.http.schema.responses import NodePoliciesResponse
 
-T = TypeVar("T")
-_ENCODE = msgspec.json.Encoder().encode
-_CLUSTER, _NODE = msgspec.json.Decoder(ClusterBody), msgspec.json.Decoder(NodeBody)
-_LEARNER, _MEMBERS, _LEADER = (
-    msgspec.json.Decoder(LearnerBody),
-    msgspec.json.Decoder(MembersBody),
-    msgspec.json.Decoder(LeaderBody),
-)
-_BEGIN = msgspec.json.Decoder(BeginBody)
 BODY_BYTES_MAX = 64 * 1024
+SHARD = "/v1/cluster/shards/{shard}"
+
+routes = Routes("Cluster", is_exempt=True, errors=(422,), body_bytes_max=lambda _: BODY_BYTES_MAX)
 
 
-async def get_shard_map(request: web.Request) -> web.Response:
-    """GET /v1/shards"""
-    read_query(request, NoQuery)
-    return json_response(200, _ENCODE(request.app[ENVIRONMENT].service.shard_map()))
+@routes.add("GET", "/v1/shards", READ, SHARED, errors=())
+async def get_shard_map(call: Call) -> ShardMap:
+    """Show the URL of each shard's leader.
+
+    For clients that send requests straight to the leaders. The shard of a context is the BLAKE2b
+    hash of its id (digest size 8, big-endian) modulo `shards`."""
+    return call.service.shard_map()
 
 
-async def get_cluster(request: web.Request) -> web.Response:
-    """GET /v1/cluster"""
-    environment = request.app[ENVIRONMENT]
-    read_query(request, NoQuery)
-    overview = environment.overview or _admin(environment)
-    return json_response(200, _ENCODE(await overview.get_cluster()))
+@routes.add("GET", "/v1/cluster", ADMIN)
+async def get_cluster(call: Call) -> ClusterView:
+    """Show nodes and shards.
+
+    Queries every node. A node that does not respond within 2 s is reported as not alive. A
+    standalone node shows itself."""
+    return await (call.environment.overview or _admin(call)).get_cluster()
 
 
-async def look_at_self(request: web.Request) -> web.Response:
-    """GET /v1/cluster/self"""
-    environment = request.app[ENVIRONMENT]
-    read_query(request, NoQuery)
-    return json_response(200, _ENCODE(_admin(environment).describe_self()))
+@routes.add("GET", "/v1/cluster/self", ADMIN)
+async def get_self(call: Call) -> SelfView:
+    """Show the node that receives the request.
+
+    Also works while the node waits for a cluster."""
+    return _admin(call).describe_self()
 
 
-async def begin(request: web.Request) -> web.Response:
-    """POST /v1/cluster"""
-    environment = request.app[ENVIRONMENT]
-    body = await _body(request, _BEGIN)
-    await _admin(environment).begin(body.cluster_id)
-    return web.Response(status=204)
+@routes.add("GET", "/v1/cluster/policies", ADMIN)
+async def get_node_policies(call: Call) -> NodePoliciesResponse:
+    """Show which named policies each node follows."""
+    return NodePoliciesResponse(await _admin(call).policies())
 
 
-async def policies(request: web.Request) -> web.Response:
-    """GET /v1/cluster/policies"""
-    environment = request.app[ENVIRONMENT]
-    read_query(request, NoQuery)
-    return json_response(200, _ENCODE(NodePoliciesResponse(await _admin(environment).policies())))
+@routes.add("POST", "/v1/cluster", ADMIN)
+async def begin_cluster(call: Call, body: BeginBody) -> None:
+    """Create a cluster on the node that receives the request.
+
+    For a node that was started with --join and waits for a cluster. Send this to one node only; the
+    others join it. Repeating it with the same id does nothing."""
+    await _admin(call).begin(body.cluster_id)
 
 
-async def change(request: web.Request) -> web.Response:
-    """PATCH /v1/cluster"""
-    environment = request.app[ENVIRONMENT]
-    body = await _body(request, _CLUSTER)
-    admin = _admin(environment)
+@routes.add("PATCH", "/v1/cluster", ADMIN)
+async def change_cluster(call: Call, body: ClusterBody) -> None:
+    """Change the replication factor, or raise the feature level.
+
+    Raise the feature level when every node runs the new version. From then on the cluster rejects
+    nodes with older versions."""
+    admin = _admin(call)
     if body.replication_factor is None and body.feature_level is None:
         raise InvalidRequest(
-            "Give replication_factor, feature_level or both.",
-            field="replication_factor",
+            "Give replication_factor, feature_level or both.", field="replication_factor"
         )
     if body.replication_factor is not None:
         await admin.set_replication(body.replication_factor, body.epoch)
     if body.feature_level is not None:
         await admin.raise_level(body.feature_level, body.epoch)
-    return web.Response(status=204)
 
 
-async def change_node(request: web.Request) -> web.Response:
-    """PATCH /v1/cluster/nodes/{node}"""
-    environment = request.app[ENVIRONMENT]
-    body = await _body(request, _NODE)
-    admin = _admin(environment)
-    number = admin.find_node(request.match_info["node"])
-    await admin.mark_node(
-        number,
-        cordoned=body.cordoned,
-        draining=body.draining,
-        removed=body.removed,
-        epoch=body.epoch,
-    )
-    return web.Response(status=204)
+@routes.add("PATCH", "/v1/cluster/nodes/{node}", ADMIN)
+async def change_node(call: Call, node: str, body: NodeBody) -> None:
+    """Cordon, drain or remove a node.
+
+    `node` is a name or a number. `draining` only marks the node; the planner then moves its
+    replicas to other nodes."""
+    admin = _admin(call)
+    await admin.mark_node(admin.find_node(node), **msgspec.structs.asdict(body))
 
 
-async def add_learner(request: web.Request) -> web.Response:
-    """POST /v1/cluster/shards/{shard}/learners"""
-    environment = request.app[ENVIRONMENT]
-    body = await _body(request, _LEARNER)
-    await _admin(environment).add_learner(_shard(request), body.node, body.epoch)
-    return web.Response(status=204)
+@routes.add("POST", SHARD + "/learners", ADMIN)
+async def add_learner(call: Call, shard: int, body: LearnerBody) -> None:
+    """Add a learner replica to a node."""
+    await _admin(call).add_learner(shard, body.node, body.epoch)
 
 
-async def change_members(request: web.Request) -> web.Response:
-    """POST /v1/cluster/shards/{shard}/members"""
-    environment = request.app[ENVIRONMENT]
-    body = await _body(request, _MEMBERS)
-    await _admin(environment).change_members(
-        _shard(request), tuple(body.promote), tuple(body.remove), body.epoch
-    )
-    return web.Response(status=204)
+@routes.add("POST", SHARD + "/members", ADMIN)
+async def change_members(call: Call, shard: int, body: MembersBody) -> None:
+    """Promote learners to voters, and remove replicas.
+
+    One joint configuration change. Rejected if a learner is far behind, or if it removes the
+    leader's own replica."""
+    await _admin(call).change_members(shard, tuple(body.promote), tuple(body.remove), body.epoch)
 
 
-async def transfer_leader(request: web.Request) -> web.Response:
-    """POST /v1/cluster/shards/{shard}/leader"""
-    environment = request.app[ENVIRONMENT]
-    body = await _body(request, _LEADER)
-    await _admin(environment).transfer_leader(_shard(request), body.node, body.epoch)
-    return web.Response(status=204)
+@routes.add("POST", SHARD + "/leader", ADMIN)
+async def transfer_leader(call: Call, shard: int, body: LeaderBody) -> None:
+    """Transfer the leadership of a shard."""
+    await _admin(call).transfer_leader(shard, body.node, body.epoch)
 
 
-async def compare(request: web.Request) -> web.Response:
-    """POST /v1/cluster/shards/{shard}/compare"""
-    environment = request.app[ENVIRONMENT]
-    read_query(request, NoQuery)
-    return json_response(200, _ENCODE(await _admin(environment).compare(_shard(request))))
+@routes.add("POST", SHARD + "/compare", ADMIN, is_write=False)
+async def compare_replicas(call: Call, shard: int) -> ShardComparison:
+    """Compare the replicas of a shard.
+
+    Each replica hashes its whole state directly after the same log entry. Writes continue."""
+    return await _admin(call).compare(shard)
 
 
-def _admin(environment: Environment) -> ClusterAdmin:
-    if environment.admin is None:
+def _admin(call: Call) -> ClusterAdmin:
+    if call.environment.admin is None:
         raise Unprocessable(
             "This is a standalone node. Start it with --cluster-secret-file to make it the first"
             " node of a cluster."
         )
-    return environment.admin
-
-
-def _shard(request: web.Request) -> int:
-    text = request.match_info["shard"]
-    if not (text.isascii() and text.isdigit() and len(text) <= 6):
-        raise InvalidRequest("The shard in the path must be a number.", field="shard")
-    return int(text)
-
-
-async def _body(request: web.Request, decoder: "msgspec.json.Decoder[T]") -> Any:
-    environment = request.app[ENVIRONMENT]
-    read_query(request, NoQuery)
-    check_content_type(request, ("application/json",))
-    return json_body.decode(
-        await read_body(request, BODY_BYTES_MAX), decoder, environment.limits.json_depth_max
-    )
+    return call.environment.admin

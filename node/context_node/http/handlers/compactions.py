@@ -11,22 +11,22 @@ from context_node import formats
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.api.requests import TakeRanges
 from context_node.contexts.api.views import TakenRange
+from context_node.contexts.window.items import timestamp
 from context_node.http import tenants
 from context_node.http.auth import require
-from context_node.http.environment import ENVIRONMENT, Environment
-from context_node.http.handlers.contexts import timestamp
+from context_node.http.calls import Call
 from context_node.http.handlers.media import inline_response
-from context_node.http.requests import (
-    IDENTITY,
-    read_query,
-)
-from context_node.http.responses import MethodNotAllowed, json_response
-from context_node.http.schema.compactions import CompactionsQuery
-from context_node.http.schema.formatted import check_format
+from context_node.http.responses import MethodNotAllowed
+from context_node.http.routing import HANDLER, WRITE, Routes
+from context_node.http.schema.queries import CompactionsQuery
+from context_node.http.schema.responses import CompactionsResponse
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import file_keys, inline_bytes
 from context_node.security.key_format import Scope
 from context_node.service.files.inlining import RANGE_FILE_BYTES_MAX
+from context_node.service.service import Service
+
+routes = Routes("Policies", is_waiting=True, errors=(404,))
 
 POLL_S = 0.1
 """Interval at which a waiting request checks that its client is still connected."""
@@ -36,35 +36,35 @@ _bodies = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _decode = msgspec.json.Decoder().decode
 
 
-async def take(request: web.Request) -> web.Response:
-    """GET /v1/compactions"""
-    environment = request.app[ENVIRONMENT]
-    if request.method == "HEAD":
+@routes.add("GET", "/v1/compactions", WRITE, HANDLER, returns=CompactionsResponse)
+async def take_compactions(call: Call, query: CompactionsQuery) -> web.Response:
+    """Take ranges that your own worker replaces.
+
+    For contexts with a `worker` policy. Each range is reserved for the caller until `until`. The
+    key needs the scopes `read` and `write`."""
+    if call.request.method == "HEAD":
         # It would take ranges that the client never sees.
         raise MethodNotAllowed("This path supports only GET.", allow="GET")
-    identity = request[IDENTITY]
-    require(identity, Scope.READ, "A worker gets messages, so it also")
-    query = read_query(request, CompactionsQuery)
-    check_format(query.format)
+    require(call.identity, Scope.READ, "A worker gets messages, so it also")
     if query.policy is not None:
-        tenants.check_policy(identity, query.policy)
-        await _check_policy(environment, query.policy)
+        tenants.check_policy(call.identity, query.policy)
+        await _check_policy(call.service, query.policy)
     # The response must leave before the request's own timeout.
-    wait_s = min(float(query.wait_s), environment.limits.request_timeout_s * 0.8)
-    operation = TakeRanges(query.limit, wait_s, query.policy, identity.prefix)
-    taken = await _while_connected(request, environment.service.workers.take_ranges(operation))
-    environment.access.check_still_allowed(identity, Scope.READ)
+    wait_s = min(float(query.wait_s), call.limits.request_timeout_s * 0.8)
+    operation = TakeRanges(query.limit, wait_s, query.policy, call.identity.prefix)
+    taken = await _while_connected(call, call.service.workers.take_ranges(operation))
+    call.environment.access.check_still_allowed(call.identity, Scope.READ)
     pieces, keys = await asyncio.to_thread(_encode_ranges, taken, query.format, query.model)
-    headers = (("Cache-Control", "no-store"),)
+    call.headers["Cache-Control"] = "no-store"
     if keys:
-        return await inline_response(request, 200, pieces, keys, headers)
-    return json_response(200, b"".join([piece for _, piece in pieces]), headers)
+        return await inline_response(call, pieces, keys)
+    return call.respond(b"".join([piece for _, piece in pieces]))
 
 
-async def _check_policy(environment: Environment, name: str) -> None:
+async def _check_policy(service: Service, name: str) -> None:
     """Raises an `ApiError` for a policy that has no ranges for workers: the caller would wait for
     ever."""
-    strategy = (await environment.service.policies.get_policy(name)).strategy
+    strategy = (await service.policies.get_policy(name)).strategy
     if strategy != "worker":
         raise InvalidRequest(
             f"Policy {name!r} has the strategy {strategy!r}. Only contexts with the strategy"
@@ -74,7 +74,7 @@ async def _check_policy(environment: Environment, name: str) -> None:
 
 
 async def _while_connected(
-    request: web.Request, work: Coroutine[Any, Any, list[TakenRange]]
+    call: Call, work: Coroutine[Any, Any, list[TakenRange]]
 ) -> list[TakenRange]:
     """The result of `work`, or nothing if the client disconnects: a worker that was stopped while
     it waited would keep the next range from all others until its deadline."""
@@ -82,8 +82,7 @@ async def _while_connected(
     try:
         while not task.done():
             await asyncio.wait((task,), timeout=POLL_S)
-            is_gone = request.transport is None or request.transport.is_closing()
-            if is_gone and not task.done():
+            if call.is_disconnected and not task.done():
                 return []
         return task.result()
     finally:

@@ -1,142 +1,221 @@
 """Handlers for contexts and their metadata: create, change, show, list, delete, fork, restore."""
 
 import re
-from datetime import UTC, datetime, timedelta
-from typing import Any
 
 import msgspec
-from aiohttp import web
+from msgspec import UNSET, UnsetType
 
 from context_node.contexts.api.errors import InvalidRequest, Unavailable
+from context_node.contexts.api.recall import RecallSettings
 from context_node.contexts.api.requests import (
-    TOKEN_BUDGET_MAX,
+    ChooseBranch,
     Fork,
     ListContexts,
     PatchMetadata,
     PolicyChoice,
     PutContext,
     Restore,
-    Usage,
 )
 from context_node.contexts.api.views import CompactionView, ContextView
 from context_node.contexts.shard import retention
-from context_node.formats.usage import input_tokens, is_summed
+from context_node.contexts.window.items import timestamp
 from context_node.http import tenants
-from context_node.http.environment import ENVIRONMENT
+from context_node.http.calls import Call, valid_id
 from context_node.http.handlers.new_messages import check_metadata
 from context_node.http.handlers.preambles import instructions_json, shown, tools_json
-from context_node.http.handlers.restores import read_msgpack
-from context_node.http.requests import (
-    IDENTITY,
-    check_content_type,
-    read_actor,
-    read_body,
-    read_context_id,
-    read_idempotency_key,
-    read_query,
-    valid_id,
+from context_node.http.routing import (
+    ADMIN,
+    CONTEXT,
+    HANDLER,
+    JSON,
+    MERGE_PATCH,
+    MSGPACK,
+    PATH,
+    READ,
+    WRITE,
+    WRITE_ERRORS,
+    Routes,
 )
-from context_node.http.responses import json_response
-from context_node.http.schema import json_body
-from context_node.http.schema.bodies import ContextBody, ForkBody, PatchBody, PolicyBody, UsageBody
-from context_node.http.schema.queries import (
-    DeleteQuery,
-    ListQuery,
-    NoQuery,
-    ReadQuery,
-    local_version,
-    parse_with_metadata,
-)
-from context_node.http.schema.recall import recall_settings, shown_recall
+from context_node.http.schema.bodies import BranchBody, ContextBody, ForkBody, PatchBody, PolicyBody
+from context_node.http.schema.queries import DeleteQuery, ListQuery, ReadQuery
 from context_node.http.schema.responses import (
     CompactionResponse,
     ContextResponse,
     ContextsResponse,
     ForkedFrom,
     PolicyResponse,
+    Recall,
     RestoreResponse,
+    UsageSum,
 )
-from context_node.http.schema.usage import UsageSum
-from context_node.messages.shapes import FormatError
-from context_node.security.key_format import Identity, Scope
+from context_node.security.key_format import Identity
 from context_node.service.base.models import about_model
 from context_node.service.contexts.writes import GENERATED_ID_BYTES
 
-_CONTEXT = msgspec.json.Decoder(ContextBody)
-_FORK = msgspec.json.Decoder(ForkBody)
-_USAGE = msgspec.json.Decoder(UsageBody)
-_PATCH = msgspec.json.Decoder(PatchBody)
-_OBJECT = msgspec.json.Decoder(dict[str, Any])
-_ENCODE = msgspec.json.Encoder().encode
-_RESTORE = msgspec.msgpack.Decoder(Restore)
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-MERGE_PATCH = "application/merge-patch+json"
-PATCH_TYPES = ("application/json", MERGE_PATCH)
+routes = Routes("Contexts", errors=WRITE_ERRORS)
 
 
-async def put(request: web.Request) -> web.Response:
-    """PUT /v1/contexts/{id}"""
-    environment = request.app[ENVIRONMENT]
-    context_id = read_context_id(request)
-    read_query(request, NoQuery)
-    operation = await _put_request(request)
-    is_created, view = await environment.service.writes.put_context(context_id, operation)
-    headers = [("X-Context-Leader", environment.service.leader_name(context_id))]
+@routes.add("PUT", CONTEXT, WRITE, PATH, statuses=(200, 201), is_body_optional=True)
+async def put_context(
+    call: Call, context_id: str, body: ContextBody, key: str | None
+) -> ContextResponse:
+    """Create a context, or change its configuration.
+
+    Omitted fields keep their values. A PUT without changes writes nothing. A PUT on a deleted
+    context restores it."""
+    is_created, view = await call.service.writes.put_context(context_id, _put(call, body, key))
     if is_created:
-        headers.append(("Location", f"/v1/contexts/{context_id}"))
-    return json_response(
-        201 if is_created else 200, context_json(view, request[IDENTITY].scopes), headers
-    )
+        call.report_created(context_id)
+    return shown_context(call, view)
 
 
-async def create(request: web.Request) -> web.Response:
-    """POST /v1/contexts: generated ids sort by time. With an idempotency key, the id is derived
-    from that key and the caller, so a retry gets the same context."""
-    environment = request.app[ENVIRONMENT]
-    read_query(request, NoQuery)
-    operation = await _put_request(request)
-    identity = request[IDENTITY]
-    view = await environment.service.writes.create_context(
-        operation, identity.key_id, identity.prefix
-    )
-    context_id = view.id
-    headers = (
-        ("X-Context-Leader", environment.service.leader_name(context_id)),
-        ("Location", f"/v1/contexts/{context_id}"),
-    )
-    return json_response(201, context_json(view, request[IDENTITY].scopes), headers)
+@routes.add("GET", CONTEXT, READ, PATH, errors=(404,))
+async def get_context(call: Call, context_id: str, query: ReadQuery) -> ContextResponse:
+    """Show a context."""
+    view = await call.service.reads.get_context(context_id, query.local)
+    check_min_version(query.min_version, view.version)
+    return shown_context(call, view)
 
 
-async def _put_request(request: web.Request) -> PutContext:
-    environment = request.app[ENVIRONMENT]
-    check_content_type(request, ("application/json",))
-    data = await read_body(request, environment.limits.batch_bytes_max)
-    body = (
-        json_body.decode(data, _CONTEXT, environment.limits.json_depth_max)
-        if data.strip()
-        else ContextBody()
-    )
+@routes.add("DELETE", CONTEXT, WRITE, PATH, errors=(404,))
+async def delete_context(call: Call, context_id: str, query: DeleteQuery) -> None:
+    """Delete or purge a context.
+
+    A deleted context stays readable and rejects writes. `purge=true` permanently erases its history
+    and window."""
+    if query.purge:
+        await call.service.writes.purge_context(context_id, call.actor())
+    else:
+        await call.service.writes.delete_context(context_id)
+
+
+@routes.add("PATCH", CONTEXT + "/metadata", WRITE, PATH, body_types=(JSON, MERGE_PATCH))
+async def patch_metadata(
+    call: Call, context_id: str, body: PatchBody, key: str | None
+) -> ContextResponse:
+    """Change metadata by a JSON merge patch (RFC 7396).
+
+    As `application/json` the body is `{"metadata": patch}`; as `application/merge-patch+json` it is
+    the patch itself."""
+    view = await call.service.writes.patch_metadata(context_id, checked_patch(call, body, key))
+    return shown_context(call, view)
+
+
+@routes.add("GET", "/v1/contexts", READ, HANDLER, errors=())
+async def list_contexts(call: Call, query: ListQuery, filters: dict[str, str]) -> ContextsResponse:
+    """List contexts.
+
+    `metadata.KEY=VALUE` selects contexts with this scalar value in a top-level metadata field. In
+    the order `-last_message_at`, a context without messages counts from its creation."""
+    call.check_page_limit(query.limit)
+    for source_id in filter(None, (query.forked_from, query.descends_from)):
+        tenants.check_context(call.identity, source_id)
+    prefix = tenants.listed_prefix(call.identity, query.prefix)
+    if prefix is None:
+        return ContextsResponse([], None)
+    operation = ListContexts(**msgspec.structs.asdict(query) | {"prefix": prefix}, metadata=filters)
+    views, next_cursor = await call.service.lists.list_contexts(operation)
+    return ContextsResponse([shown_context(call, view) for view in views], next_cursor)
+
+
+@routes.add("POST", "/v1/contexts", WRITE, HANDLER, statuses=(201,), is_body_optional=True)
+async def create_context(call: Call, body: ContextBody, key: str | None) -> ContextResponse:
+    """Create a context with a generated id."""
+    # Generated ids sort by time. With an idempotency key, the id is derived from that key and the
+    # caller, so a retry gets the same context.
+    identity, operation = call.identity, _put(call, body, key)
+    view = await call.service.writes.create_context(operation, identity.key_id, identity.prefix)
+    call.report_created(view.id)
+    return shown_context(call, view)
+
+
+@routes.add("POST", CONTEXT + "/fork", WRITE, PATH, statuses=(201,), is_body_optional=True)
+async def fork_context(
+    call: Call, context_id: str, body: ForkBody, key: str | None
+) -> ContextResponse:
+    """Create a context with the history of this one up to a message.
+
+    The fork has the settings of this context, and its window of that time."""
+    limits, identity = call.limits, call.identity
+    if body.metadata is not None:
+        check_metadata(body.metadata, "metadata", limits.metadata_bytes_max)
+    given = None if body.id is None else valid_id(body.id, limits.id_bytes_max)
+    prefix = identity.prefix
+    if body.prefix is not None:
+        if given is not None:
+            raise InvalidRequest("Give either id or prefix, not both.", field="prefix")
+        prefix = valid_id(body.prefix, max(0, limits.id_bytes_max - GENERATED_ID_BYTES), "prefix")
+    tenants.check_context(identity, given or prefix)
+    operation = Fork(body.seq, given, body.metadata, key)
+    fork_id = call.service.forks.new_fork_id(context_id, operation, identity.key_id, prefix)
+    view = await call.service.forks.fork_context(context_id, operation, fork_id)
+    call.environment.storage_limits.expire(identity.prefix)
+    call.report_created(fork_id)
+    return shown_context(call, view)
+
+
+@routes.add("PUT", CONTEXT + "/branch", WRITE, PATH)
+async def switch_branch(
+    call: Call, context_id: str, body: BranchBody, key: str | None
+) -> ContextResponse:
+    """Make another branch of the history the active one.
+
+    The window becomes the one that this branch last had. Pages, streams and the next append follow
+    the branch."""
+    options = body.if_version, body.if_seq, key
+    match body.head, body.before, body.through:
+        case int() | str() as name, None, None:
+            operation = ChooseBranch("head", name, *options)
+        case None, int() | str() as name, None:
+            operation = ChooseBranch("before", name, *options)
+        case None, None, int() | str() as name:
+            operation = ChooseBranch("through", name, *options)
+        case _:
+            raise InvalidRequest("Give exactly one of head, before and through.", field="head")
+    return shown_context(call, await call.service.branches.switch_branch(context_id, operation))
+
+
+@routes.add(
+    "POST",
+    CONTEXT + "/restore",
+    ADMIN,
+    errors=(409, 422),
+    is_repeated=True,
+    body_types=(MSGPACK,),
+    body_bytes_max=lambda limits: limits.restore_bytes_max,
+)
+async def restore_context(call: Call, context_id: str, body: Restore) -> RestoreResponse:
+    """Restore part of an archived context (only for `contextstore restore`).
+
+    The binary format of the body changes with the command. Parts may be repeated. The context
+    accepts no other writes until it is complete."""
+    # The body is MessagePack, because it contains messages and records as the bytes of the archive.
+    # The state machine validates them.
+    result = await call.service.restores.restore_context(context_id, body, call.actor("restore"))
+    return RestoreResponse(result.last_seq, result.is_whole)
+
+
+def _put(call: Call, body: ContextBody, key: str | None) -> PutContext:
+    limits, instructions = call.limits, body.instructions
     for name, given in (("metadata", body.metadata), ("default_metadata", body.default_metadata)):
         if given is not None:
-            check_metadata(given, name, environment.limits.metadata_bytes_max)
+            check_metadata(given, name, limits.metadata_bytes_max)
     check_ratios(body.trigger_ratio, body.target_ratio)
     return PutContext(
         token_budget=body.token_budget,
         trigger_ratio=body.trigger_ratio,
         target_ratio=body.target_ratio,
-        policy=policy_choice(body.policy, request[IDENTITY]) if body.policy is not None else None,
+        policy=None if body.policy is None else policy_choice(body.policy, call.identity),
         tokenizer=body.tokenizer,
         model=body.model,
         model_family=body.model_family,
         metadata=body.metadata,
         default_metadata=body.default_metadata,
         recount=body.recount is True,
-        instructions=None
-        if body.instructions is msgspec.UNSET
-        else instructions_json(body.instructions, environment.limits),
-        tools=None if body.tools is msgspec.UNSET else tools_json(body.tools, environment.limits),
-        key=read_idempotency_key(request),
-        retention=None if body.retention is msgspec.UNSET else valid_retention(body.retention),
+        instructions=None if instructions is UNSET else instructions_json(instructions, limits),
+        tools=None if body.tools is UNSET else tools_json(body.tools, limits),
+        key=key,
+        retention=None if body.retention is UNSET else valid_retention(body.retention),
     )
 
 
@@ -180,18 +259,18 @@ def policy_choice(body: PolicyBody, identity: Identity) -> PolicyChoice:
     return PolicyChoice(strategy, body.config or {}, recall=recall_settings(body.recall))
 
 
-async def get(request: web.Request) -> web.Response:
-    """GET /v1/contexts/{id}"""
-    environment = request.app[ENVIRONMENT]
-    context_id = read_context_id(request)
-    query = read_query(request, ReadQuery)
-    view = await environment.service.reads.get_context(context_id, local_version(query))
-    check_min_version(query.min_version, view.version)
-    return json_response(
-        200,
-        context_json(view, request[IDENTITY].scopes),
-        (("X-Context-Leader", environment.service.leader_name(context_id)),),
-    )
+def recall_settings(given: Recall | None) -> RecallSettings | None:
+    """The settings of a request, with the defaults."""
+    if given is None:
+        return None
+    return RecallSettings(given.when or "auto", given.tokens, given.ratio)
+
+
+def shown_recall(settings: RecallSettings | None) -> Recall | UnsetType:
+    """The settings for a response."""
+    if settings is None:
+        return UNSET
+    return Recall(settings.when, settings.tokens, settings.ratio)
 
 
 def check_min_version(min_version: int | None, version: int) -> None:
@@ -206,156 +285,15 @@ def check_min_version(min_version: int | None, version: int) -> None:
         )
 
 
-async def patch_metadata(request: web.Request) -> web.Response:
-    """PATCH /v1/contexts/{id}/metadata"""
-    environment = request.app[ENVIRONMENT]
-    context_id = read_context_id(request)
-    view = await environment.service.writes.patch_metadata(context_id, await read_patch(request))
-    return json_response(
-        200,
-        context_json(view, request[IDENTITY].scopes),
-        (("X-Context-Leader", environment.service.leader_name(context_id)),),
-    )
-
-
-async def read_patch(request: web.Request) -> PatchMetadata:
-    """The merge patch in a request. Raises `InvalidRequest` and `TooLarge`."""
-    environment = request.app[ENVIRONMENT]
-    read_query(request, NoQuery)
-    content_type = check_content_type(request, PATCH_TYPES)
-    data = await read_body(request, environment.limits.batch_bytes_max)
-    if content_type == MERGE_PATCH:
-        patch = json_body.decode(data, _OBJECT, environment.limits.json_depth_max)
-    else:
-        patch = json_body.decode(data, _PATCH, environment.limits.json_depth_max).metadata
+def checked_patch(call: Call, body: PatchBody, key: str | None) -> PatchMetadata:
+    """The merge patch in a request. Raises `TooLarge`."""
     # The state machine checks the size of the result. No useful patch exceeds twice the limit.
-    check_metadata(patch, "metadata", 2 * environment.limits.metadata_bytes_max)
-    return PatchMetadata(patch, read_idempotency_key(request))
+    check_metadata(body.metadata, "metadata", 2 * call.limits.metadata_bytes_max)
+    return PatchMetadata(body.metadata, key)
 
 
-async def report_usage(request: web.Request) -> web.Response:
-    """POST /v1/contexts/{id}/usage"""
-    environment = request.app[ENVIRONMENT]
-    context_id = read_context_id(request)
-    read_query(request, NoQuery)
-    check_content_type(request, ("application/json",))
-    data = await read_body(request, environment.limits.metadata_bytes_max)
-    body = json_body.decode(data, _USAGE, environment.limits.json_depth_max)
-    try:
-        counted = input_tokens(body.usage)
-    except FormatError as error:
-        raise InvalidRequest(str(error), field="usage") from None
-    if counted > TOKEN_BUDGET_MAX:
-        raise InvalidRequest(f"usage has more than {TOKEN_BUDGET_MAX:,} tokens.", field="usage")
-    operation = Usage(
-        counted, body.used_tokens, read_idempotency_key(request), is_summed(body.usage)
-    )
-    view = await environment.service.writes.report_usage(context_id, operation)
-    return json_response(
-        200,
-        context_json(view, request[IDENTITY].scopes),
-        (("X-Context-Leader", environment.service.leader_name(context_id)),),
-    )
-
-
-async def delete(request: web.Request) -> web.Response:
-    """DELETE /v1/contexts/{id}"""
-    environment = request.app[ENVIRONMENT]
-    context_id = read_context_id(request)
-    query = read_query(request, DeleteQuery)
-    if query.purge:
-        await environment.service.writes.purge_context(context_id, read_actor(request))
-    else:
-        await environment.service.writes.delete_context(context_id)
-    return web.Response(
-        status=204, headers=(("X-Context-Leader", environment.service.leader_name(context_id)),)
-    )
-
-
-async def list_contexts(request: web.Request) -> web.Response:
-    """GET /v1/contexts"""
-    environment = request.app[ENVIRONMENT]
-    query, metadata = parse_with_metadata(request.rel_url.raw_query_string, ListQuery)
-    if query.limit > environment.limits.page_messages_max:
-        raise InvalidRequest(
-            f"limit is at most {environment.limits.page_messages_max}.", field="limit"
-        )
-    for source_id in filter(None, (query.forked_from, query.descends_from)):
-        tenants.check_context(request[IDENTITY], source_id)
-    prefix = tenants.listed_prefix(request[IDENTITY], query.prefix)
-    if prefix is None:
-        return json_response(200, _ENCODE(ContextsResponse([], None)))
-    operation = ListContexts(
-        prefix,
-        query.status,
-        metadata,
-        query.order,
-        query.limit,
-        query.cursor,
-        query.forked_from,
-        query.descends_from,
-    )
-    views, next_cursor = await environment.service.lists.list_contexts(operation)
-    contexts = [context_response(view, request[IDENTITY].scopes) for view in views]
-    return json_response(200, _ENCODE(ContextsResponse(contexts, next_cursor)))
-
-
-async def restore(request: web.Request) -> web.Response:
-    """POST /v1/contexts/{id}/restore, for `contextstore restore` only.
-
-    The body is MessagePack, because it contains messages and records as the bytes of the archive.
-    The state machine validates them.
-    """
-    environment = request.app[ENVIRONMENT]
-    context_id = read_context_id(request)
-    operation = await read_msgpack(request, _RESTORE)
-    result = await environment.service.restores.restore_context(
-        context_id, operation, read_actor(request, "restore")
-    )
-    leader = environment.service.leader_name(context_id)
-    return json_response(
-        200,
-        _ENCODE(RestoreResponse(result.last_seq, result.is_whole)),
-        (("X-Context-Leader", leader),),
-    )
-
-
-async def fork(request: web.Request) -> web.Response:
-    """POST /v1/contexts/{id}/fork"""
-    environment = request.app[ENVIRONMENT]
-    limits, service = environment.limits, environment.service
-    source_id = read_context_id(request)
-    read_query(request, NoQuery)
-    check_content_type(request, ("application/json",))
-    data = await read_body(request, limits.batch_bytes_max)
-    body = json_body.decode(data, _FORK, limits.json_depth_max) if data.strip() else ForkBody()
-    if body.metadata is not None:
-        check_metadata(body.metadata, "metadata", limits.metadata_bytes_max)
-    given = None if body.id is None else valid_id(body.id, limits.id_bytes_max)
-    identity = request[IDENTITY]
-    prefix = identity.prefix
-    if body.prefix is not None:
-        if given is not None:
-            raise InvalidRequest("Give either id or prefix, not both.", field="prefix")
-        prefix = valid_id(body.prefix, max(0, limits.id_bytes_max - GENERATED_ID_BYTES), "prefix")
-    tenants.check_context(identity, given or prefix)
-    operation = Fork(body.seq, given, body.metadata, read_idempotency_key(request))
-    fork_id = service.forks.new_fork_id(source_id, operation, identity.key_id, prefix)
-    view = await service.forks.fork_context(source_id, operation, fork_id)
-    environment.storage_limits.expire(identity.prefix)
-    headers = (
-        ("X-Context-Leader", service.leader_name(fork_id)),
-        ("Location", f"/v1/contexts/{fork_id}"),
-    )
-    return json_response(201, context_json(view, request[IDENTITY].scopes), headers)
-
-
-def context_json(view: ContextView, scopes: frozenset[Scope]) -> bytes:
-    return _ENCODE(context_response(view, scopes))
-
-
-def context_response(view: ContextView, scopes: frozenset[Scope]) -> ContextResponse:
-    """The response body for a context, for a key with these scopes. Metadata is content, such as a
+def shown_context(call: Call, view: ContextView) -> ContextResponse:
+    """The response body for a context, for the key of the call. Metadata is content, such as a
     title, and an empty write would return it: without `read` it is empty. So are the preview,
     instructions and tools."""
     policy = view.policy
@@ -366,15 +304,15 @@ def context_response(view: ContextView, scopes: frozenset[Scope]) -> ContextResp
         trigger_ratio=view.trigger_ratio,
         target_ratio=view.target_ratio,
         policy=PolicyResponse(
-            strategy=msgspec.UNSET if policy.strategy is None else policy.strategy,
-            config=msgspec.UNSET if policy.config is None else policy.config,
-            ref=msgspec.UNSET if policy.ref is None else policy.ref,
-            generation=msgspec.UNSET if policy.generation is None else policy.generation,
-            deleted=True if policy.deleted else msgspec.UNSET,
+            strategy=UNSET if policy.strategy is None else policy.strategy,
+            config=UNSET if policy.config is None else policy.config,
+            ref=UNSET if policy.ref is None else policy.ref,
+            generation=UNSET if policy.generation is None else policy.generation,
+            deleted=True if policy.deleted else UNSET,
             recall=shown_recall(policy.recall),
         ),
         tokenizer=view.tokenizer,
-        metadata=view.metadata if Scope.READ in scopes else {},
+        metadata=view.metadata if call.may_read else {},
         version=view.version,
         revision=view.revision,
         incarnation=view.incarnation,
@@ -386,19 +324,19 @@ def context_response(view: ContextView, scopes: frozenset[Scope]) -> ContextResp
         updated_at=timestamp(view.updated_at_ms),
         tombstoned_at=None if view.tombstoned_at_ms is None else timestamp(view.tombstoned_at_ms),
         last_message_at=timestamp(view.last_message_at_ms) if view.last_seq else None,
-        preview=view.preview if view.preview and Scope.READ in scopes else None,
+        preview=view.preview if view.preview and call.may_read else None,
         forked_from=None if view.forked_from is None else ForkedFrom(*view.forked_from),
-        model=view.alias or view.model or msgspec.UNSET,
-        model_family=view.model if view.alias else msgspec.UNSET,
+        model=view.alias or view.model or UNSET,
+        model_family=view.model if view.alias else UNSET,
         **about_model(view.model, view.token_budget),
-        compaction=msgspec.UNSET if view.compaction is None else _compaction(view.compaction),
+        compaction=UNSET if view.compaction is None else _compaction(view.compaction),
         usage={each.model: UsageSum(*each.counts) for each in view.usage},
-        instructions_tokens=view.instructions_tokens or msgspec.UNSET,
-        tools_tokens=view.tools_tokens or msgspec.UNSET,
-        instructions=shown(view.instructions if Scope.READ in scopes else b""),
-        tools=shown(view.tools if Scope.READ in scopes else b""),
-        retention=view.retention or msgspec.UNSET,
-        expires_at=msgspec.UNSET if view.expires_at_ms is None else timestamp(view.expires_at_ms),
+        instructions_tokens=view.instructions_tokens or UNSET,
+        tools_tokens=view.tools_tokens or UNSET,
+        instructions=shown(view.instructions if call.may_read else b""),
+        tools=shown(view.tools if call.may_read else b""),
+        retention=view.retention or UNSET,
+        expires_at=UNSET if view.expires_at_ms is None else timestamp(view.expires_at_ms),
     )
 
 
@@ -407,16 +345,7 @@ def _compaction(view: CompactionView) -> CompactionResponse:
         state=view.state,
         covers=list(view.covers),
         failures=view.failures,
-        until=timestamp(view.until_ms) if view.until_ms else msgspec.UNSET,
-        last_error=view.last_error or msgspec.UNSET,
-        retry_at=timestamp(view.retry_at_ms) if view.retry_at_ms else msgspec.UNSET,
-    )
-
-
-def timestamp(time_ms: int) -> str:
-    """Milliseconds since the epoch as RFC 3339 in UTC, `2026-01-02T03:04:05.006Z`."""
-    return (
-        (_EPOCH + timedelta(milliseconds=time_ms))
-        .isoformat(timespec="milliseconds")
-        .replace("+00:00", "Z")
+        until=timestamp(view.until_ms) if view.until_ms else UNSET,
+        last_error=view.last_error or UNSET,
+        retry_at=timestamp(view.retry_at_ms) if view.retry_at_ms else UNSET,
     )

@@ -11,17 +11,17 @@ from typing import Final
 
 from aiohttp import web
 
-from context_node.contexts.api.errors import ApiError, InvalidRequest
+from context_node.contexts.api.errors import ApiError
 from context_node.contexts.window.items import FileRef
-from context_node.http.environment import ENVIRONMENT
-from context_node.http.requests import IDENTITY, read_context_id
+from context_node.http.calls import Call
 from context_node.http.responses import RangeNotSatisfiable, error_response
+from context_node.http.routing import CONTEXT, PATH, READ, Routes
 from context_node.security.key_format import Scope
 from context_node.service.files.files import file_not_found
 
 logger = logging.getLogger("contextstore.http")
+routes = Routes("Messages", is_stream=True, has_ranges=True, ignores_query=True, content_type="*/*")
 
-_SHA256: Final = re.compile(r"[0-9a-fA-F]{64}\Z")
 _RANGE: Final = re.compile(r"bytes=([0-9]{0,18})-([0-9]{0,18})\Z")
 _DISPLAYED: Final = re.compile(
     r"(image/(png|jpeg|gif|webp|avif|heic|heif|bmp)|text/plain"
@@ -29,11 +29,16 @@ _DISPLAYED: Final = re.compile(
 )
 
 
-async def get(request: web.Request) -> web.StreamResponse:
-    """GET /v1/contexts/{id}/files/{sha256}"""
-    environment = request.app[ENVIRONMENT]
-    context_id, digest = read_context_id(request), _read_digest(request)
-    found = await environment.service.files.find_files(context_id, [digest])
+@routes.add(
+    "GET", CONTEXT + "/files/{sha256}", READ, PATH, statuses=(200, 206, 304), errors=(404, 416)
+)
+async def get_file(call: Call, context_id: str, digest: bytes) -> web.StreamResponse:
+    """Download a file that a message of the context has.
+
+    Images, audio, video and plain text have their media type. Other files are downloads, so that a
+    browser never runs them."""
+    request = call.request
+    found = await call.service.files.find_files(context_id, [digest])
     if not found:
         raise file_not_found(digest)
     size, headers = found[0].size_bytes, _headers(found[0])
@@ -54,7 +59,7 @@ async def get(request: web.Request) -> web.StreamResponse:
     response = web.StreamResponse(status=200 if wanted is None else 206, headers=headers)
     response.content_length = stop - start
     if request.method != "HEAD":
-        await _send(request, response, context_id, digest, start, stop)
+        await _send(call, response, context_id, digest, start, stop)
     return response
 
 
@@ -70,13 +75,6 @@ def byte_range(header: str, size: int) -> tuple[int, int] | None:
     if last and int(last) < int(first):
         return None
     return int(first), min(size, int(last) + 1) if last else size
-
-
-def _read_digest(request: web.Request) -> bytes:
-    given = request.match_info["sha256"]
-    if not _SHA256.match(given):
-        raise InvalidRequest("A file is named by its SHA-256, as 64 hex digits.", field="sha256")
-    return bytes.fromhex(given)
 
 
 def _headers(file: FileRef) -> dict[str, str]:
@@ -98,18 +96,13 @@ def _headers(file: FileRef) -> dict[str, str]:
 
 
 async def _send(
-    request: web.Request,
-    response: web.StreamResponse,
-    context_id: str,
-    digest: bytes,
-    start: int,
-    stop: int,
+    call: Call, response: web.StreamResponse, context_id: str, digest: bytes, start: int, stop: int
 ) -> None:
-    environment = request.app[ENVIRONMENT]
+    environment = call.environment
     try:
         async for piece in environment.service.files.file_pieces(context_id, digest, start, stop):
-            environment.access.check_still_allowed(request[IDENTITY], Scope.READ)
-            await response.prepare(request)  # Until here an error can set the status.
+            environment.access.check_still_allowed(call.identity, Scope.READ)
+            await response.prepare(call.request)  # Until here an error can set the status.
             environment.metrics.bytes_out += len(piece)
             async with asyncio.timeout(environment.limits.stream_write_timeout_s):
                 await response.write(piece)
@@ -119,5 +112,4 @@ async def _send(
         if isinstance(error, ApiError):
             fields = {"context_id": context_id, "reason": error.message}
             logger.warning("a download ended early", extra={"event": "file_read_failed", **fields})
-        if request.transport is not None:
-            request.transport.abort()
+        call.abort()

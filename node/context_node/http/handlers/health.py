@@ -6,49 +6,69 @@ ids.
 
 import asyncio
 
-import msgspec
 from aiohttp import web
 from prometheus_client import generate_latest
 
-from context_node.http.environment import ENVIRONMENT
-from context_node.http.responses import json_response
+from context_node.http.calls import Call
+from context_node.http.routing import Routes
 from context_node.http.schema.responses import HealthResponse
 
+routes = Routes("Node", is_exempt=True, ignores_query=True)
+
 METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
-_ENCODE = msgspec.json.Encoder().encode
 
 
-async def live(request: web.Request) -> web.Response:
-    """GET /health/live: 200 while the process responds."""
-    environment = request.app[ENVIRONMENT]
-    return json_response(200, _ENCODE(HealthResponse("live", environment.version)))
+@routes.add("GET", "/health/live", None)
+async def get_live(call: Call) -> HealthResponse:
+    """Check that the process responds."""
+    return HealthResponse("live", call.environment.version)
 
 
-async def ready(request: web.Request) -> web.Response:
-    """GET /health/ready: 200 if the store is recovered and the node is not draining. It does not
-    depend on leadership or quorum."""
-    environment = request.app[ENVIRONMENT]
-    is_ready, reason = environment.service.ready()
-    if environment.is_draining:
+@routes.add("GET", "/health/ready", None, statuses=(200, 503))
+async def get_ready(call: Call) -> HealthResponse:
+    """Check that the node can serve requests."""
+    # 200 if the store is recovered and the node is not draining. It does not depend on leadership
+    # or quorum.
+    is_ready, reason = call.service.ready()
+    if call.environment.is_draining:
         is_ready, reason = False, "the node is stopping"
     if is_ready:
-        return json_response(200, _ENCODE(HealthResponse("ready", environment.version)))
-    return json_response(
-        503,
-        _ENCODE(HealthResponse("not_ready", environment.version, reason)),
-        (("Retry-After", "1"),),
-    )
+        return HealthResponse("ready", call.environment.version)
+    call.status, call.headers["Retry-After"] = 503, "1"
+    return HealthResponse("not_ready", call.environment.version, reason)
 
 
-async def metrics(request: web.Request) -> web.Response:
-    """GET /metrics"""
-    environment = request.app[ENVIRONMENT]
-    return web.Response(
-        body=generate_latest(environment.registry), headers={"Content-Type": METRICS_TYPE}
-    )
+@routes.add("GET", "/metrics", None, content_type="text/plain")
+async def get_metrics(call: Call) -> web.Response:
+    """Metrics for Prometheus."""
+    text = generate_latest(call.environment.registry)
+    return web.Response(body=text, headers={"Content-Type": METRICS_TYPE})
 
 
-async def page(request: web.Request) -> web.Response:
-    """GET /, /docs, /runbook and /openapi.json"""
-    static = await asyncio.to_thread(request.app[ENVIRONMENT].page, request.path)
-    return web.Response(body=static.body, headers=static.headers)
+@routes.add("GET", "/openapi.json", None, returns=dict)
+async def get_openapi(call: Call) -> web.Response:
+    """This OpenAPI document."""
+    return await _static_page(call)
+
+
+@routes.add("GET", "/docs", None, content_type="text/html")
+async def get_docs(call: Call) -> web.Response:
+    """This documentation as a page."""
+    return await _static_page(call)
+
+
+@routes.add("GET", "/runbook", None, content_type="text/html")
+async def get_runbook(call: Call) -> web.Response:
+    """What to do when something is wrong, as a page."""
+    return await _static_page(call)
+
+
+@routes.add("GET", "/", None, content_type="text/html")
+async def get_console(call: Call) -> web.Response:
+    """The console: conversations and their windows, in a browser."""
+    return await _static_page(call)
+
+
+async def _static_page(call: Call) -> web.Response:
+    page = await asyncio.to_thread(call.environment.page, call.request.path)
+    return web.Response(body=page.body, headers=page.headers)

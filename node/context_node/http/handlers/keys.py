@@ -1,31 +1,27 @@
 """Handlers that show API keys with their limits and usage."""
 
-import msgspec
-from aiohttp import web
-
 from context_node.admission.rates import KeyCounts
-from context_node.http.environment import ENVIRONMENT, Environment
-from context_node.http.requests import IDENTITY, read_query
-from context_node.http.responses import json_response
-from context_node.http.schema.keys import KeyErrors, KeyResponse, KeysResponse, KeyUsage
-from context_node.http.schema.queries import NoQuery
+from context_node.http.calls import Call
+from context_node.http.environment import Environment
+from context_node.http.routing import ADMIN, HANDLER, READ, Routes
+from context_node.http.schema.responses import KeyErrors, KeyResponse, KeysResponse, KeyUsage
 from context_node.security.key_format import Identity, Scope
 
-
-async def get_own(request: web.Request) -> web.Response:
-    """GET /v1/key"""
-    read_query(request, NoQuery)
-    (key,) = await _describe(request.app[ENVIRONMENT], [request[IDENTITY]])
-    return json_response(200, msgspec.json.encode(key))
+routes = Routes("Keys")
 
 
-async def list_keys(request: web.Request) -> web.Response:
-    """GET /v1/keys"""
-    environment = request.app[ENVIRONMENT]
-    read_query(request, NoQuery)
-    keyring = environment.access.keyring
-    keys = await _describe(environment, [] if keyring is None else keyring.identities())
-    return json_response(200, msgspec.json.encode(KeysResponse(keys)))
+@routes.add("GET", "/v1/key", READ, HANDLER)
+async def get_key(call: Call) -> KeyResponse:
+    """Show the prefix, limits and usage of the key that asks."""
+    return (await _describe(call.environment, [call.identity]))[0]
+
+
+@routes.add("GET", "/v1/keys", ADMIN)
+async def list_keys(call: Call) -> KeysResponse:
+    """List the prefixes, limits and usage of all keys."""
+    keyring = call.environment.access.keyring
+    identities = [] if keyring is None else keyring.identities()
+    return KeysResponse(await _describe(call.environment, identities))
 
 
 async def _describe(environment: Environment, identities: list[Identity]) -> list[KeyResponse]:

@@ -1,4 +1,4 @@
-"""Sends messages that have files: with their contents (`media=inline`), or with references.
+"""Sends messages in a client's format, with their files (`media=inline`) or with references.
 
 Every response with stored messages passes through here, because stubs and their keys must not reach
 a client (`file_stubs`). `keys` are those of the stored messages that a JSON was made of.
@@ -13,15 +13,15 @@ from itertools import accumulate
 import msgspec
 from aiohttp import web
 
+from context_node import formats
 from context_node.admission.scheduler import in_thread
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.views import Page
-from context_node.http.environment import ENVIRONMENT
-from context_node.http.responses import json_response
-from context_node.http.schema.formatted import history_as
+from context_node.http.calls import Call
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import SIGN, file_keys, inline_bytes, may_have_files
 from context_node.service.service import Service
+from context_node.service.streams.message_frames import shown
 
 logger = logging.getLogger("contextstore.http")
 
@@ -29,8 +29,6 @@ PAGE_FILE_BYTES_MAX = 64 << 20
 """Size of inline base64 at which a page ends early. A page has at least one message."""
 
 THREAD_ABOVE_BYTES = 64 << 10
-
-Headers = Sequence[tuple[str, str]]
 
 
 class _Window(msgspec.Struct):
@@ -60,15 +58,14 @@ async def metadata_keys(service: Service, context_id: str, json: bytes) -> set[s
     return file_keys(page.messages)
 
 
-def with_fitting_files(
-    page: Page, messages: Sequence[bytes], keys: Collection[str], is_from_end: bool
-) -> Page:
-    """The page with as many of the first or the last `messages` as `PAGE_FILE_BYTES_MAX` allows."""
+def with_fitting_files(page: Page, keys: Collection[str], is_from_end: bool) -> Page:
+    """The page with as many of the first or the last messages as `PAGE_FILE_BYTES_MAX` allows."""
+    messages = page.messages
     ordered = messages[::-1] if is_from_end else messages
     sizes = list(accumulate(inline_bytes(body, keys) for body in ordered))
     count = max(1, bisect_right(sizes, PAGE_FILE_BYTES_MAX))
     if count >= len(messages):
-        return replace(page, messages=messages)
+        return page
     seqs = [_numbered(body).seq for body in ordered]
     last, kept = seqs[count - 1], set(seqs[:count])
     return replace(
@@ -81,32 +78,31 @@ def with_fitting_files(
 
 
 async def media_response(
-    request: web.Request,
-    context_id: str,
-    json: bytes,
-    keys: Collection[str],
-    headers: Headers = (),
-    media: str = "inline",
+    call: Call, context_id: str, json: bytes, keys: Collection[str], media: str = "inline"
 ) -> web.Response:
-    """A response with status 200 and this JSON."""
+    """A response with this JSON."""
     if keys:
         json = await _for_clients(json, keys, context_id, media)
         if inline_bytes(json, keys):
-            return await inline_response(request, 200, [(context_id, json)], keys, headers)
-    return json_response(200, json, headers)
+            return await inline_response(call, [(context_id, json)], keys)
+    return call.respond(json)
+
+
+async def window_with_files(
+    call: Call, context_id: str, pieces: Sequence[bytes], keys: Collection[str]
+) -> web.Response:
+    """As `Call.respond_in_pieces`, for a window that may have stubs with these keys. A patch often
+    has none. Raises as `inline_response`."""
+    if not any(inline_bytes(piece, keys) for piece in pieces):
+        return call.respond_in_pieces(pieces)
+    return await inline_response(call, [(context_id, piece) for piece in pieces], keys)
 
 
 async def inline_response(
-    request: web.Request,
-    status: int,
-    pieces: Iterable[tuple[str, bytes]],
-    keys: Collection[str],
-    headers: Headers,
+    call: Call, pieces: Iterable[tuple[str, bytes]], keys: Collection[str]
 ) -> web.Response:
     """A response with JSON that has stubs, but no keys. Raises as `Service.inline_files`."""
-    body = await request.app[ENVIRONMENT].service.inlining.inline_files(pieces, keys)
-    headers = [*headers, ("Content-Type", "application/json")]
-    return web.Response(status=status, body=_sent(request, body), headers=headers)
+    return call.respond(_sent(call, await call.service.inlining.inline_files(pieces, keys)))
 
 
 async def with_media(
@@ -118,22 +114,34 @@ async def with_media(
 
 
 async def exported(
-    service: Service, context_id: str, chunks: AsyncIterator[bytes], format: str, media: str
+    service: Service, context_id: str, has_all: bool, format: str, media: str
 ) -> AsyncIterator[bytes]:
     """The chunks of `Service.export` as a client gets them. A piece may end within a line."""
-    async for chunk in chunks:
+    async for chunk in service.reads.export(context_id, has_all):
         if format == "parts" and not may_have_files(chunk):
             yield chunk
             continue
         lines = chunk.splitlines()
         keys = file_keys(lines)
         if format != "parts":
-            lines = await in_thread(history_as, lines, format)
+            lines = await in_thread(_history_as, lines, format)
         if keys and media == "reference":
             lines = await in_thread(list, (for_clients(line, keys, context_id) for line in lines))
         chunk = b"".join([line + b"\n" for line in lines])
         async for piece in await with_media(service, context_id, chunk, keys, "inline"):
             yield piece
+
+
+def message_as(message: bytes, format: str) -> bytes:
+    """The JSON of one stored message in another format: `{"seq", "messages"}`, with
+    `revision` if the message has grown."""
+    return msgspec.json.encode(shown(message, format))
+
+
+def _history_as(messages: Sequence[bytes], format: str) -> list[bytes]:
+    """The JSON of each message in another format. One message may become several."""
+    stored = msgspec.json.decode(b"[%b]" % b",".join(messages))
+    return [msgspec.json.encode(message) for message in formats.write_history(stored, format)]
 
 
 async def _for_clients(json: bytes, keys: Collection[str], context_id: str, media: str) -> bytes:
@@ -143,19 +151,16 @@ async def _for_clients(json: bytes, keys: Collection[str], context_id: str, medi
     return for_clients(json, keys, references_to)
 
 
-async def _sent(request: web.Request, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    metrics = request.app[ENVIRONMENT].metrics
+async def _sent(call: Call, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     try:
         async for piece in body:
-            metrics.bytes_out += len(piece)
+            call.environment.metrics.bytes_out += len(piece)
             if piece:
                 yield piece
     except ApiError as error:
-        # The status is already sent. A truncated body is the only way to report the error.
         logger.warning(
             "a response ended early, because a file could not be read",
             extra={"event": "file_read_failed", "reason": error.message},
         )
-        if request.transport is not None:
-            request.transport.abort()
+        call.abort()
         raise ConnectionResetError from None

@@ -9,36 +9,28 @@ from urllib.parse import urlsplit
 import msgspec
 from aiohttp import web
 
-from context_node.admission.scheduler import in_slices, in_thread
+from context_node.admission.scheduler import in_thread
 from context_node.contexts.api import views
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.api.requests import PreviewPolicy, PutContext, PutPolicy
 from context_node.contexts.api.views import NamedPolicyView
+from context_node.contexts.window.items import timestamp
 from context_node.http import tenants
 from context_node.http.audit import DETAILS
-from context_node.http.environment import ENVIRONMENT
+from context_node.http.calls import Call, valid_id
 from context_node.http.handlers.contexts import (
     check_ratios,
     policy_choice,
-    timestamp,
+    recall_settings,
+    shown_recall,
     valid_retention,
 )
 from context_node.http.handlers.media import media_response, window_keys
-from context_node.http.handlers.new_messages import new_messages
+from context_node.http.handlers.new_messages import read_upload
 from context_node.http.handlers.preambles import instructions_json, shown, tools_json
-from context_node.http.handlers.uploads import read_upload
-from context_node.http.requests import (
-    IDENTITY,
-    check_content_type,
-    read_body,
-    read_query,
-    valid_id,
-)
-from context_node.http.responses import json_response
-from context_node.http.schema import json_body
+from context_node.http.routing import ADMIN, HANDLER, READ, WRITE_ERRORS, Routes
+from context_node.http.schema import parsing
 from context_node.http.schema.bodies import NamedPolicyBody, PolicyPreviewBody
-from context_node.http.schema.queries import NoQuery
-from context_node.http.schema.recall import recall_settings, shown_recall
 from context_node.http.schema.responses import (
     NamedPolicyResponse,
     PoliciesResponse,
@@ -47,20 +39,16 @@ from context_node.http.schema.responses import (
 )
 from context_node.security.key_format import Scope
 
-_POLICY = msgspec.json.Decoder(NamedPolicyBody)
-_PREVIEW = msgspec.json.Decoder(PolicyPreviewBody)
-_ENCODE = msgspec.json.Encoder().encode
+routes = Routes("Policies")
+
+POLICY = "/v1/policies/{name}"
 REDACTED = "[redacted]"
+_PREVIEW = msgspec.json.Decoder(PolicyPreviewBody)
 
 
-async def put(request: web.Request) -> web.Response:
-    """PUT /v1/policies/{name}"""
-    environment = request.app[ENVIRONMENT]
-    name = _read_name(request)
-    read_query(request, NoQuery)
-    check_content_type(request, ("application/json",))
-    data = await read_body(request, environment.limits.batch_bytes_max)
-    body = json_body.decode(data, _POLICY, environment.limits.json_depth_max)
+@routes.add("PUT", POLICY, ADMIN, errors=(409, 422), is_repeated=True)
+async def put_policy(call: Call, name: str, body: NamedPolicyBody) -> NamedPolicyResponse:
+    """Create or replace a policy."""
     check_ratios(body.trigger_ratio, body.target_ratio)
     operation = PutPolicy(
         strategy=body.strategy,
@@ -70,91 +58,77 @@ async def put(request: web.Request) -> web.Response:
         target_ratio=body.target_ratio,
         tokenizer=body.tokenizer,
         default=body.default is True,
-        instructions=instructions_json(body.instructions, environment.limits),
-        tools=tools_json(body.tools, environment.limits),
+        instructions=instructions_json(body.instructions, call.limits),
+        tools=tools_json(body.tools, call.limits),
         retention=valid_retention(body.retention),
         recall=recall_settings(body.recall),
     )
-    view = await environment.service.policies.put_policy(name, operation)
-    request[DETAILS].target += f" generation={view.generation}"
-    return json_response(200, _ENCODE(_policy_response(view, request)))
+    view = await call.service.policies.put_policy(name, operation)
+    call.request[DETAILS].target += f" generation={view.generation}"
+    return _shown(call, view)
 
 
-async def get(request: web.Request) -> web.Response:
-    """GET /v1/policies/{name}"""
-    environment = request.app[ENVIRONMENT]
-    name = _read_name(request)
-    read_query(request, NoQuery)
-    return json_response(
-        200, _ENCODE(_policy_response(await environment.service.policies.get_policy(name), request))
-    )
+@routes.add("GET", POLICY, READ, HANDLER, errors=(404,))
+async def get_policy(call: Call, name: str) -> NamedPolicyResponse:
+    """Show a policy."""
+    return _shown(call, await call.service.policies.get_policy(name))
 
 
-async def delete(request: web.Request) -> web.Response:
-    """DELETE /v1/policies/{name}"""
-    environment = request.app[ENVIRONMENT]
-    name = _read_name(request)
-    read_query(request, NoQuery)
-    await environment.service.policies.delete_policy(name)
-    return web.Response(status=204)
+@routes.add("DELETE", POLICY, ADMIN, errors=(404,))
+async def delete_policy(call: Call, name: str) -> None:
+    """Delete a policy.
+
+    Contexts that use the policy keep their copy. New references to it are rejected."""
+    await call.service.policies.delete_policy(name)
 
 
-async def list_policies(request: web.Request) -> web.Response:
-    """GET /v1/policies"""
-    environment = request.app[ENVIRONMENT]
-    read_query(request, NoQuery)
-    policies = [
-        view
-        for view in await environment.service.policies.list_policies()
-        if tenants.may_use_policy(request[IDENTITY], view.name)
-    ]
-    return json_response(
-        200, _ENCODE(PoliciesResponse([_policy_response(view, request) for view in policies]))
-    )
+@routes.add(
+    "POST",
+    "/v1/policies/preview",
+    READ,
+    HANDLER,
+    body=PolicyPreviewBody,
+    returns=PolicyPreviewResponse,
+    errors=WRITE_ERRORS,
+)
+async def preview_policy(call: Call) -> web.Response:
+    """Try a policy on a stored or given conversation.
 
-
-async def preview(request: web.Request) -> web.Response:
-    """POST /v1/policies/preview"""
-    environment = request.app[ENVIRONMENT]
-    limits = environment.limits
-    read_query(request, NoQuery)
-    check_content_type(request, ("application/json",))
-    upload = await read_upload(request, None)
-    data, read = upload.json, upload.read_message
-    body = json_body.decode(data, _PREVIEW, limits.json_depth_max)
+    Replays the conversation message by message. Writes nothing."""
+    limits = call.limits
+    upload = await read_upload(call, None)
+    body = parsing.decode(upload.json, _PREVIEW, limits.json_depth_max)
     if (body.context is None) == (body.messages is None):
         raise InvalidRequest("Give either a context or messages.", field="context")
     check_ratios(body.trigger_ratio, body.target_ratio)
     if body.context is not None:
-        tenants.check_context(request[IDENTITY], valid_id(body.context, limits.id_bytes_max))
-    operation = PreviewPolicy(
-        PutContext(
-            token_budget=body.token_budget,
-            trigger_ratio=body.trigger_ratio,
-            target_ratio=body.target_ratio,
-            policy=None if body.policy is None else policy_choice(body.policy, request[IDENTITY]),
-            model=body.model,
-        ),
-        await in_slices(
-            new_messages(body.messages or (), None, "messages", len(data), limits, read)
-        ),
-        body.include_window is True,
+        tenants.check_context(call.identity, valid_id(body.context, limits.id_bytes_max))
+    settings = PutContext(
+        token_budget=body.token_budget,
+        trigger_ratio=body.trigger_ratio,
+        target_ratio=body.target_ratio,
+        policy=None if body.policy is None else policy_choice(body.policy, call.identity),
+        model=body.model,
     )
-    preview = await environment.service.previews.preview_policy(body.context or "", operation)
-    result = PolicyPreviewResponse(
-        preview.from_seq, preview.last_seq, _trial(preview.before), _trial(preview.after)
+    messages = await upload.read_messages(body.messages or (), None, "messages", limits)
+    operation = PreviewPolicy(settings, messages, body.include_window is True)
+    preview = await call.service.previews.preview_policy(body.context or "", operation)
+    before, after = _trial(preview.before), _trial(preview.after)
+    json = msgspec.json.encode(
+        PolicyPreviewResponse(preview.from_seq, preview.last_seq, before, after)
     )
     if upload.contents:
-        return json_response(200, await in_thread(upload.with_contents, _ENCODE(result)))
+        return call.respond(await in_thread(upload.with_contents, json))
     keys = window_keys(preview.before.window) | window_keys(preview.after.window)
-    return await media_response(request, body.context or "", _ENCODE(result), keys)
+    return await media_response(call, body.context or "", json, keys)
 
 
-def _read_name(request: web.Request) -> str:
-    bytes_max = request.app[ENVIRONMENT].limits.id_bytes_max
-    name = valid_id(request.match_info["name"], bytes_max, "policy name")
-    tenants.check_policy(request[IDENTITY], name)
-    return name
+@routes.add("GET", "/v1/policies", READ, HANDLER)
+async def list_policies(call: Call) -> PoliciesResponse:
+    """List policies."""
+    views = await call.service.policies.list_policies()
+    usable = [view for view in views if tenants.may_use_policy(call.identity, view.name)]
+    return PoliciesResponse([_shown(call, view) for view in usable])
 
 
 def _trial(trial: views.TrialResult) -> PolicyTrialResponse:
@@ -169,8 +143,8 @@ def _trial(trial: views.TrialResult) -> PolicyTrialResponse:
     )
 
 
-def _policy_response(view: NamedPolicyView, request: web.Request) -> NamedPolicyResponse:
-    is_admin = Scope.ADMIN in request[IDENTITY].scopes
+def _shown(call: Call, view: NamedPolicyView) -> NamedPolicyResponse:
+    is_admin = Scope.ADMIN in call.identity.scopes
     return NamedPolicyResponse(
         name=view.name,
         generation=view.generation,

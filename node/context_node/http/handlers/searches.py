@@ -1,44 +1,43 @@
 """Handlers that search messages."""
 
 import msgspec
-from aiohttp import web
 
 from context_node.contexts.api.searches import Hits, SearchContexts
 from context_node.http import tenants
-from context_node.http.environment import ENVIRONMENT
+from context_node.http.calls import Call
 from context_node.http.handlers.messages import shown_branch
-from context_node.http.requests import IDENTITY, read_context_id, read_query
-from context_node.http.responses import json_response
-from context_node.http.schema.queries import parse_with_metadata
-from context_node.http.schema.searches import (
-    ContextsSearchQuery,
-    SearchQuery,
-    SearchResponse,
-    SearchResult,
-)
+from context_node.http.routing import CONTEXT, HANDLER, PATH, READ, Routes
+from context_node.http.schema.queries import ContextsSearchQuery, SearchQuery
+from context_node.http.schema.responses import SearchResponse, SearchResult
+
+routes = Routes("Search")
 
 
-async def in_context(request: web.Request) -> web.Response:
-    """GET /v1/contexts/{id}/search"""
-    context_id, query = read_context_id(request), read_query(request, SearchQuery)
-    service = request.app[ENVIRONMENT].service
-    return _response(
-        await service.searches.search(context_id, query.q, query.limit, shown_branch(query))
-    )
+@routes.add("GET", CONTEXT + "/search", READ, PATH, errors=(404, 422))
+async def search_context(call: Call, context_id: str, query: SearchQuery) -> SearchResponse:
+    """Search the history of a context.
+
+    It finds text, calls and results, also of messages that have left the window or are only in the
+    archive."""
+    branch = shown_branch(query)
+    return _response(await call.service.searches.search(context_id, query.q, query.limit, branch))
 
 
-async def in_contexts(request: web.Request) -> web.Response:
-    """GET /v1/search"""
-    query, metadata = parse_with_metadata(request.rel_url.raw_query_string, ContextsSearchQuery)
-    prefix = tenants.listed_prefix(request[IDENTITY], query.prefix)
+@routes.add("GET", "/v1/search", READ, HANDLER, errors=(422,))
+async def search_contexts(
+    call: Call, query: ContextsSearchQuery, filters: dict[str, str]
+) -> SearchResponse:
+    """Search the histories of many contexts.
+
+    `prefix` and `metadata.KEY=VALUE` select them as for a list. It searches the active branch of
+    each, and no deleted context."""
+    prefix = tenants.listed_prefix(call.identity, query.prefix)
     if prefix is None:
         return _response(Hits([], True))
-    operation = SearchContexts(query.q, prefix, metadata, query.limit, query.per_context)
-    return _response(await request.app[ENVIRONMENT].service.searches.search_contexts(operation))
+    operation = SearchContexts(query.q, prefix, filters, query.limit, query.per_context)
+    return _response(await call.service.searches.search_contexts(operation))
 
 
-def _response(hits: Hits) -> web.Response:
+def _response(hits: Hits) -> SearchResponse:
     results = [SearchResult(**msgspec.structs.asdict(hit)) for hit in hits.results]
-    return json_response(
-        200, msgspec.json.encode(SearchResponse(results, hits.is_complete, hits.embeddings))
-    )
+    return SearchResponse(results, hits.is_complete, hits.embeddings)

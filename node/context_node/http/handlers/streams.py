@@ -26,29 +26,24 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.api.views import Frame
 from context_node.http.auth import chosen_protocols
-from context_node.http.environment import ENVIRONMENT, Environment, Slot
-from context_node.http.handlers.media import metadata_keys, with_media
-from context_node.http.requests import (
-    IDENTITY,
-    TICKET,
-    read_context_id,
-    read_query,
-)
-from context_node.http.responses import json_response
+from context_node.http.calls import TICKET, Call
+from context_node.http.environment import Slot
+from context_node.http.handlers.media import message_as, metadata_keys, with_media
+from context_node.http.routing import CONTEXT, PATH, READ, Routes
 from context_node.http.schema.fields import SEQ_MAX
-from context_node.http.schema.formatted import check_format, message_as
-from context_node.http.schema.queries import NoQuery, StreamQuery
+from context_node.http.schema.queries import StreamQuery
 from context_node.http.schema.responses import TicketResponse
-from context_node.http.tickets import EventIds, Ticket, seq_in
+from context_node.http.tickets import EventIds, seq_in
 from context_node.messages.file_stubs import file_keys
 from context_node.security.key_format import Scope
 from context_node.service.service import Service
 from context_node.service.streams.streams import FrameSource
 
 logger = logging.getLogger("contextstore.http")
+routes = Routes("Streams")
+
 POLL_S = 2.0
-"""Interval at which an idle stream checks that its client is still connected. aiohttp does not
-notify a handler that only waits."""
+"""Interval at which an idle stream checks that its client is still connected."""
 MISSING_POLL_S = 1.0
 """Interval at which a stream looks for a context that does not exist yet."""
 EVENTS = "text/event-stream"
@@ -57,16 +52,46 @@ CLOSE_TIMEOUT_S = 2.0
 HEARTBEAT = b'{"event":"heartbeat"}'
 
 Send = Callable[[bytes], Awaitable[None]]
+Encode = Callable[[Frame | None], bytes]
+"""Encodes a frame, or a heartbeat for None."""
 
 
-async def stream(request: web.Request) -> web.StreamResponse:
-    """GET /v1/contexts/{id}/stream"""
+@routes.add(
+    "GET",
+    CONTEXT + "/stream",
+    READ,
+    PATH,
+    statuses=(200, 101),
+    errors=(404, 409),
+    content_type=EVENTS,
+    is_stream=True,
+    is_waiting=True,
+)
+async def stream_context(call: Call, context_id: str, query: StreamQuery) -> web.StreamResponse:
+    """Follow a context: replay from a cursor, then live.
+
+    A WebSocket, or Server-Sent Events with `Accept: text/event-stream`. Events: message, metadata,
+    context, compaction, erased, tombstoned, purged, gap, heartbeat, closing. With a `format`, the
+    data of a message is `{seq, messages}`. Browsers authenticate with the subprotocols
+    `contextstore.v1` and `contextstore.bearer.KEY`, or with a ticket."""
     try:
-        return await _stream(request)
+        return await _stream(call, context_id, query)
     except (Overloaded, Unavailable):
-        if "Last-Event-ID" not in request.headers:
+        if "Last-Event-ID" not in call.request.headers:
             raise
         return reconnect_response()
+
+
+@routes.add("POST", CONTEXT + "/stream-ticket", READ, PATH, statuses=(201,), errors=(404,))
+async def create_stream_ticket(call: Call, context_id: str) -> TicketResponse:
+    """Create a short-lived ticket for one stream, for clients that cannot set headers."""
+    try:
+        incarnation = await _incarnation(call.service, context_id)
+    except ContextNotFound:
+        incarnation = None  # The stream waits for the context.
+    tickets = call.environment.tickets
+    issued = tickets.issue(context_id, incarnation, call.identity.key_id)
+    return TicketResponse(issued, tickets.ttl_s)
 
 
 def reconnect_response() -> web.Response:
@@ -76,11 +101,8 @@ def reconnect_response() -> web.Response:
     return web.Response(body=b": not ready\n\n", headers=headers)
 
 
-async def _stream(request: web.Request) -> web.StreamResponse:
-    environment = request.app[ENVIRONMENT]
-    context_id = read_context_id(request)
-    query = read_query(request, StreamQuery)
-    check_format(query.format)
+async def _stream(call: Call, context_id: str, query: StreamQuery) -> web.StreamResponse:
+    request = call.request
     cursor = _cursor(request, query)
     is_websocket = request.headers.get("Upgrade", "").lower() == "websocket"
     if not is_websocket and EVENTS not in request.headers.get("Accept", ""):
@@ -88,34 +110,32 @@ async def _stream(request: web.Request) -> web.StreamResponse:
             "Open a WebSocket, or request Server-Sent Events with `Accept: text/event-stream`.",
             field="Accept",
         )
-    with environment.streams.slot(request[IDENTITY], Scope.READ) as slot:
-        source = _Source(environment, context_id, query.format, request.get(TICKET))
+    with call.environment.streams.slot(call.identity, Scope.READ) as slot:
+        source = _Source(call, context_id, query)
         await source.open(cursor)
-        subscription = _Formatted(source, environment.service, context_id, query)
         try:
             if is_websocket:
-                return await _follow_by_websocket(request, context_id, slot, subscription)
+                return await _follow_by_websocket(call, slot, source)
             renew = None if request.get(TICKET) is None else source.renewed_ticket
             ids = EventIds(renew, seq_in(request.headers.get("Last-Event-ID", "")))
-            return await _follow_by_events(request, context_id, slot, subscription, ids)
+            return await _follow_by_events(call, slot, source, ids)
         finally:
-            subscription.close()
+            source.close()
 
 
 class _Source:
-    """The subscription of one stream, within the limits of its ticket, if it has one.
+    """The subscription of one stream, within the limits of its ticket, if it has one. Its
+    messages are in the format of the stream, with their files.
 
     It waits for a context that does not exist yet: a page may open the stream of a new chat before
     the first message."""
 
-    def __init__(
-        self, environment: Environment, context_id: str, format: str, ticket: Ticket | None
-    ) -> None:
-        self._service = environment.service
-        self._tickets = environment.tickets
+    def __init__(self, call: Call, context_id: str, query: StreamQuery) -> None:
+        self._service = call.service
+        self._tickets = call.environment.tickets
         self._context_id = context_id
-        self._format = format
-        self._ticket = ticket
+        self._format, self._media = query.format, query.media
+        self._ticket = call.request.get(TICKET)
         self._subscription: FrameSource | None = None
 
     async def open(self, cursor: int) -> None:
@@ -143,7 +163,9 @@ class _Source:
         frame = None if self._subscription is None else await self._subscription.next(timeout_s)
         if self._ticket is not None:
             self._tickets.check_not_ended(self._ticket)
-        return frame
+        if frame is None or frame.event not in ("message", "metadata"):
+            return frame
+        return await self._formatted(frame)
 
     def close(self) -> None:
         if self._subscription is not None:
@@ -152,6 +174,19 @@ class _Source:
     def renewed_ticket(self) -> str:
         assert self._ticket is not None
         return self._tickets.renew(self._ticket)
+
+    async def _formatted(self, frame: Frame) -> Frame:
+        data = frame.data
+        if frame.event == "metadata":
+            keys = await metadata_keys(self._service, self._context_id, data)
+        else:
+            keys = file_keys([data])
+            if self._format != "parts":
+                data = await asyncio.to_thread(message_as, data, self._format)
+        if keys:
+            pieces = await with_media(self._service, self._context_id, data, keys, self._media)
+            data = await in_thread(b"".join, [piece async for piece in pieces])
+        return frame if data is frame.data else Frame(frame.event, frame.seq, data)
 
     async def _check_incarnation(self) -> None:
         """Bind the ticket to the present context. Raises `ContextNotFound` if there is none, or if
@@ -168,37 +203,6 @@ async def _incarnation(service: Service, context_id: str) -> int:
     return int((await service.reads.get_context(context_id)).incarnation)
 
 
-class _Formatted:
-    """A subscription whose messages are in the format of the stream, with their files."""
-
-    def __init__(
-        self, subscription: FrameSource, service: Service, context_id: str, query: StreamQuery
-    ) -> None:
-        self._subscription = subscription
-        self._service = service
-        self._context_id = context_id
-        self._format, self._media = query.format, query.media
-
-    async def next(self, timeout_s: float) -> Frame | None:
-        frame = await self._subscription.next(timeout_s)
-        if frame is None or frame.event not in ("message", "metadata"):
-            return frame
-        data = frame.data
-        if frame.event == "metadata":
-            keys = await metadata_keys(self._service, self._context_id, data)
-        else:
-            keys = file_keys([data])
-            if self._format != "parts":
-                data = await asyncio.to_thread(message_as, data, self._format)
-        if keys:
-            pieces = await with_media(self._service, self._context_id, data, keys, self._media)
-            data = await in_thread(b"".join, [piece async for piece in pieces])
-        return frame if data is frame.data else Frame(frame.event, frame.seq, data)
-
-    def close(self) -> None:
-        self._subscription.close()
-
-
 def _cursor(request: web.Request, query: StreamQuery) -> int:
     """The last seq that the client has seen. `Last-Event-ID` overrides the parameter, because a
     browser that reconnects sends it with the old URL."""
@@ -210,30 +214,25 @@ def _cursor(request: web.Request, query: StreamQuery) -> int:
     return int(last)
 
 
-async def _follow_by_websocket(
-    request: web.Request, context_id: str, slot: Slot, subscription: FrameSource
-) -> web.StreamResponse:
-    environment = request.app[ENVIRONMENT]
+async def _follow_by_websocket(call: Call, slot: Slot, source: _Source) -> web.StreamResponse:
+    request = call.request
     socket = web.WebSocketResponse(
         protocols=chosen_protocols(request),
-        heartbeat=environment.limits.heartbeat_s,
+        heartbeat=call.limits.heartbeat_s,
         max_msg_size=CLIENT_MESSAGE_BYTES_MAX,
         compress=False,
         timeout=CLOSE_TIMEOUT_S,
-        writer_limit=environment.limits.stream_buffer_bytes,
+        writer_limit=call.limits.stream_buffer_bytes,
     )
     if not socket.can_prepare(request).ok:
         raise InvalidRequest("This is not a valid WebSocket handshake.", field="Upgrade")
-    socket.headers["X-Context-Leader"] = environment.service.leader_name(context_id)
     await socket.prepare(request)
 
     async def send(data: bytes) -> None:
         await socket.send_frame(data, WSMsgType.TEXT)
 
     async def pump() -> None:
-        reason = await _pump(
-            environment, request, slot, subscription, send, websocket_frame, lambda: HEARTBEAT
-        )
+        reason = await _pump(call, slot, source, send, websocket_frame)
         await socket.close(code=slot.close_code, message=reason.encode()[:120])
 
     async with asyncio.TaskGroup() as tasks:
@@ -247,35 +246,16 @@ async def _follow_by_websocket(
 
 
 async def _follow_by_events(
-    request: web.Request,
-    context_id: str,
-    slot: Slot,
-    subscription: FrameSource,
-    ids: EventIds,
+    call: Call, slot: Slot, source: _Source, ids: EventIds
 ) -> web.StreamResponse:
-    environment = request.app[ENVIRONMENT]
-    response = web.StreamResponse(
-        headers={
-            "Content-Type": EVENTS,
-            "Cache-Control": "no-store",
-            "X-Accel-Buffering": "no",
-        }
-    )
-    response.headers["X-Context-Leader"] = environment.service.leader_name(context_id)
-    await response.prepare(request)
+    headers = {"Content-Type": EVENTS, "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
+    response = web.StreamResponse(headers=headers)
+    await response.prepare(call.request)
     await response.write(b": stream of contextstore\n\n")
 
     async def pump() -> None:
         try:
-            reason = await _pump(
-                environment,
-                request,
-                slot,
-                subscription,
-                response.write,
-                partial(sse_frame, ids),
-                ids.heartbeat,
-            )
+            reason = await _pump(call, slot, source, response.write, partial(sse_frame, ids))
             await response.write(
                 b'event: closing\ndata: {"reason":%b}\n\n' % msgspec.json.encode(reason)
             )
@@ -288,21 +268,13 @@ async def _follow_by_events(
     return response
 
 
-async def _pump(
-    environment: Environment,
-    request: web.Request,
-    slot: Slot,
-    subscription: FrameSource,
-    send: Send,
-    encode: Callable[[Frame], bytes],
-    heartbeat: Callable[[], bytes],
-) -> str:
+async def _pump(call: Call, slot: Slot, source: _Source, send: Send, encode: Encode) -> str:
     """Write frames until the stream ends. Returns the reason. Raises `CancelledError` if the client
     disconnected."""
     try:
         if slot.stop_reason:
             return slot.stop_reason  # The slot was stopped before it had a task to cancel.
-        return await _pump_frames(environment, request, subscription, send, encode, heartbeat)
+        return await _pump_frames(call, source, send, encode)
     except asyncio.CancelledError:
         if not slot.is_stopped():
             raise
@@ -313,33 +285,25 @@ async def _pump(
         return "the connection is closed"
     except TimeoutError:
         # The socket buffer is full, so the client cannot receive a reason.
-        if request.transport is not None:
-            request.transport.abort()
+        call.abort()
         return "the client is too slow"
     except Exception:
         logger.exception("a stream failed", extra={"event": "stream_failed"})
         return "internal error"
 
 
-async def _pump_frames(
-    environment: Environment,
-    request: web.Request,
-    subscription: FrameSource,
-    send: Send,
-    encode: Callable[[Frame], bytes],
-    heartbeat: Callable[[], bytes],
-) -> str:
-    clock, metrics, limits = environment.clock, environment.metrics, environment.limits
+async def _pump_frames(call: Call, source: _Source, send: Send, encode: Encode) -> str:
+    clock, metrics, limits = call.environment.clock, call.environment.metrics, call.limits
     last_sent = clock()
     while True:
         wait_s = max(0.0, last_sent + limits.heartbeat_s - clock())
-        frame = await subscription.next(min(wait_s, POLL_S))
+        frame = await source.next(min(wait_s, POLL_S))
         if frame is None:
-            if request.transport is None or request.transport.is_closing():
+            if call.is_disconnected:
                 return "the connection is closed"
             if clock() < last_sent + limits.heartbeat_s:
                 continue
-        data = heartbeat() if frame is None else encode(frame)
+        data = encode(frame)
         async with asyncio.timeout(limits.stream_write_timeout_s):
             await send(data)
         last_sent = clock()
@@ -349,37 +313,24 @@ async def _pump_frames(
             return "the context was purged"
 
 
-def websocket_frame(frame: Frame) -> bytes:
+def websocket_frame(frame: Frame | None) -> bytes:
     """Encode a frame as JSON: `{"event", "seq"?, "data"}`."""
+    if frame is None:
+        return HEARTBEAT
     if frame.seq is None:
         return b'{"event":"%b","data":%b}' % (frame.event.encode(), frame.data)
     return b'{"event":"%b","seq":%d,"data":%b}' % (frame.event.encode(), frame.seq, frame.data)
 
 
-def sse_frame(ids: EventIds, frame: Frame) -> bytes:
+def sse_frame(ids: EventIds, frame: Frame | None) -> bytes:
     """Encode a frame as a server-sent event
     (https://html.spec.whatwg.org/multipage/server-sent-events.html)."""
+    if frame is None:
+        return ids.heartbeat()
     if frame.seq is None:
         return b"event: %b\ndata: %b\n\n" % (frame.event.encode(), frame.data)
     return b"id: %b\nevent: %b\ndata: %b\n\n" % (
         ids.for_seq(frame.seq),
         frame.event.encode(),
         frame.data,
-    )
-
-
-async def ticket(request: web.Request) -> web.Response:
-    """POST /v1/contexts/{id}/stream-ticket: a ticket for clients that cannot set headers.
-
-    The context need not exist yet, as a stream waits for it."""
-    environment = request.app[ENVIRONMENT]
-    context_id = read_context_id(request)
-    read_query(request, NoQuery)
-    try:
-        incarnation = await _incarnation(environment.service, context_id)
-    except ContextNotFound:
-        incarnation = None
-    issued = environment.tickets.issue(context_id, incarnation, request[IDENTITY].key_id)
-    return json_response(
-        201, msgspec.json.encode(TicketResponse(issued, environment.tickets.ttl_s))
     )

@@ -1,45 +1,51 @@
-"""Handlers for the window: read it, and replace messages in it."""
+"""Handlers for the window: read it, replace messages in it, and correct its size."""
 
 import msgspec
 from aiohttp import web
+from msgspec import UNSET
 
-from context_node.admission.scheduler import in_slices
 from context_node.contexts.api.errors import InvalidRequest, Unprocessable
-from context_node.contexts.api.requests import Compact, ReadWindow
+from context_node.contexts.api.requests import TOKEN_BUDGET_MAX, Compact, ReadWindow, Usage
 from context_node.contexts.api.views import WindowChange
+from context_node.formats.usage import input_tokens, is_summed
 from context_node.http.auth import require
-from context_node.http.environment import ENVIRONMENT
-from context_node.http.handlers.contexts import check_min_version
-from context_node.http.handlers.media import media_response, window_keys
-from context_node.http.handlers.new_messages import new_messages
-from context_node.http.handlers.uploads import read_upload
-from context_node.http.handlers.window_bodies import window_response, window_with_files
-from context_node.http.requests import (
-    IDENTITY,
-    check_content_type,
-    read_context_id,
-    read_idempotency_key,
-    read_query,
+from context_node.http.calls import Call
+from context_node.http.handlers.contexts import check_min_version, shown_context
+from context_node.http.handlers.media import media_response, window_keys, window_with_files
+from context_node.http.handlers.new_messages import read_upload
+from context_node.http.routing import CONTEXT, PATH, READ, WRITE, WRITE_ERRORS, Routes
+from context_node.http.schema import parsing
+from context_node.http.schema.bodies import CompactBody, UsageBody
+from context_node.http.schema.queries import WindowQuery
+from context_node.http.schema.responses import (
+    ContextResponse,
+    DryRunResponse,
+    FormattedWindow,
+    VersionResponse,
+    WindowResponse,
 )
-from context_node.http.responses import json_response
-from context_node.http.schema import json_body
-from context_node.http.schema.bodies import CompactBody
-from context_node.http.schema.formatted import check_format
-from context_node.http.schema.queries import NoQuery, WindowQuery, local_version
-from context_node.http.schema.responses import DryRunResponse
+from context_node.messages.shapes import FormatError
 from context_node.security.key_format import Scope
 
+routes = Routes("Window", errors=WRITE_ERRORS)
+
 _COMPACT = msgspec.json.Decoder(CompactBody)
-_ENCODE = msgspec.json.Encoder().encode
-CACHE_CONTROL = ("Cache-Control", "no-cache")
 
 
-async def get(request: web.Request) -> web.Response:
-    """GET /v1/contexts/{id}/context"""
-    service = request.app[ENVIRONMENT].service
-    context_id = read_context_id(request)
-    query = read_query(request, WindowQuery)
-    check_format(query.format)
+@routes.add(
+    "GET",
+    CONTEXT + "/context",
+    READ,
+    PATH,
+    returns=WindowResponse | FormattedWindow,
+    statuses=(200, 304),
+    is_frequent=True,
+)
+async def get_window(call: Call, context_id: str, query: WindowQuery) -> web.Response:
+    """Read the window, the input for the model.
+
+    Send the last `ETag` as `If-None-Match` to get 304 if the window is unchanged. With `base`, the
+    response has only what is new."""
     is_about_past = query.at_version is not None or query.explain
     if is_about_past and query.if_version is not None:
         name = "explain" if query.at_version is None else "at_version"
@@ -55,63 +61,80 @@ async def get(request: web.Request) -> web.Response:
         budget_tokens=query.budget_tokens,
         explain=query.explain,
         base=query.base,
-        etag=request.headers.get("If-None-Match"),
+        etag=call.request.headers.get("If-None-Match"),
         if_version=query.if_version,
         at_version=query.at_version,
         nearest=query.nearest,
-        local=None if is_about_past else local_version(query),
+        local=None if is_about_past else query.local,
         has_references=query.media == "reference",
     )
-    window = await service.windows.window(context_id, read)
+    window = await call.service.windows.window(context_id, read)
     if not is_about_past:
         check_min_version(query.min_version, window.version)
-    leader = service.leader_name(context_id)
-    headers = ("ETag", window.etag), CACHE_CONTROL, ("X-Context-Leader", leader)
+    call.headers = {"ETag": window.etag, "Cache-Control": "no-cache"}
     if window.pieces is None:
-        return web.Response(status=304, headers=headers)
+        return web.Response(status=304, headers=call.headers)
     if window.file_keys:
-        return await window_with_files(request, 200, window.pieces, window.file_keys, headers)
-    return window_response(request, 200, window.pieces, headers)
+        return await window_with_files(call, context_id, window.pieces, window.file_keys)
+    return call.respond_in_pieces(window.pieces)
 
 
-async def compact(request: web.Request) -> web.Response:
-    """POST /v1/contexts/{id}/compact"""
-    environment = request.app[ENVIRONMENT]
-    limits = environment.limits
-    context_id = read_context_id(request)
-    read_query(request, NoQuery)
-    check_content_type(request, ("application/json",))
-    upload = await read_upload(request, context_id, is_replacement=True)
-    data = upload.json
-    body, is_repaired = json_body.decode_repaired(data, _COMPACT, limits.json_depth_max)
-    replacement = new_messages(
-        body.replacement or (), None, "replacement", len(data), limits, upload.read_message
-    )
+@routes.add(
+    "POST",
+    CONTEXT + "/compact",
+    WRITE,
+    PATH,
+    body=CompactBody,
+    returns=VersionResponse | DryRunResponse,
+)
+async def compact_context(
+    call: Call, context_id: str, key: str | None
+) -> VersionResponse | web.Response:
+    """Replace messages of the window.
+
+    A dry run also needs the scope `read`."""
+    limits = call.limits
+    upload = await read_upload(call, context_id, is_replacement=True)
+    body, is_repaired = parsing.decode_repaired(upload.json, _COMPACT, limits.json_depth_max)
     operation = Compact(
-        replacement=await in_slices(replacement),
+        replacement=await upload.read_messages(body.replacement or (), None, "replacement", limits),
         covers=_covers(body),
         through_seq=body.through_seq,
         if_version=body.if_version,
         rebuild=body.rebuild is True,
         replace_system=body.replace_system is True,
-        key=read_idempotency_key(request),
+        key=key,
         if_incarnation=None if body.if_incarnation is None else int(body.if_incarnation),
     )
     if body.include_window and not body.dry_run:
         raise InvalidRequest("include_window works only with dry_run.", field="include_window")
     if body.dry_run:
-        require(request[IDENTITY], Scope.READ, "A dry run shows the window, so it also")
-        change = await environment.service.previews.preview_compact(
-            context_id, operation, body.include_window is True
-        )
-        json = _ENCODE(_dry_run_response(change))
-        return await media_response(request, context_id, json, window_keys(change.window))
-    result = await environment.service.writes.compact(context_id, operation)
-    return json_response(
-        200,
-        b'{"version":%d%b}' % (result.version, b',"repaired":true' if is_repaired else b""),
-        (("X-Context-Leader", environment.service.leader_name(context_id)),),
-    )
+        require(call.identity, Scope.READ, "A dry run shows the window, so it also")
+        has_window = body.include_window is True
+        change = await call.service.previews.preview_compact(context_id, operation, has_window)
+        json = msgspec.json.encode(_dry_run_response(change))
+        return await media_response(call, context_id, json, window_keys(change.window))
+    result = await call.service.writes.compact(context_id, operation)
+    return VersionResponse(result.version, is_repaired or UNSET)
+
+
+@routes.add(
+    "POST", CONTEXT + "/usage", WRITE, PATH, body_bytes_max=lambda limits: limits.metadata_bytes_max
+)
+async def report_usage(
+    call: Call, context_id: str, body: UsageBody, key: str | None
+) -> ContextResponse:
+    """Report what a provider counted for a window.
+
+    Corrects the size of later windows."""
+    try:
+        counted = input_tokens(body.usage)
+    except FormatError as error:
+        raise InvalidRequest(str(error), field="usage") from None
+    if counted > TOKEN_BUDGET_MAX:
+        raise InvalidRequest(f"usage has more than {TOKEN_BUDGET_MAX:,} tokens.", field="usage")
+    operation = Usage(counted, body.used_tokens, key, is_summed(body.usage))
+    return shown_context(call, await call.service.writes.report_usage(context_id, operation))
 
 
 def _dry_run_response(change: WindowChange) -> DryRunResponse:

@@ -1,4 +1,4 @@
-"""The bodies of requests on contexts and policies.
+"""The bodies of requests.
 
 The same types validate bodies and generate the OpenAPI document; their docstrings are its
 descriptions. Unknown fields are rejected, and `null` is the same as an omitted field, except
@@ -31,8 +31,16 @@ from context_node.http.schema.fields import (
     Tools,
     Version,
 )
-from context_node.http.schema.queries import Format
-from context_node.http.schema.recall import Recall
+from context_node.http.schema.queries import Cursor, Format, Prefix
+from context_node.http.schema.responses import Recall
+
+Epoch = Annotated[
+    int, Meta(ge=0, le=2**62, description="Epoch of the administrator; 0 disables the check.")
+]
+NodeNumber = Annotated[int, Meta(ge=1, le=2**22)]
+ReplicaId = Annotated[int, Meta(ge=1, le=2**62)]
+Time = Annotated[int, Meta(ge=0, le=2**45)]
+Total = Annotated[int, Meta(ge=0, le=2**53)]
 
 
 class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -375,3 +383,67 @@ class PolicyPreviewBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     target_ratio: Ratio | None = None
     model: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
     include_window: Annotated[bool, Meta(description="Also return the last windows.")] | None = None
+
+
+class ErasureBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Selects the contexts that have the `prefix` and all values of `metadata`, and all their
+    forks. At least one of the two is required."""
+
+    prefix: Prefix = ""
+    metadata: Annotated[dict[str, str | int | float | bool], Meta(max_length=32)] = {}
+    dry_run: Annotated[bool, Meta(description="Only report what would be erased.")] = False
+    cursor: Cursor | None = None
+
+
+class BeginBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The id of the new cluster: 32 hexadecimal digits, unique for each cluster."""
+
+    cluster_id: Annotated[str, Meta(pattern="^[0-9a-f]{32}$")]
+
+
+class BackupBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A complete backup. Times are Unix milliseconds."""
+
+    name: Annotated[str, Meta(pattern="^[A-Za-z0-9._-]{1,256}$")]
+    started_at_ms: Time
+    finished_at_ms: Time
+    contexts: Total
+    messages: Total
+    bytes: Total
+
+
+class ClusterBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Changes to the cluster. Omitted fields keep their values. `replication_factor` is odd.
+    `feature_level` can only increase, and every node must support it."""
+
+    replication_factor: Annotated[int, Meta(ge=1, le=9)] | None = None
+    feature_level: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
+    epoch: Epoch = 0
+
+
+class NodeBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Changes to a node. Omitted fields keep their values. A removed node cannot return with the
+    same number."""
+
+    cordoned: bool | None = None
+    draining: bool | None = None
+    removed: bool | None = None
+    epoch: Epoch = 0
+
+
+class LearnerBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    node: NodeNumber
+    epoch: Epoch = 0
+
+
+class MembersBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Replica ids: `promote` turns learners into voters, `remove` removes replicas."""
+
+    promote: Annotated[list[ReplicaId], Meta(max_length=9)] = []
+    remove: Annotated[list[ReplicaId], Meta(max_length=9)] = []
+    epoch: Epoch = 0
+
+
+class LeaderBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    node: NodeNumber
+    epoch: Epoch = 0

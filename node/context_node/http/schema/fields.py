@@ -93,7 +93,7 @@ MESSAGE = {
         {"type": "object", "description": "A message of an SDK."},
     ]
 }
-"""The schema of a message in a request. `client_messages` decodes it, in any format."""
+"""The schema of a message in a request. `new_messages` decodes it, in any format."""
 
 
 Base = Annotated[
@@ -107,9 +107,6 @@ Base = Annotated[
 
 WINDOW = {"$ref": "#/components/schemas/WindowResponse"}
 ANY_WINDOW = {"anyOf": [WINDOW, {"$ref": "#/components/schemas/FormattedWindow"}]}
-
-
-# Response bodies. Some handlers write the JSON themselves; tests validate it against these types.
 
 
 Source = Annotated[

@@ -1,29 +1,12 @@
-"""Parses query strings into typed parameters.
+"""The typed parameters of query strings. The OpenAPI document is generated from the same types."""
 
-The OpenAPI document is generated from the same types. Unknown and repeated parameters are rejected.
-Numbers must be plain digits.
-"""
-
-import re
-from collections.abc import Hashable
-from functools import cache, lru_cache
-from typing import Annotated, Any, Literal, TypeVar, cast
-from urllib.parse import parse_qsl
+from typing import Annotated, Literal
 
 import msgspec
-from msgspec import Meta, inspect
+from msgspec import Meta
 
-from context_node.contexts.api.errors import InvalidRequest
 from context_node.formats import FORMATS
 from context_node.http.schema.fields import SEQ_MAX, Base, Budget, ModelFamily
-from context_node.http.schema.json_body import invalid_parameter
-
-Q = TypeVar("Q")
-
-REMEMBERED_CHARACTERS_MAX = 64
-FIELDS_MAX = 64
-METADATA_PREFIX = "metadata."
-_INTEGER = re.compile(r"-?\d{1,19}\Z", re.ASCII)
 
 Limit = Annotated[int, Meta(ge=1, le=1000, description="Maximum number of messages.")]
 FromSeq = Annotated[
@@ -41,7 +24,7 @@ Format = Annotated[
         extra_json_schema={"enum": list(FORMATS)},
     ),
 ]
-"""Checked by the handlers, so that the error can list the formats."""
+"""`parsing.check_format` checks it, so that the error can list the formats."""
 BeforeSeq = Annotated[
     int,
     Meta(
@@ -90,13 +73,13 @@ MinVersion = Annotated[
         description="With `consistency=local`, wait until the replica has this version.",
     ),
 ]
+Prefix = Annotated[str, Meta(max_length=256, description="Beginning of the id.")]
+Cursor = Annotated[str, Meta(max_length=4096, description="`next_cursor` of the last response.")]
+Name = Annotated[str, Meta(max_length=4096)]
+Text = Annotated[str, Meta(description="Any text. A message needs only one of its words.")]
+ResultLimit = Annotated[int, Meta(ge=1, le=100, description="Maximum number of results.")]
 
-
-def local_version(
-    query: "ReadQuery | MessageQuery | PageQuery | TailQuery | WindowQuery",
-) -> int | None:
-    """The minimum version of a local read, or None for a linearizable read."""
-    return (query.min_version or 0) if query.consistency == "local" else None
+WAIT_S_MAX = 25
 
 
 class NoQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -107,12 +90,15 @@ class ReadQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     consistency: Consistency = "linearizable"
     min_version: MinVersion | None = None
 
+    @property
+    def local(self) -> int | None:
+        """The minimum version of a local read, or None for a linearizable read."""
+        return (self.min_version or 0) if self.consistency == "local" else None
 
-class MessageQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+
+class MessageQuery(ReadQuery, frozen=True):
     format: Format = "parts"
     media: Media = "inline"
-    consistency: Consistency = "linearizable"
-    min_version: MinVersion | None = None
 
 
 class AppendQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -147,7 +133,7 @@ class DeleteQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ListQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    prefix: Annotated[str, Meta(max_length=256, description="Beginning of the id.")] = ""
+    prefix: Prefix = ""
     status: Literal["active", "tombstoned", "any"] = "active"
     forked_from: (
         Annotated[str, Meta(min_length=1, max_length=256, description="Forks of this context.")]
@@ -172,7 +158,7 @@ class ListQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ) = None
 
 
-class PageQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class PageQuery(MessageQuery, frozen=True):
     from_seq: FromSeq | None = None
     before_seq: BeforeSeq | None = None
     after_seq: AfterSeq | None = None
@@ -180,26 +166,18 @@ class PageQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     direction: Literal["asc", "desc"] = "asc"
     branch: Branches = "active"
     through: Through | None = None
-    format: Format = "parts"
-    media: Media = "inline"
-    consistency: Consistency = "linearizable"
-    min_version: MinVersion | None = None
 
 
-class TailQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class TailQuery(MessageQuery, frozen=True):
     offset: Annotated[
         int, Meta(ge=0, le=SEQ_MAX, description="Number of messages to skip from the end.")
     ] = 0
     limit: Limit = 100
     branch: Branches = "active"
     through: Through | None = None
-    format: Format = "parts"
-    media: Media = "inline"
-    consistency: Consistency = "linearizable"
-    min_version: MinVersion | None = None
 
 
-class WindowQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class WindowQuery(MessageQuery, frozen=True):
     budget_tokens: (
         Annotated[Budget, Meta(description="Smaller budget for this read only.")] | None
     ) = None
@@ -230,8 +208,6 @@ class WindowQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     explain: Annotated[
         bool, Meta(description="Add `explanation`: what became of each message, and why.")
     ] = False
-    format: Format = "parts"
-    media: Media = "inline"
     model: (
         Annotated[
             str,
@@ -245,8 +221,6 @@ class WindowQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ) = None
     model_family: ModelFamily | None = None
     base: Base | None = None
-    consistency: Consistency = "linearizable"
-    min_version: MinVersion | None = None
 
 
 class ExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -273,78 +247,50 @@ class StreamQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ) = None
 
 
-def parse_query(text: str, query_type: type[Q]) -> Q:
-    """Parse a query string (without `?`). Raises `InvalidRequest`."""
-    if len(text) <= REMEMBERED_CHARACTERS_MAX and query_type is not StreamQuery:
-        # Clients repeat the same few strings, and query types are immutable, so results are cached.
-        # OpenStreams are excluded because tickets must not be kept in memory.
-        return cast(Q, _remembered(text, cast(Hashable, query_type)))
-    return typed(parse_fields(text), query_type)
+class SearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    q: Text
+    limit: ResultLimit = 20
+    branch: Branches = "active"
+    through: Through | None = None
 
 
-@lru_cache(maxsize=1024)
-def _remembered(text: str, query_type: Any) -> object:
-    return typed(parse_fields(text), query_type)
+class ContextsSearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    q: Text
+    prefix: Prefix = ""
+    limit: ResultLimit = 20
+    per_context: Annotated[
+        int, Meta(ge=1, le=100, description="Maximum number of results from one context.")
+    ] = 3
 
 
-def parse_with_metadata(text: str, query_type: type[Q]) -> tuple[Q, dict[str, str]]:
-    """Parse a query that selects contexts. Returns the `metadata.KEY=VALUE` filters separately."""
-    fields = parse_fields(text)
-    metadata = {
-        name[len(METADATA_PREFIX) :]: fields.pop(name)
-        for name in list(fields)
-        if name.startswith(METADATA_PREFIX)
-    }
-    return typed(fields, query_type), metadata
+class CompactionsQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    limit: Annotated[int, Meta(ge=1, le=100, description="Maximum number of ranges.")] = 1
+    wait_s: Annotated[
+        int, Meta(ge=0, le=WAIT_S_MAX, description="How long to wait for the first range.")
+    ] = 0
+    policy: (
+        Annotated[
+            str, Meta(min_length=1, max_length=1024, description="Only contexts with this policy.")
+        ]
+        | None
+    ) = None
+    format: Format = "parts"
+    model: (
+        Annotated[str, Meta(max_length=200, description="The model that will read the messages.")]
+        | None
+    ) = None
 
 
-def parse_fields(text: str) -> dict[str, str]:
-    """The names and values of a query string. Raises `InvalidRequest` for a repeated name, too many
-    parameters, or invalid UTF-8."""
-    if not text:
-        return {}
-    try:
-        text.encode()
-        pairs = parse_qsl(text, keep_blank_values=True, errors="strict", max_num_fields=FIELDS_MAX)
-    except UnicodeError:
-        raise InvalidRequest("The query string is not valid UTF-8.", field="query") from None
-    except ValueError:
-        raise InvalidRequest(
-            f"The query string has more than {FIELDS_MAX} parameters.", field="query"
-        ) from None
-    fields: dict[str, str] = {}
-    for name, value in pairs:
-        if name in fields:
-            raise InvalidRequest(f"The parameter {name[:100]} is given twice.", field=name[:100])
-        fields[name] = value
-    return fields
+class UserExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    prefix: Prefix = ""
+    ids_only: Annotated[bool, Meta(description="Each line has only `id`.")] = False
 
 
-def typed(fields: dict[str, str], query_type: type[Q]) -> Q:
-    """Convert the values to the types of `query_type`. Raises `InvalidRequest`."""
-    values: dict[str, object] = dict(fields)
-    for name in integer_fields(query_type) & values.keys():  # type: ignore[arg-type]
-        # msgspec would also read "1e2" and "1.0" as integers.
-        if not _INTEGER.match(fields[name]):
-            raise InvalidRequest(f"{name} must be an integer of at most 19 digits.", field=name)
-        values[name] = int(fields[name])
-    try:
-        return msgspec.convert(values, query_type, strict=False)
-    except msgspec.ValidationError as error:
-        raise invalid_parameter(str(error)) from None
-
-
-@cache
-def integer_fields(query_type: Hashable) -> frozenset[str]:
-    """The names of the integer parameters of a query type."""
-    shape = inspect.type_info(query_type)
-    assert isinstance(shape, inspect.StructType)
-    return frozenset(field.name for field in shape.fields if _is_integer(field.type))
-
-
-def _is_integer(shape: inspect.Type) -> bool:
-    if isinstance(shape, inspect.Metadata):
-        return _is_integer(shape.type)
-    if isinstance(shape, inspect.UnionType):
-        return any(_is_integer(one) for one in shape.types)
-    return isinstance(shape, inspect.IntType)
+class AuditQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    action: Annotated[Name, Meta(description="Such as `purgeContext` or `putPolicy`.")] = ""
+    key_name: Annotated[Name, Meta(description="The name of the API key.")] = ""
+    request_id: Name = ""
+    context_id: Annotated[Name, Meta(description="Only events about this context.")] = ""
+    since: Annotated[Name, Meta(description="A time in RFC 3339; no earlier events.")] = ""
+    limit: Annotated[int, Meta(ge=1, le=1000, description="Maximum number of events.")] = 100
+    cursor: Cursor | None = None

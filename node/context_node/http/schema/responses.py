@@ -5,8 +5,12 @@ The OpenAPI document has these types, with their docstrings as descriptions."""
 from typing import Annotated, Literal
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
+from context_node.contexts.api.recall import TOKENS_MAX, Skipped, When
+from context_node.contexts.api.searches import Coverage
+from context_node.contexts.shard.audit import Cause
+from context_node.health.cluster_view import NodePolicies
 from context_node.http.schema.fields import (
     ANY_WINDOW,
     WINDOW,
@@ -27,8 +31,47 @@ from context_node.http.schema.fields import (
     Tools,
     Version,
 )
-from context_node.http.schema.recall import Recall, RecallResponse
-from context_node.http.schema.usage import MessageUsage, UsageSum
+
+
+class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Brings back messages that have left the window, as a block of at most `tokens` before a
+    user's message. `when` is `always`, `asked` (only for an append with `recall=true`) or `auto`,
+    the default: if the best match outside the window scores more than `ratio` times as much as
+    the best one in it. By default `tokens` follows the budget, and `ratio` is 1.5, or 1 from a
+    budget of 8,000 on."""
+
+    when: When | None = None
+    tokens: Annotated[int, Meta(ge=64, le=TOKENS_MAX)] | None = None
+    ratio: Annotated[float, Meta(ge=0, le=100)] | None = None
+
+
+class RecallResponse(msgspec.Struct, frozen=True):
+    """The messages that were recalled for the question, and the size of their block. If there are
+    none, `skipped` says why. Only for a key with the scope `read`. `embeddings` is as in a
+    search, on a node with a model."""
+
+    seqs: list[Seq]
+    tokens: Count
+    skipped: Skipped | UnsetType = UNSET
+    embeddings: Coverage | UnsetType = UNSET
+
+
+class UsageSum(msgspec.Struct, frozen=True):
+    """Tokens as providers counted them. `input_tokens` includes those of the cache, and
+    `output_tokens` includes the reasoning."""
+
+    input_tokens: Count
+    output_tokens: Count
+    cache_read_tokens: Count
+    cache_write_tokens: Count
+    reasoning_tokens: Count
+
+
+class MessageUsage(UsageSum, frozen=True):
+    """What the provider counted for the response that had this message. `input_tokens` includes
+    the tokens of the cache, and `output_tokens` includes the reasoning."""
+
+    model: str
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -48,24 +91,22 @@ class AppendResponse(msgspec.Struct, frozen=True):
     seq: Seq
     version: Version
     token_estimate: Count
-    token_budget: Budget | msgspec.UnsetType = msgspec.UNSET
-    tokenizer: str | msgspec.UnsetType = msgspec.UNSET
-    first_seq: Seq | msgspec.UnsetType = msgspec.UNSET
-    last_seq: Seq | msgspec.UnsetType = msgspec.UNSET
-    forced: Literal[True] | msgspec.UnsetType = msgspec.UNSET
-    repaired: Literal[True] | msgspec.UnsetType = msgspec.UNSET
-    recall: RecallResponse | msgspec.UnsetType = msgspec.UNSET
-    window: Annotated[msgspec.Raw, Meta(extra_json_schema=ANY_WINDOW)] | msgspec.UnsetType = (
-        msgspec.UNSET
-    )
-    window_error: "Problem | msgspec.UnsetType" = msgspec.UNSET
+    token_budget: Budget | UnsetType = UNSET
+    tokenizer: str | UnsetType = UNSET
+    first_seq: Seq | UnsetType = UNSET
+    last_seq: Seq | UnsetType = UNSET
+    forced: Literal[True] | UnsetType = UNSET
+    repaired: Literal[True] | UnsetType = UNSET
+    recall: RecallResponse | UnsetType = UNSET
+    window: Annotated[msgspec.Raw, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
+    window_error: "Problem | UnsetType" = UNSET
 
 
 class VersionResponse(msgspec.Struct, frozen=True):
     """The version of the window after a change. `repaired` as for an append."""
 
     version: Version
-    repaired: Literal[True] | msgspec.UnsetType = msgspec.UNSET
+    repaired: Literal[True] | UnsetType = UNSET
 
 
 class DryRunResponse(msgspec.Struct, frozen=True):
@@ -77,9 +118,7 @@ class DryRunResponse(msgspec.Struct, frozen=True):
     tokens_after: Count
     leaves: Ranges
     returns: Ranges
-    window: Annotated[msgspec.Raw, Meta(extra_json_schema=WINDOW)] | msgspec.UnsetType = (
-        msgspec.UNSET
-    )
+    window: Annotated[msgspec.Raw, Meta(extra_json_schema=WINDOW)] | UnsetType = UNSET
 
 
 class PolicyTrialResponse(msgspec.Struct, frozen=True):
@@ -103,9 +142,7 @@ class PolicyTrialResponse(msgspec.Struct, frozen=True):
             "the call before.",
         ),
     ]
-    window: Annotated[msgspec.Raw, Meta(extra_json_schema=WINDOW)] | msgspec.UnsetType = (
-        msgspec.UNSET
-    )
+    window: Annotated[msgspec.Raw, Meta(extra_json_schema=WINDOW)] | UnsetType = UNSET
 
 
 class PolicyPreviewResponse(msgspec.Struct, frozen=True):
@@ -128,12 +165,12 @@ class RestoreResponse(msgspec.Struct, frozen=True):
 class PolicyResponse(msgspec.Struct, frozen=True):
     """The policy of a context."""
 
-    strategy: str | msgspec.UnsetType = msgspec.UNSET
-    config: JsonObject | msgspec.UnsetType = msgspec.UNSET
-    ref: str | msgspec.UnsetType = msgspec.UNSET
-    generation: int | msgspec.UnsetType = msgspec.UNSET
-    deleted: bool | msgspec.UnsetType = msgspec.UNSET
-    recall: Recall | msgspec.UnsetType = msgspec.UNSET
+    strategy: str | UnsetType = UNSET
+    config: JsonObject | UnsetType = UNSET
+    ref: str | UnsetType = UNSET
+    generation: int | UnsetType = UNSET
+    deleted: bool | UnsetType = UNSET
+    recall: Recall | UnsetType = UNSET
 
 
 class CompactionResponse(msgspec.Struct, frozen=True):
@@ -143,9 +180,9 @@ class CompactionResponse(msgspec.Struct, frozen=True):
     state: Literal["running", "done", "failed"]
     covers: list[Seq]
     failures: Count
-    until: Timestamp | msgspec.UnsetType = msgspec.UNSET
-    last_error: str | msgspec.UnsetType = msgspec.UNSET
-    retry_at: Timestamp | msgspec.UnsetType = msgspec.UNSET
+    until: Timestamp | UnsetType = UNSET
+    last_error: str | UnsetType = UNSET
+    retry_at: Timestamp | UnsetType = UNSET
 
 
 class ForkedFrom(msgspec.Struct, frozen=True):
@@ -187,17 +224,17 @@ class ContextResponse(msgspec.Struct, frozen=True):
     last_message_at: Timestamp | None
     preview: str | None
     forked_from: ForkedFrom | None
-    model: str | msgspec.UnsetType = msgspec.UNSET
-    model_family: str | msgspec.UnsetType = msgspec.UNSET
-    model_known: bool | msgspec.UnsetType = msgspec.UNSET
-    warnings: list[str] | msgspec.UnsetType = msgspec.UNSET
-    compaction: CompactionResponse | msgspec.UnsetType = msgspec.UNSET
-    instructions_tokens: Count | msgspec.UnsetType = msgspec.UNSET
-    tools_tokens: Count | msgspec.UnsetType = msgspec.UNSET
-    instructions: Instructions | msgspec.UnsetType = msgspec.UNSET
-    tools: Tools | msgspec.UnsetType = msgspec.UNSET
-    retention: Retention | msgspec.UnsetType = msgspec.UNSET
-    expires_at: Timestamp | msgspec.UnsetType = msgspec.UNSET
+    model: str | UnsetType = UNSET
+    model_family: str | UnsetType = UNSET
+    model_known: bool | UnsetType = UNSET
+    warnings: list[str] | UnsetType = UNSET
+    compaction: CompactionResponse | UnsetType = UNSET
+    instructions_tokens: Count | UnsetType = UNSET
+    tools_tokens: Count | UnsetType = UNSET
+    instructions: Instructions | UnsetType = UNSET
+    tools: Tools | UnsetType = UNSET
+    retention: Retention | UnsetType = UNSET
+    expires_at: Timestamp | UnsetType = UNSET
 
 
 class ContextsResponse(msgspec.Struct, frozen=True):
@@ -219,15 +256,15 @@ class Message(msgspec.Struct, frozen=True):
     metadata: JsonObject
     token_count: Count
     inserted_at: Timestamp
-    window_version: Version | msgspec.UnsetType = msgspec.UNSET
-    overtaken: Overtaken | msgspec.UnsetType = msgspec.UNSET
-    parent: Parent | msgspec.UnsetType = msgspec.UNSET
-    source: Source | msgspec.UnsetType = msgspec.UNSET
-    revision: Revision | msgspec.UnsetType = msgspec.UNSET
-    id: str | msgspec.UnsetType = msgspec.UNSET
-    pinned: bool | msgspec.UnsetType = msgspec.UNSET
-    usage: MessageUsage | msgspec.UnsetType = msgspec.UNSET
-    erased: Erased | msgspec.UnsetType = msgspec.UNSET
+    window_version: Version | UnsetType = UNSET
+    overtaken: Overtaken | UnsetType = UNSET
+    parent: Parent | UnsetType = UNSET
+    source: Source | UnsetType = UNSET
+    revision: Revision | UnsetType = UNSET
+    id: str | UnsetType = UNSET
+    pinned: bool | UnsetType = UNSET
+    usage: MessageUsage | UnsetType = UNSET
+    erased: Erased | UnsetType = UNSET
 
 
 class ErasedResponse(msgspec.Struct, frozen=True):
@@ -263,8 +300,8 @@ class FormattedMessage(msgspec.Struct, frozen=True):
 
     seq: Seq
     messages: list[JsonObject]
-    revision: Revision | msgspec.UnsetType = msgspec.UNSET
-    erased: Erased | msgspec.UnsetType = msgspec.UNSET
+    revision: Revision | UnsetType = UNSET
+    erased: Erased | UnsetType = UNSET
 
 
 class FormattedMessagesResponse(msgspec.Struct, frozen=True):
@@ -279,12 +316,14 @@ class FormattedMessagesResponse(msgspec.Struct, frozen=True):
         dict[str, JsonObject], Meta(description="By seq, for the messages that have any.")
     ]
     last_seq: Count
+    previous: Seq | None
+    next: Seq | None
     head_seq: Count
     siblings: Siblings
     erased: (
         Annotated[list[Seq], Meta(description="The erased messages of the page, if it has any.")]
-        | msgspec.UnsetType
-    ) = msgspec.UNSET
+        | UnsetType
+    ) = UNSET
 
 
 class WindowItem(msgspec.Struct, frozen=True):
@@ -296,19 +335,19 @@ class WindowItem(msgspec.Struct, frozen=True):
     parts: Parts
     metadata: JsonObject
     token_count: Count
-    covers: list[Seq] | msgspec.UnsetType = msgspec.UNSET
-    usage: MessageUsage | msgspec.UnsetType = msgspec.UNSET
+    covers: list[Seq] | UnsetType = UNSET
+    usage: MessageUsage | UnsetType = UNSET
     shortened: (
         Annotated[bool, Meta(description="Long parts lack their middle. The history has it.")]
-        | msgspec.UnsetType
-    ) = msgspec.UNSET
-    window_version: Version | msgspec.UnsetType = msgspec.UNSET
-    overtaken: Overtaken | msgspec.UnsetType = msgspec.UNSET
-    parent: Parent | msgspec.UnsetType = msgspec.UNSET
-    source: Source | msgspec.UnsetType = msgspec.UNSET
-    revision: Revision | msgspec.UnsetType = msgspec.UNSET
-    id: str | msgspec.UnsetType = msgspec.UNSET
-    inserted_at: Timestamp | msgspec.UnsetType = msgspec.UNSET
+        | UnsetType
+    ) = UNSET
+    window_version: Version | UnsetType = UNSET
+    overtaken: Overtaken | UnsetType = UNSET
+    parent: Parent | UnsetType = UNSET
+    source: Source | UnsetType = UNSET
+    revision: Revision | UnsetType = UNSET
+    id: str | UnsetType = UNSET
+    inserted_at: Timestamp | UnsetType = UNSET
 
 
 class Segment(msgspec.Struct, frozen=True):
@@ -341,11 +380,11 @@ class Explained(msgspec.Struct, frozen=True):
         "unknown",
         "other_branch",
     ]
-    version: Version | msgspec.UnsetType = msgspec.UNSET
-    reason: str | msgspec.UnsetType = msgspec.UNSET
-    question_seq: Seq | msgspec.UnsetType = msgspec.UNSET
-    identifiers: list[str] | msgspec.UnsetType = msgspec.UNSET
-    saved_tokens: Count | msgspec.UnsetType = msgspec.UNSET
+    version: Version | UnsetType = UNSET
+    reason: str | UnsetType = UNSET
+    question_seq: Seq | UnsetType = UNSET
+    identifiers: list[str] | UnsetType = UNSET
+    saved_tokens: Count | UnsetType = UNSET
 
 
 class WindowFacts(msgspec.Struct, frozen=True, kw_only=True):
@@ -366,19 +405,19 @@ class WindowFacts(msgspec.Struct, frozen=True, kw_only=True):
     rewritten_version: Annotated[
         int, Meta(ge=0, description="`version` after the last rewrite; 0 if there was none.")
     ]
-    over_budget_reason: str | msgspec.UnsetType | None = msgspec.UNSET
-    forced: bool | msgspec.UnsetType = msgspec.UNSET
-    model: str | msgspec.UnsetType = msgspec.UNSET
-    model_family: str | msgspec.UnsetType = msgspec.UNSET
-    model_known: bool | msgspec.UnsetType = msgspec.UNSET
-    warnings: list[str] | msgspec.UnsetType = msgspec.UNSET
-    explanation: list[Explained] | msgspec.UnsetType = msgspec.UNSET
-    instructions_tokens: Count | msgspec.UnsetType = msgspec.UNSET
-    tools_tokens: Count | msgspec.UnsetType = msgspec.UNSET
+    over_budget_reason: str | UnsetType | None = UNSET
+    forced: bool | UnsetType = UNSET
+    model: str | UnsetType = UNSET
+    model_family: str | UnsetType = UNSET
+    model_known: bool | UnsetType = UNSET
+    warnings: list[str] | UnsetType = UNSET
+    explanation: list[Explained] | UnsetType = UNSET
+    instructions_tokens: Count | UnsetType = UNSET
+    tools_tokens: Count | UnsetType = UNSET
     base: (
         Annotated[str, Meta(description="Only in a patch: the name of the patched window.")]
-        | msgspec.UnsetType
-    ) = msgspec.UNSET
+        | UnsetType
+    ) = UNSET
     keep: (
         Annotated[
             dict[str, int | bool],
@@ -388,8 +427,8 @@ class WindowFacts(msgspec.Struct, frozen=True, kw_only=True):
                 " `true`, the whole member is unchanged and not sent."
             ),
         ]
-        | msgspec.UnsetType
-    ) = msgspec.UNSET
+        | UnsetType
+    ) = UNSET
 
 
 class WindowResponse(WindowFacts, frozen=True, kw_only=True):
@@ -397,8 +436,8 @@ class WindowResponse(WindowFacts, frozen=True, kw_only=True):
     stay exceed the budget. `instructions` and `tools` are the settings as they were given."""
 
     messages: list[WindowItem]
-    instructions: Instructions | msgspec.UnsetType = msgspec.UNSET
-    tools: Tools | msgspec.UnsetType = msgspec.UNSET
+    instructions: Instructions | UnsetType = UNSET
+    tools: Tools | UnsetType = UNSET
 
 
 class Omission(msgspec.Struct, frozen=True):
@@ -408,7 +447,7 @@ class Omission(msgspec.Struct, frozen=True):
     seq: Seq | None
     part: Count | None
     why: str
-    setting: Literal["instructions", "tools"] | msgspec.UnsetType = msgspec.UNSET
+    setting: Literal["instructions", "tools"] | UnsetType = UNSET
 
 
 class WaitingCall(msgspec.Struct, frozen=True):
@@ -438,28 +477,24 @@ class FormattedWindow(WindowFacts, frozen=True, kw_only=True):
             list[JsonObject],
             Meta(description="For all formats but `openai-responses` and `gemini`."),
         ]
-        | msgspec.UnsetType
-    ) = msgspec.UNSET
+        | UnsetType
+    ) = UNSET
     system: (
         Annotated[str | list[JsonObject], Meta(description="For `anthropic` and `bedrock`.")]
-        | msgspec.UnsetType
-    ) = msgspec.UNSET
-    input: (
-        Annotated[list[JsonObject], Meta(description="For `openai-responses`.")] | msgspec.UnsetType
-    ) = msgspec.UNSET
-    contents: Annotated[list[JsonObject], Meta(description="For `gemini`.")] | msgspec.UnsetType = (
-        msgspec.UNSET
+        | UnsetType
+    ) = UNSET
+    input: Annotated[list[JsonObject], Meta(description="For `openai-responses`.")] | UnsetType = (
+        UNSET
     )
+    contents: Annotated[list[JsonObject], Meta(description="For `gemini`.")] | UnsetType = UNSET
     system_instruction: (
-        Annotated[JsonObject | None, Meta(description="For `gemini`.")] | msgspec.UnsetType
-    ) = msgspec.UNSET
-    tool_config: Annotated[JsonObject, Meta(description="For `bedrock`.")] | msgspec.UnsetType = (
-        msgspec.field(default=msgspec.UNSET, name="toolConfig")
+        Annotated[JsonObject | None, Meta(description="For `gemini`.")] | UnsetType
+    ) = UNSET
+    tool_config: Annotated[JsonObject, Meta(description="For `bedrock`.")] | UnsetType = (
+        msgspec.field(default=UNSET, name="toolConfig")
     )
-    instructions: (
-        Annotated[str, Meta(description="For `openai-responses`.")] | msgspec.UnsetType
-    ) = msgspec.UNSET
-    tools: Tools | msgspec.UnsetType = msgspec.UNSET
+    instructions: Annotated[str, Meta(description="For `openai-responses`.")] | UnsetType = UNSET
+    tools: Tools | UnsetType = UNSET
 
 
 class NamedPolicyResponse(msgspec.Struct, frozen=True):
@@ -477,10 +512,10 @@ class NamedPolicyResponse(msgspec.Struct, frozen=True):
     default: bool
     created_at: Timestamp
     updated_at: Timestamp
-    instructions: Instructions | msgspec.UnsetType = msgspec.UNSET
-    tools: Tools | msgspec.UnsetType = msgspec.UNSET
-    retention: Retention | msgspec.UnsetType = msgspec.UNSET
-    recall: Recall | msgspec.UnsetType = msgspec.UNSET
+    instructions: Instructions | UnsetType = UNSET
+    tools: Tools | UnsetType = UNSET
+    retention: Retention | UnsetType = UNSET
+    recall: Recall | UnsetType = UNSET
 
 
 class PoliciesResponse(msgspec.Struct, frozen=True):
@@ -495,12 +530,150 @@ class TicketResponse(msgspec.Struct, frozen=True):
     expires_in_s: float
 
 
+class SearchResult(msgspec.Struct, frozen=True):
+    """A message that matches. `role`, `snippet` and `inserted_at` are null if only the archive has
+    the message, and it cannot be read now."""
+
+    context_id: str
+    seq: Seq
+    score: Annotated[float, Meta(description="Higher is better. Only for this one response.")]
+    role: str | None
+    snippet: Annotated[str, Meta(description="Plain text; escape it for HTML.")] | None
+    highlights: Annotated[
+        list[tuple[Count, Count]],
+        Meta(description="The matches in `snippet`, as [start, end) in Unicode code points."),
+    ]
+    inserted_at: Timestamp | None
+
+
+class SearchResponse(msgspec.Struct, frozen=True):
+    """The results, the best first. `complete` is false if some messages were not searched: there
+    are too many contexts, or the index is still being built."""
+
+    results: list[SearchResult]
+    complete: bool
+    embeddings: Annotated[
+        Coverage,
+        Meta(
+            description="Whether meanings were compared too. `partial`: not those of all messages."
+            " `unavailable`: the model failed or was late."
+        ),
+    ]
+
+
+class CompactionTask(msgspec.Struct, frozen=True):
+    """A range to replace until `until`, by `POST /v1/contexts/{context_id}/compact` with `covers`,
+    `if_version`, `if_incarnation` and `replacement`. The range costs `used_tokens`, and its
+    replacement may cost `max_tokens`. The messages are where the SDK of `format` expects them."""
+
+    context_id: str
+    policy: str
+    covers: list[Seq]
+    if_version: Version
+    if_incarnation: str
+    until: Timestamp
+    used_tokens: Count
+    max_tokens: Count
+    tokenizer: str
+    model: str | None
+    messages: list[JsonObject] | UnsetType = UNSET
+    system: str | list[JsonObject] | UnsetType = UNSET
+    input: list[JsonObject] | UnsetType = UNSET
+    contents: list[JsonObject] | UnsetType = UNSET
+    system_instruction: JsonObject | UnsetType | None = UNSET
+
+
+class CompactionsResponse(msgspec.Struct, frozen=True):
+    """Ranges for the worker that asked. No other worker gets them before their time is over."""
+
+    compactions: list[CompactionTask]
+
+
+class ErasureResponse(msgspec.Struct, frozen=True):
+    """The receipt of one request. `contexts` includes the `forks` that do not match themselves.
+    Unless it is `complete`, send the request again with `next_cursor`."""
+
+    request_id: str
+    dry_run: bool
+    complete: bool
+    contexts: Count
+    forks: Count
+    messages: Count
+    ids: list[str]
+    next_cursor: str | None
+
+
+class AuditEventResponse(msgspec.Struct, frozen=True):
+    """An erasure or an administrative call. `subject` is the first half of the SHA-256 of a
+    context's id, or of a selector. `outcome` is `ok`, or the code of an error."""
+
+    at: Timestamp
+    action: str
+    cause: Cause
+    outcome: str
+    key_id: str | UnsetType = UNSET
+    key_name: str | UnsetType = UNSET
+    request_id: str | UnsetType = UNSET
+    subject: str | UnsetType = UNSET
+    target: str | UnsetType = UNSET
+    seq: Seq | UnsetType = UNSET
+    count: Count | UnsetType = UNSET
+
+
+class AuditResponse(msgspec.Struct, frozen=True):
+    """A page of events, the newest first. `next_cursor` is null on the last page."""
+
+    events: list[AuditEventResponse]
+    next_cursor: str | None
+
+
+class KeyUsage(msgspec.Struct, frozen=True):
+    """What the contexts with the key's prefix hold, whichever key wrote it. Deleted contexts count
+    until they are purged. `storage_bytes` is the size of one uncompressed copy."""
+
+    contexts: Count
+    messages: Count
+    storage_bytes: Count
+
+
+class KeyErrors(msgspec.Struct, frozen=True):
+    """The key's responses with status 429 on all nodes, since the start of the node that
+    responds."""
+
+    rate_limited: Count
+    storage_limit_exceeded: Count
+
+
+class KeyResponse(msgspec.Struct, frozen=True):
+    """An API key without its secret. With an empty `prefix` it can use all contexts. A limit is
+    null if there is none."""
+
+    id: str
+    name: str
+    scopes: list[str]
+    prefix: str
+    requests_per_second: float | None
+    storage_bytes: Count | None
+    usage: KeyUsage
+    refused: KeyErrors
+
+
+class KeysResponse(msgspec.Struct, frozen=True):
+    """The active keys."""
+
+    keys: list[KeyResponse]
+
+
+class NodePoliciesResponse(msgspec.Struct, frozen=True):
+    """For each node, the generation of each named policy that its replicas apply."""
+
+    nodes: list[NodePolicies]
+
+
 class HealthResponse(msgspec.Struct, frozen=True):
     status: Literal["live", "ready", "not_ready"]
-    version: str | msgspec.UnsetType = msgspec.UNSET
-    reason: str | msgspec.UnsetType = msgspec.UNSET
-    identifiers: list[str] | msgspec.UnsetType = msgspec.UNSET
-    saved_tokens: Count | msgspec.UnsetType = msgspec.UNSET
+    version: str | UnsetType = UNSET
+    reason: str | UnsetType = UNSET
 
 
 class Problem(msgspec.Struct, frozen=True):

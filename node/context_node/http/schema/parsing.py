@@ -1,17 +1,26 @@
-"""Decodes JSON bodies, and names the invalid field in errors. No other module parses clients' JSON.
+"""Parses bodies and query strings, and names the invalid field in errors. No other module parses
+clients' JSON.
 
 Invariants, with I-JSON (RFC 7493) as the model: the nesting is checked before any recursive parser
 reads the bytes. Decoded values contain no NaN or infinity, no integer outside [-2^63, 2^63) and no
 lone surrogate. If a key occurs twice, the last value wins.
+
+In a query string, unknown and repeated parameters are rejected. Numbers must be plain digits.
 """
 
 import re
+from collections.abc import Hashable
+from functools import cache, lru_cache
 from itertools import accumulate
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
+from urllib.parse import parse_qsl
 
 import msgspec
+from msgspec import inspect
 
+from context_node import formats
 from context_node.contexts.api.errors import InvalidRequest
+from context_node.http.schema.queries import StreamQuery
 
 T = TypeVar("T")
 
@@ -35,7 +44,11 @@ _AT_PATH = re.compile(r" - at `(.+)`$", re.DOTALL)
 _UNKNOWN_FIELD = re.compile(r"Object contains unknown field `(.*)`$", re.DOTALL)
 _MISSING_FIELD = re.compile(r"Object missing required field `(.*)`$", re.DOTALL)
 _KEY_AT = "`key`"
+_INTEGER = re.compile(r"-?\d{1,19}\Z", re.ASCII)
 
+REMEMBERED_CHARACTERS_MAX = 64
+FIELDS_MAX = 64
+METADATA_PREFIX = "metadata."
 PATH_CHARACTERS_MAX = 200
 CONTAINERS_MAX = 400_000
 """Maximum number of opening brackets in one body, including those in strings. It allows a batch of
@@ -103,6 +116,17 @@ def decode_inside(data: msgspec.Raw, decoder: "msgspec.json.Decoder[T]", field: 
     except (msgspec.DecodeError, UnicodeDecodeError):
         # `decode` has checked all but the encoding of strings.
         raise _not_utf8() from None
+
+
+def decode_msgpack(data: bytes, decoder: "msgspec.msgpack.Decoder[T]") -> T:
+    """Decode the body of a request of a backup or a restore. Raises `InvalidRequest`."""
+    try:
+        return decoder.decode(data)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        raise InvalidRequest(
+            "The body is not valid; only the commands of `contextstore` can use this route.",
+            field="body",
+        ) from None
 
 
 def _not_utf8() -> InvalidRequest:
@@ -174,11 +198,6 @@ def _as_clause(problem: str) -> str:
     return text[:1].lower() + text[1:]
 
 
-def invalid_parameter(problem: str) -> InvalidRequest:
-    """Convert msgspec's error for a query parameter into an `InvalidRequest`."""
-    return invalid_value(problem, what="parameter")
-
-
 def invalid_value(problem: str, inside: str = "", what: str = "field") -> InvalidRequest:
     """Convert msgspec's error into an `InvalidRequest`.
 
@@ -208,3 +227,93 @@ def invalid_value(problem: str, inside: str = "", what: str = "field") -> Invali
 
 def _shortened(path: str) -> str:
     return path if len(path) <= PATH_CHARACTERS_MAX else path[: PATH_CHARACTERS_MAX - 1] + "…"
+
+
+def parse_query(text: str, query_type: type[T]) -> T:
+    """Parse a query string (without `?`). Raises `InvalidRequest`."""
+    if len(text) <= REMEMBERED_CHARACTERS_MAX and query_type is not StreamQuery:
+        # Clients repeat the same few strings, and query types are immutable, so results are cached.
+        # Streams are excluded because tickets must not be kept in memory.
+        return cast(T, _remembered(text, cast(Hashable, query_type)))
+    return typed(parse_fields(text), query_type)
+
+
+@lru_cache(maxsize=1024)
+def _remembered(text: str, query_type: Any) -> object:
+    return typed(parse_fields(text), query_type)
+
+
+def parse_with_metadata(text: str, query_type: type[T]) -> tuple[T, dict[str, str]]:
+    """Parse a query that selects contexts. Returns the `metadata.KEY=VALUE` filters separately."""
+    fields = parse_fields(text)
+    metadata = {
+        name[len(METADATA_PREFIX) :]: fields.pop(name)
+        for name in list(fields)
+        if name.startswith(METADATA_PREFIX)
+    }
+    return typed(fields, query_type), metadata
+
+
+def parse_fields(text: str) -> dict[str, str]:
+    """The names and values of a query string. Raises `InvalidRequest` for a repeated name, too many
+    parameters, or invalid UTF-8."""
+    if not text:
+        return {}
+    try:
+        text.encode()
+        pairs = parse_qsl(text, keep_blank_values=True, errors="strict", max_num_fields=FIELDS_MAX)
+    except UnicodeError:
+        raise InvalidRequest("The query string is not valid UTF-8.", field="query") from None
+    except ValueError:
+        raise InvalidRequest(
+            f"The query string has more than {FIELDS_MAX} parameters.", field="query"
+        ) from None
+    fields: dict[str, str] = {}
+    for name, value in pairs:
+        if name in fields:
+            raise InvalidRequest(f"The parameter {name[:100]} is given twice.", field=name[:100])
+        fields[name] = value
+    return fields
+
+
+def typed(fields: dict[str, str], query_type: type[T]) -> T:
+    """Convert the values to the types of `query_type`. Raises `InvalidRequest`."""
+    values: dict[str, object] = dict(fields)
+    for name in integer_fields(query_type) & values.keys():  # type: ignore[arg-type]
+        # msgspec would also read "1e2" and "1.0" as integers.
+        if not _INTEGER.match(fields[name]):
+            raise InvalidRequest(f"{name} must be an integer of at most 19 digits.", field=name)
+        values[name] = int(fields[name])
+    try:
+        query = msgspec.convert(values, query_type, strict=False)
+    except msgspec.ValidationError as error:
+        raise invalid_value(str(error), what="parameter") from None
+    if "format" in fields:
+        check_format(fields["format"])
+    return query
+
+
+def check_format(format: str, field: str = "format") -> None:
+    """Raise `InvalidRequest`, with the list of all formats, if there is no such format."""
+    if format not in formats.FORMATS:
+        raise InvalidRequest(
+            f"{field} must be one of {', '.join(formats.FORMATS)}.",
+            field=field,
+            formats=list(formats.FORMATS),
+        )
+
+
+@cache
+def integer_fields(query_type: Hashable) -> frozenset[str]:
+    """The names of the integer parameters of a query type."""
+    shape = inspect.type_info(query_type)
+    assert isinstance(shape, inspect.StructType)
+    return frozenset(field.name for field in shape.fields if _is_integer(field.type))
+
+
+def _is_integer(shape: inspect.Type) -> bool:
+    if isinstance(shape, inspect.Metadata):
+        return _is_integer(shape.type)
+    if isinstance(shape, inspect.UnionType):
+        return any(_is_integer(one) for one in shape.types)
+    return isinstance(shape, inspect.IntType)

@@ -1,0 +1,396 @@
+"""One call of a route: parses the handler's arguments from the request, and encodes its result.
+
+Invariant: a body is never read beyond its limit.
+"""
+
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from functools import lru_cache
+from ipaddress import ip_address
+from typing import Any
+from urllib.parse import unquote
+
+import msgspec
+from aiohttp import HttpVersion11, web
+from aiohttp.http_exceptions import HttpProcessingError
+from aiohttp.typedefs import Handler
+
+from context_node.admission.scheduler import grow_body, hold_body, in_thread, take_turn
+from context_node.admission.storage_limits import Reserve
+from context_node.contexts.api.errors import InvalidRequest, TooLarge
+from context_node.contexts.shard.audit import Actor, Cause
+from context_node.http import tenants
+from context_node.http.compression import REQUEST_CODINGS, decompress
+from context_node.http.environment import ENVIRONMENT
+from context_node.http.limits import MIB
+from context_node.http.responses import ExpectationFailed, UnsupportedMediaType
+from context_node.http.routing import JSON, MERGE_PATCH, MSGPACK, Route
+from context_node.http.schema import parsing
+from context_node.http.schema.bodies import PatchBody
+from context_node.http.schema.fields import SEQ_MAX
+from context_node.http.schema.parsing import parse_query, parse_with_metadata
+from context_node.http.schema.queries import NoQuery
+from context_node.http.tickets import Ticket
+from context_node.security.key_format import Identity, Scope
+
+REQUEST_ID = web.RequestKey("request_id", str)
+IDENTITY = web.RequestKey("identity", Identity)
+"""The sender. It has the scope that the route needs."""
+TICKET = web.RequestKey("ticket", Ticket)
+"""Only present if a stream ticket replaced the key."""
+RESERVE: web.RequestKey[Reserve] = web.RequestKey("reserve")
+"""Only present for a write with a storage limit."""
+CONTEXT_ID = web.RequestKey("context_id", str)
+"""The context whose leader the response names, if there is one."""
+
+JOINED_BYTES_MAX = 64 * 1024
+"""Pieces are joined up to this size: a copy costs less than another call of the kernel."""
+
+KEY_CHARACTERS_MAX = 256
+_KEY = re.compile(r"[!-~]{1,256}\Z")
+_ID = re.compile(r"[A-Za-z0-9._:~@-]+\Z")
+_SHA256 = re.compile(r"[0-9a-fA-F]{64}\Z")
+_PROXY_HEADERS = ("Forwarded", "X-Forwarded-For", "Via")
+_OBJECT = msgspec.json.Decoder(dict[str, Any])
+_encode = msgspec.json.Encoder().encode
+
+
+class Call:
+    """A request in progress. A handler may change the `status` and `headers` of its response."""
+
+    __slots__ = ("environment", "headers", "identity", "limits", "request", "service", "status")
+
+    def __init__(self, request: web.Request, status: int) -> None:
+        self.request = request
+        self.identity = request[IDENTITY]
+        self.environment = environment = request.app[ENVIRONMENT]
+        self.service, self.limits = environment.service, environment.limits
+        self.status = status
+        self.headers: dict[str, str] = {}
+
+    @property
+    def may_read(self) -> bool:
+        """Whether the sender's key has the scope `read`."""
+        return Scope.READ in self.identity.scopes
+
+    @property
+    def is_disconnected(self) -> bool:
+        """Whether the client has gone. aiohttp does not notify a handler that only waits."""
+        return self.request.transport is None or self.request.transport.is_closing()
+
+    def actor(self, cause: Cause = "request") -> Actor:
+        """The sender, for audit events."""
+        key = self.identity
+        return Actor(key.key_id, key.name, key.prefix, self.request[REQUEST_ID], cause)
+
+    def check_page_limit(self, limit: int) -> None:
+        """Raises `InvalidRequest` if a page may not have so many messages or contexts."""
+        if limit > self.limits.page_messages_max:
+            most = self.limits.page_messages_max
+            raise InvalidRequest(f"limit is at most {most}.", field="limit")
+
+    def report_created(self, context_id: str) -> None:
+        """Make the response say that this context is new."""
+        self.status, self.request[CONTEXT_ID] = 201, context_id
+        self.headers["Location"] = f"/v1/contexts/{context_id}"
+
+    def abort(self) -> None:
+        """Close the connection. Once the status is sent, a truncated body is the only way to report
+        an error."""
+        if self.request.transport is not None:
+            self.request.transport.abort()
+
+    def respond(self, json: bytes | bytearray | AsyncIterator[bytes]) -> web.Response:
+        """A response with JSON that is already encoded."""
+        return web.Response(status=self.status, body=json, headers=self.headers, content_type=JSON)
+
+    def respond_in_pieces(self, pieces: Sequence[bytes]) -> web.Response:
+        """Send a window without joining or compressing it, unless the client may be far away.
+
+        A large window is ready in pieces. To join them costs as much as to send them. gzip costs
+        ten times as much, and on a local network it also takes longer than the bytes that it saves.
+        Most HTTP clients ask for it without being told."""
+        if self.limits.compression and _may_be_far(self.request):
+            return self.respond(b"".join(pieces))
+        size = sum(map(len, pieces))
+        self.environment.metrics.bytes_out += size
+        if size <= JOINED_BYTES_MAX:
+            # The middlewares count and compress only `bytes`.
+            return self.respond(bytearray().join(pieces))
+        self.headers["Content-Length"] = str(size)
+        return self.respond(_writes(pieces))
+
+
+def endpoint(route: Route) -> Handler:
+    """The aiohttp handler of a route. It raises an `ApiError` for an invalid argument."""
+    readers = [(name, _READERS[name]) for name in route.parameters if name in _READERS]
+    read_typed_body = _body_reader(route) if "body" in route.parameters else None
+    has_filters = "filters" in route.parameters
+
+    async def handle(request: web.Request) -> web.StreamResponse:
+        call = Call(request, route.statuses[0])
+        arguments = {name: read(request) for name, read in readers}
+        query = request.rel_url.raw_query_string
+        if route.query is None:
+            if query and not route.ignores_query:
+                parse_query(query, NoQuery)
+        elif has_filters:
+            arguments["query"], arguments["filters"] = parse_with_metadata(query, route.query)
+        else:
+            arguments["query"] = parse_query(query, route.query)
+        if read_typed_body is not None:
+            arguments["body"] = await read_typed_body(call)
+        result = await route.handler(call, **arguments)
+        if result is None:
+            return web.Response(status=call.status, headers=call.headers)
+        return result if isinstance(result, web.StreamResponse) else call.respond(_encode(result))
+
+    return handle
+
+
+def pre_encoded(json: bytes) -> Any:
+    """JSON as the value of a response's field, whatever its type. It is sent as it is."""
+    return msgspec.Raw(json)
+
+
+def valid_id(given: str, bytes_max: int, what: str = "context id") -> str:
+    """`given`, or an `InvalidRequest` for an invalid id."""
+    if len(given) > bytes_max:
+        raise InvalidRequest(
+            f"A {what} may have at most {bytes_max} bytes; this one has {len(given)}.",
+            field="id",
+            bytes_max=bytes_max,
+        )
+    if not _ID.match(given):
+        raise InvalidRequest(
+            f"A {what} needs at least one character, and only A-Z a-z 0-9 . _ : ~ @ - are allowed.",
+            field="id",
+        )
+    if given == "." or given == "..":
+        # URL libraries resolve these segments before sending, so such a context would be
+        # unreachable.
+        raise InvalidRequest(
+            f"A {what} cannot be . or .. because they have a special meaning in URLs.", field="id"
+        )
+    return given
+
+
+def read_context_id(request: web.Request) -> str:
+    """The context id in the path. Raises `InvalidRequest`."""
+    bytes_max = request.app[ENVIRONMENT].limits.id_bytes_max
+    request[CONTEXT_ID] = context_id = valid_id(request.match_info["id"], bytes_max)
+    return context_id
+
+
+def _read_seq(request: web.Request) -> int:
+    """The seq in the path. Raises `InvalidRequest`."""
+    text = request.match_info["seq"]
+    if not (text.isascii() and text.isdigit() and len(text) <= 16 and 1 <= int(text) <= SEQ_MAX):
+        raise InvalidRequest("The seq in the path must be a positive integer.", field="seq")
+    return int(text)
+
+
+def _read_message_id(request: web.Request) -> str:
+    """The message id in the path, behind `by-id`. Raises `InvalidRequest`."""
+    try:
+        # The router leaves invalid UTF-8 percent-encoded.
+        return unquote(request.rel_url.raw_parts[6], errors="strict")
+    except UnicodeError:
+        raise InvalidRequest("The message id in the path is not valid UTF-8.", field="id") from None
+
+
+def _read_policy_name(request: web.Request) -> str:
+    bytes_max = request.app[ENVIRONMENT].limits.id_bytes_max
+    name = valid_id(request.match_info["name"], bytes_max, "policy name")
+    tenants.check_policy(request[IDENTITY], name)
+    return name
+
+
+def _read_digest(request: web.Request) -> bytes:
+    given = request.match_info["sha256"]
+    if not _SHA256.match(given):
+        raise InvalidRequest("A file is named by its SHA-256, as 64 hex digits.", field="sha256")
+    return bytes.fromhex(given)
+
+
+def _read_shard(request: web.Request) -> int:
+    text = request.match_info["shard"]
+    if not (text.isascii() and text.isdigit() and len(text) <= 6):
+        raise InvalidRequest("The shard in the path must be a number.", field="shard")
+    return int(text)
+
+
+def _read_idempotency_key(request: web.Request) -> str | None:
+    """The idempotency key, or None. Raises `InvalidRequest` unless it has 1 to 256 visible ASCII
+    characters."""
+    headers = request.headers
+    key = headers.get("Idempotency-Key")
+    if key is None:
+        return None
+    if not _KEY.match(key):
+        raise InvalidRequest(
+            f"Idempotency-Key must have 1 to {KEY_CHARACTERS_MAX} visible ASCII characters.",
+            field="Idempotency-Key",
+        )
+    if len(headers.getall("Idempotency-Key")) > 1:
+        raise InvalidRequest("Idempotency-Key is given twice.", field="Idempotency-Key")
+    return key
+
+
+_READERS: Mapping[str, Callable[[web.Request], object]] = {
+    "context_id": read_context_id,
+    "seq": _read_seq,
+    "message_id": _read_message_id,
+    "name": _read_policy_name,
+    "digest": _read_digest,
+    "node": lambda request: request.match_info["node"],
+    "shard": _read_shard,
+    "key": _read_idempotency_key,
+}
+"""For each name of a handler's parameter, the function that reads it from the path or a header."""
+
+
+def _body_reader(route: Route) -> Callable[[Call], Awaitable[object]]:
+    """The function that reads and decodes the bodies of a route."""
+    is_binary = route.body_types == (MSGPACK,)
+    decoder: Any = (msgspec.msgpack.Decoder if is_binary else msgspec.json.Decoder)(route.body)
+
+    async def read(call: Call) -> object:
+        content_type = check_content_type(call.request, route.body_types)
+        data = await read_body(call.request, route.body_bytes_max(call.limits))
+        if is_binary:
+            return parsing.decode_msgpack(data, decoder)
+        if content_type == MERGE_PATCH:
+            return PatchBody(parsing.decode(data, _OBJECT, call.limits.json_depth_max))
+        if route.is_body_optional and not data.strip():
+            data = b"{}"
+        return parsing.decode(data, decoder, call.limits.json_depth_max)
+
+    return read
+
+
+def check_content_type(request: web.Request, accepted: tuple[str, ...]) -> str:
+    """The body's content type; the first of `accepted` if the header is missing. Raises
+    `UnsupportedMediaType`."""
+    given = request.headers.get("Content-Type")
+    if given is None or given == accepted[0]:
+        return accepted[0]
+    media_type, _, parameters = given.partition(";")
+    media_type = media_type.strip().lower()
+    charset = parameters.strip().lower().replace(" ", "").replace('"', "")
+    if media_type not in accepted or (
+        charset.startswith("charset=") and charset not in ("charset=utf-8", "charset=utf8")
+    ):
+        raise UnsupportedMediaType(
+            f"Send the body as {' or '.join(accepted)} in UTF-8.",
+            given=given[:100],
+            accepted=list(accepted),
+        )
+    return media_type
+
+
+async def read_body(request: web.Request, bytes_max: int) -> bytes:
+    """Read and decompress the whole body.
+
+    Raises `TooLarge` as soon as the body exceeds `bytes_max`, as sent or decompressed;
+    `UnsupportedMediaType` for an unknown content coding; `InvalidRequest` if the body is incomplete
+    or cannot be decompressed."""
+    headers = request.headers
+    if int(headers.get("Content-Length", 0)) > bytes_max:
+        raise _too_large(bytes_max)
+    coding = _coding(headers["Content-Encoding"]) if "Content-Encoding" in headers else ""
+    if "Expect" in headers:
+        _send_continue(request)
+    content = request.content
+    has_arrived = content.is_eof()
+    try:
+        data = content.read_nowait() if has_arrived else await _read_chunks(request, bytes_max)
+    except (HttpProcessingError, web.RequestPayloadError, ConnectionError) as error:
+        why = type(error).__name__
+        raise InvalidRequest("The body is incomplete; retry.", field="body", why=why) from None
+    if coding and data and len(data) <= bytes_max:
+        try:
+            data = await decompress(coding, data, bytes_max)
+        except ValueError as error:
+            text = f"The body is not valid {coding}; correct it, or send it uncompressed."
+            raise InvalidRequest(text, field="body", why=str(error)) from None
+    if len(data) > bytes_max:
+        raise _too_large(bytes_max)
+    request.app[ENVIRONMENT].metrics.bytes_in += len(data)
+    if coding or not has_arrived:
+        (grow_body if coding else hold_body)(len(data))
+        if (reserve := request.get(RESERVE)) is not None:
+            await reserve(len(data))
+        await take_turn()
+    return data
+
+
+async def _read_chunks(request: web.Request, bytes_max: int) -> bytes:
+    """A body that is still arriving, up to the first chunk that exceeds `bytes_max`. Each
+    MiB renews the timeout of the request, so that a large file may come over a slow network."""
+    chunks, size = [], 0
+    while size <= bytes_max and (chunk := await request.content.readany()):
+        chunks.append(chunk)
+        if (size + len(chunk)) // MIB > size // MIB:
+            request.app[ENVIRONMENT].renew_deadline()
+            if request.content_length is None:
+                grow_body(size + len(chunk))
+        size += len(chunk)
+    # A thread copies a large body without the interpreter's lock.
+    return await in_thread(b"".join, chunks) if size > MIB else b"".join(chunks)
+
+
+def _coding(given: str) -> str:
+    """The body's content coding, "" for none. Raises `UnsupportedMediaType`."""
+    coding = given.strip().lower()
+    if coding in ("", "identity"):
+        return ""
+    if coding not in REQUEST_CODINGS:
+        known = ", ".join(REQUEST_CODINGS)
+        text = f"This Content-Encoding is not supported; use {known}, or none."
+        raise UnsupportedMediaType(text, given=given[:100], accepted=list(REQUEST_CODINGS))
+    return coding
+
+
+def _send_continue(request: web.Request) -> None:
+    """Respond to `Expect: 100-continue` only when the body is needed, so that a request that is
+    rejected by its headers never sends one."""
+    if request.headers["Expect"].lower() != "100-continue":
+        raise ExpectationFailed("Only Expect: 100-continue is supported; omit the header.")
+    if request.version >= HttpVersion11 and request.transport is not None:
+        request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+
+
+def _too_large(bytes_max: int) -> TooLarge:
+    return TooLarge(
+        f"The body exceeds {bytes_max} bytes; split the request.",
+        field="body",
+        bytes_max=bytes_max,
+    )
+
+
+def _may_be_far(request: web.Request) -> bool:
+    """Whether the client has a public address, or a proxy hides it."""
+    return any(name in request.headers for name in _PROXY_HEADERS) or _is_public(request.remote)
+
+
+@lru_cache(maxsize=1024)
+def _is_public(address: str | None) -> bool:
+    try:
+        found = ip_address((address or "").removeprefix("::ffff:"))
+    except ValueError:
+        return False
+    return found.is_global
+
+
+async def _writes(pieces: Sequence[bytes]) -> AsyncIterator[bytes]:
+    """The pieces, with small ones joined."""
+    joined: list[bytes] = []
+    size = 0
+    for piece in pieces:
+        if joined and size + len(piece) > JOINED_BYTES_MAX:
+            yield b"".join(joined)
+            joined, size = [], 0
+        joined.append(piece)
+        size += len(piece)
+    yield b"".join(joined)

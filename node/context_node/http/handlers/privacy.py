@@ -1,0 +1,211 @@
+"""Handlers that erase or export all contexts of a user, and read the audit trail."""
+
+import re
+from collections.abc import AsyncIterator, Mapping
+from datetime import UTC, datetime
+from typing import Any
+
+import msgspec
+from aiohttp import web
+from msgspec import UNSET
+
+from context_node.contexts.api.errors import ContextNotFound, InvalidRequest
+from context_node.contexts.shard.audit import AuditEvent, AuditFilter, subject_hash
+from context_node.contexts.window.items import timestamp
+from context_node.http import tenants
+from context_node.http.audit import DETAILS
+from context_node.http.auth import require
+from context_node.http.calls import REQUEST_ID, Call
+from context_node.http.handlers.contexts import shown_context
+from context_node.http.handlers.media import exported
+from context_node.http.handlers.messages import send_lines
+from context_node.http.routing import ADMIN, HANDLER, JSON_LINES, READ, WRITE, Routes
+from context_node.http.schema.bodies import ErasureBody
+from context_node.http.schema.exported import exported_fields
+from context_node.http.schema.queries import AuditQuery, UserExportQuery
+from context_node.http.schema.responses import AuditEventResponse, AuditResponse, ErasureResponse
+from context_node.security.key_format import Scope
+from context_node.service.privacy.audit import AuditPosition
+from context_node.service.privacy.selections import FIRST_PAGE, PageStart, Selector
+
+routes = Routes("Privacy")
+
+_PREFIX = re.compile(r"[A-Za-z0-9._:~@-]*")
+_CURSOR = re.compile(rf"([0-9a-f]{{8}})\.([0-9]{{1,5}})\.({_PREFIX.pattern})")
+_AUDIT_CURSOR = re.compile(r"([0-9]{1,18})-([0-9]{1,5})-([0-9]{1,18})")
+
+
+@routes.add(
+    "POST",
+    "/v1/erasures",
+    WRITE,
+    HANDLER,
+    statuses=(200, 202),
+    is_audited=True,
+    makes_room=True,
+    body_bytes_max=lambda limits: limits.metadata_bytes_max,
+)
+async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
+    """Purge all contexts of a user, with their forks.
+
+    Safe to repeat. One request takes about 1,000 contexts; 202 means that more are left. The key
+    needs the scopes `read` and `write`."""
+    require(call.identity, Scope.READ, "An erasure by prefix or metadata")
+    details = call.request[DETAILS]
+    details.is_recorded = not body.dry_run
+    metadata = {
+        name: value if isinstance(value, str) else msgspec.json.encode(value).decode()
+        for name, value in body.metadata.items()
+    }
+    selector = _selector(call, body.prefix, metadata)
+    # With the cursor of a dry run, an erasure would skip contexts and still end as complete.
+    check = subject_hash(f"{details.subject} {body.dry_run}")[:8]
+    start = FIRST_PAGE if body.cursor is None else _page_start(body.cursor, check)
+    if body.dry_run:
+        page = await call.service.selections.select(selector, start)
+    else:
+        page = await call.service.selections.erase(selector, start, call.actor("selector"))
+    details.count = len(page.contexts)
+    call.status = 200 if page.next is None else 202
+    return ErasureResponse(
+        request_id=call.request[REQUEST_ID],
+        dry_run=body.dry_run,
+        complete=page.next is None,
+        contexts=len(page.contexts),
+        forks=sum(not one.is_match for one in page.contexts),
+        messages=sum(one.messages for one in page.contexts),
+        ids=sorted(one.id for one in page.contexts),
+        next_cursor=page.next and f"{check}.{page.next.shard}.{page.next.after}",
+    )
+
+
+@routes.add(
+    "GET", "/v1/export", READ, HANDLER, is_stream=True, is_audited=True, content_type=JSON_LINES
+)
+async def export_contexts(
+    call: Call, query: UserExportQuery, filters: dict[str, str]
+) -> web.StreamResponse:
+    """Stream all contexts of a user, with their forks, as JSON Lines.
+
+    Each line is one context, as `contextstore import` reads it. Give `prefix`,
+    `metadata.KEY=VALUE`, or both."""
+    selector, details = _selector(call, query.prefix, filters), call.request[DETAILS]
+
+    async def lines() -> AsyncIterator[bytes]:
+        details.count, details.outcome = 0, "incomplete"
+        async for one in call.service.selections.selected(selector):
+            if query.ids_only:
+                yield msgspec.json.encode({"id": one.id}) + b"\n"
+            else:
+                async for chunk in _context_line(call, one.id, one.incarnation):
+                    yield chunk
+            details.count += 1
+        details.outcome = "ok"
+
+    return await send_lines(call, lines())
+
+
+@routes.add("GET", "/v1/audit", ADMIN, HANDLER, tenant_scope=READ)
+async def get_audit(call: Call, query: AuditQuery) -> AuditResponse:
+    """List erasures and administrative calls, the newest first.
+
+    A key with a prefix needs the scope `read`, and gets the events of the keys with its prefix."""
+    if query.context_id:
+        tenants.check_context(call.identity, query.context_id)
+    wanted = AuditFilter(
+        action=query.action,
+        key_name=query.key_name,
+        request_id=query.request_id,
+        subject=query.context_id and subject_hash(query.context_id),
+        prefix=call.identity.prefix,
+        since_ms=_time_ms(query.since) if query.since else 0,
+    )
+    before = None if query.cursor is None else _position(query.cursor)
+    page = await call.service.audit.audit(wanted, before, query.limit)
+    cursor = None if page.next is None else "-".join(map(str, page.next))
+    return AuditResponse(list(map(_event_response, page.events)), cursor)
+
+
+def _selector(call: Call, prefix: str, metadata: Mapping[str, str]) -> Selector:
+    """Also notes it for the audit event. Raises `InvalidRequest` and `Forbidden`."""
+    if not prefix and not metadata:
+        raise InvalidRequest(
+            "Give a prefix or metadata; without either, all contexts would be selected.",
+            field="prefix",
+        )
+    if not _PREFIX.fullmatch(prefix):
+        raise InvalidRequest(
+            "prefix is the beginning of ids, without wildcards: only A-Z a-z 0-9 . _ : ~ @ -",
+            field="prefix",
+        )
+    if "" in metadata.values():
+        raise InvalidRequest("A value of metadata is empty; give that of a user.", field="metadata")
+    fields = {"prefix": prefix} if prefix else {}
+    fields |= {f"metadata.{name}": metadata[name] for name in sorted(metadata)}
+    details, identity = call.request[DETAILS], call.identity
+    details.subject = subject_hash("&".join(f"{name}={text}" for name, text in fields.items()))
+    details.target = " ".join(fields)
+    tenants.check_context(identity, prefix or identity.prefix)
+    return Selector(prefix or identity.prefix, metadata, identity.prefix)
+
+
+def _page_start(cursor: str, check: str) -> PageStart:
+    if (found := _CURSOR.fullmatch(cursor)) is None or found[1] != check:
+        raise InvalidRequest(
+            "cursor belongs to another selector or dry_run; start again without it.", field="cursor"
+        )
+    return PageStart(int(found[2]), found[3])
+
+
+async def _context_line(call: Call, context_id: str, incarnation: int) -> AsyncIterator[bytes]:
+    """The line of one context, in chunks; nothing if it was purged since it was selected."""
+    try:
+        view = await call.service.reads.get_context(context_id)
+        chunks = exported(call.service, context_id, True, "parts", "inline")
+        chunk = await anext(chunks, None)
+    except ContextNotFound:
+        return
+    if int(view.incarnation) != incarnation:
+        return
+    shown: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(shown_context(call, view)))
+    yield msgspec.json.encode(exported_fields(shown))[:-1] + b',"messages":['
+    is_after_line = False
+    while chunk is not None:
+        if chunk:  # It may end within a line.
+            yield b"," * is_after_line + chunk.removesuffix(b"\n").replace(b"\n", b",")
+            is_after_line = chunk.endswith(b"\n")
+        chunk = await anext(chunks, None)
+    yield b"]}\n"
+
+
+def _time_ms(text: str) -> int:
+    try:
+        time = datetime.fromisoformat(text)
+    except ValueError:
+        raise InvalidRequest(
+            "since is a time such as 2026-05-03 or 2026-05-03T09:30:00Z.", field="since"
+        ) from None
+    return round(time.replace(tzinfo=time.tzinfo or UTC).timestamp() * 1000)
+
+
+def _position(cursor: str) -> AuditPosition:
+    if (found := _AUDIT_CURSOR.fullmatch(cursor)) is None:
+        raise InvalidRequest("cursor is not valid; start again without it.", field="cursor")
+    return AuditPosition(*map(int, found.groups()))
+
+
+def _event_response(event: AuditEvent) -> AuditEventResponse:
+    actor = event.actor
+    return AuditEventResponse(
+        at=timestamp(event.at_ms),
+        action=event.action,
+        cause=actor.cause,
+        outcome=event.outcome,
+        key_id=actor.key_id or UNSET,
+        key_name=actor.key_name or UNSET,
+        request_id=actor.request_id or UNSET,
+        subject=event.subject or UNSET,
+        target=event.target or UNSET,
+        seq=event.seq or UNSET,
+        count=UNSET if event.count is None else event.count,
+    )
