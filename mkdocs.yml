@@ -60,8 +60,7 @@ nav:
       - Backups: operating/backups.md
       - Archive: operating/archive.md
       - Monitoring: operating/monitoring.md
-      - What to do when …: operating/troubleshooting.md
-      - Runbooks: operating/runbooks.md
+      - Troubleshooting: operating/troubleshooting.md
   - Reference:
       - Settings: reference/settings.md
       - Command line: reference/cli.md

@@ -120,7 +120,7 @@ def test_a_lost_quorum_is_shown_and_never_forced(cluster: Cluster) -> None:
             return (
                 available.get("status") == "False"
                 and available["reason"] == "QuorumLost"
-                and "docs/operating/runbooks.md#" in available["message"]
+                and "docs/operating/troubleshooting.md#" in available["message"]
             )
 
         until("the status reports the lost quorum and names the runbook", is_reported)

@@ -1,4 +1,4 @@
-"""Renders the runbook as the page that every node serves at `/runbook`."""
+"""Renders the troubleshooting guide as the page that every node serves at `/runbook`."""
 
 import re
 import sys
@@ -20,31 +20,22 @@ td,th{border-top:1px solid var(--line);padding:.25rem .5rem;text-align:left;
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGE = ROOT / "node/context_node/http/runbook.html"
-SOURCES = {"troubleshooting.md": "#what-to-do-when", "runbooks.md": "#runbooks"}
-"""The documents with the anchors of their titles. They become one page, so that the links between
-them work without the rest of the documentation."""
+SOURCE = ROOT / "docs/operating/troubleshooting.md"
 
-LINK = re.compile(r"\[([^\]]*)\]\(([^)#]*)(#[^)]*)?\)")
+LINK_TO_ANOTHER_PAGE = re.compile(r"\[([^\]]*)\]\([^)#][^)]*\)")
+"""A node does not serve the rest of the documentation, so only the text of such a link stays."""
 
 
 def page() -> str:
     """The runbook as HTML."""
-    parts = [(ROOT / "docs/operating" / name).read_text("utf-8") for name in SOURCES]
-    text = LINK.sub(_link, "\n\n".join(parts))
+    text = LINK_TO_ANOTHER_PAGE.sub(r"\1", SOURCE.read_text("utf-8"))
     body = markdown.markdown(text, extensions=["tables", "fenced_code", "toc"])
-    title = escape(parts[0].partition("\n")[0].removeprefix("# "))
+    title = escape(text.partition("\n")[0].removeprefix("# "))
     return (
         f'<!doctype html><html lang="en"><head><meta charset="utf-8"><meta name="viewport"'
         f' content="width=device-width"><title>{title}</title><style>{STYLE}</style></head>'
         f"<body>\n{body}\n</body></html>\n"
     )
-
-
-def _link(found: re.Match[str]) -> str:
-    """Keep links within the page. Of links to other pages, only the text."""
-    text, file, anchor = found.groups()
-    target = anchor or SOURCES.get(file)
-    return f"[{text}]({target})" if target and file in ("", *SOURCES) else text
 
 
 if __name__ == "__main__":

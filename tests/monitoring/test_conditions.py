@@ -1,6 +1,6 @@
 """Conditions of three plain nodes, seen by a real Prometheus.
 
-In each one the status begins with the sentence of the page "What to do when …", exactly the alert
+In each one the status begins with the sentence of the page "Troubleshooting", exactly the alert
 of that page fires, and the command of that page works.
 """
 

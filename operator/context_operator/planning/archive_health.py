@@ -11,7 +11,7 @@ from context_operator.planning.observed import Observed
 from context_operator.resources.spec import Cluster, Object
 
 KIND = "ArchiveHealthy"
-RUNBOOK = "docs/operating/runbooks.md#the-archive-is-behind"
+RUNBOOK = "docs/operating/troubleshooting.md#the-archive-is-not-healthy"
 CONNECTING = "connecting"
 """Cause of a node that has not tried to connect yet."""
 

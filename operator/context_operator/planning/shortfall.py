@@ -8,7 +8,7 @@ from context_operator.planning import wording
 from context_operator.planning.observed import Observed, members_by_ordinal
 from context_operator.planning.steps import Diagnosis
 
-QUORUM_RUNBOOK = "docs/operating/runbooks.md#shards-without-a-leader"
+QUORUM_RUNBOOK = "docs/operating/troubleshooting.md#shards-have-lost-their-quorum"
 
 DISK_RUNBOOK = f"docs/operating/troubleshooting.md#{RUNBOOK[NodeCondition.DISK_FULL]}"
 
