@@ -35,7 +35,6 @@ nav:
   - Using it:
       - Quick start: using/quickstart.md
       - Console: using/console.md
-      - HTTP API: using/api.md
       - Windows: using/windows.md
       - Formats: using/formats.md
       - Self-hosted models: using/self-hosted.md
@@ -46,6 +45,17 @@ nav:
       - Python client: clients/python.md
       - TypeScript client: clients/typescript.md
       - Frameworks: clients/frameworks.md
+  - HTTP API:
+      - Overview: api/index.md
+      - Contexts: api/contexts.md
+      - Messages: api/messages.md
+      - Windows: api/windows.md
+      - Branches and forks: api/branches.md
+      - Files: api/files.md
+      - Search: api/search.md
+      - Streams: api/streams.md
+      - Exports and erasures: api/privacy.md
+      - Keys, shards and health: api/node.md
   - Operating it:
       - Operations: operating/operations.md
       - Security: operating/security.md

@@ -66,10 +66,12 @@ def send(url: str, method: str, body: object) -> dict[str, object]:
     return result
 
 
-def test_every_example_of_the_api_page_works_in_order(tmp_path: Path) -> None:
+def test_every_example_of_the_api_pages_works(tmp_path: Path) -> None:
+    paths = sorted(DOCS.glob("api/*.md"), key=lambda path: (path.stem != "index", path))
+    examples = [block for path in paths for block in blocks(path.read_text("utf-8"), "sh")]
     with running_node(tmp_path / "data", "--shards", "2") as node:
-        assert "event: context" in run_examples(blocks(page("using/api.md"), "sh"), node, tmp_path)
-    assert json.loads((tmp_path / "chat-1.jsonl").read_text().splitlines()[0])["id"] == "m-1"
+        assert "event: context" in run_examples(examples, node, tmp_path)
+    assert json.loads((tmp_path / "chat-2.jsonl").read_text().splitlines()[0])["id"] == "m-1"
 
 
 def test_the_examples_of_quick_start_and_windows_work(tmp_path: Path) -> None:
@@ -153,7 +155,7 @@ def test_the_webhook_in_typescript_works() -> None:
 
 
 def test_the_errors_table_has_every_code_with_its_status() -> None:
-    table = page("using/api.md").split("## Errors")[1].split("## ")[0]
+    table = page("api/index.md").split("## Errors")[1].split("## ")[0]
     documented = {
         code: int(row[0])
         for row in re.findall(r"^\| (\d{3}) \| ([^|]*) \|", table, re.MULTILINE)

@@ -82,7 +82,7 @@ class Store:
     `InvalidRequest` or `ServerError`, and any write `StorageLimitExceeded`; the calls name their
     other errors.
 
-    The requests are those of the HTTP API, `docs/using/api.md`. Paths begin with `/v1`.
+    The requests are those of the HTTP API, `docs/api/`. Paths begin with `/v1`.
     """
 
     def __init__(

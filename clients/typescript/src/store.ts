@@ -76,7 +76,7 @@ export interface ListOptions {
  * `InvalidRequest` or `ServerError`, and any write `StorageLimitExceeded`; the calls name their
  * other errors.
  *
- * The requests are those of the HTTP API, `docs/using/api.md`. Paths begin with `/v1`.
+ * The requests are those of the HTTP API, `docs/api/`. Paths begin with `/v1`.
  */
 export class Store {
   private readonly shared: Shared;

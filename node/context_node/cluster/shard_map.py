@@ -1,6 +1,6 @@
 """The shard map, with which clients send each request straight to the leader of its shard.
 
-It is a hint: any node handles any request. Docs: `docs/using/api.md`.
+It is a hint: any node handles any request. Docs: `docs/api/node.md`.
 """
 
 from functools import lru_cache

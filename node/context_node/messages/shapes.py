@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 Part = dict[str, Any]
-"""An object with a string `type`, as the table in docs/using/api.md lists them."""
+"""An object with a string `type`, as the table in docs/api/messages.md lists them."""
 
 Message = Mapping[str, Any]
 """An element of a window's or a page's `messages`: `seq` (null for summaries and markers), `role`,

@@ -1,4 +1,4 @@
-"""The windows that a client has read, so that a node sends only what is new (`docs/using/api.md`).
+"""The windows that a client has read, so that a node sends only what is new (`docs/api/`).
 
     held = cache.get(key)
     body = cache.complete(key, held, patch)    # `patch` is the response to `base=held.base`

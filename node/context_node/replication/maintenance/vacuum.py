@@ -1,6 +1,6 @@
 """Removes the bytes of purged contexts from all files: databases, log and WALs.
 
-docs/using/api.md promises that they leave the files within 10 minutes. The state databases come
+docs/api/contexts.md promises that they leave the files within 10 minutes. The state databases come
 first, a few in each round of maintenance, and the log last: it is rewritten with the entries since
 each shard's turn. Commits wait for the disk while a file is rewritten, so the steps are small.
 """
