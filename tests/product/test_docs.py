@@ -74,26 +74,22 @@ def test_every_example_of_the_api_pages_works(tmp_path: Path) -> None:
     assert json.loads((tmp_path / "chat-2.jsonl").read_text().splitlines()[0])["id"] == "m-1"
 
 
-def test_the_examples_of_quick_start_and_windows_work(tmp_path: Path) -> None:
-    messages = [
-        {"role": "user" if number % 2 else "assistant", "content": f"Message {number}."}
-        for number in range(1, 53)
-    ]
+def test_the_examples_of_quick_start_windows_formats_and_promises_work(tmp_path: Path) -> None:
     start = [
         block for block in blocks(page("using/quickstart.md"), "sh") if block.startswith("curl")
     ]
     assert len(start) == 3
     with running_node(tmp_path / "data", "--shards", "2") as node:
         assert "Where is my order?" in run_examples(start, node, tmp_path)
-        for message in messages:
-            send(
-                f"{node.url}/v1/contexts/chat-1/messages?create=true", "POST", {"message": message}
-            )
-        run_examples(blocks(page("using/windows.md"), "sh"), node, tmp_path)
-        with urllib.request.urlopen(
-            f"{node.url}/v1/contexts/chat-1/context", timeout=30
-        ) as response:
-            assert json.loads(response.read())["messages"][0]["covers"] == [1, 40]
+        windows, formats, promises = (
+            run_examples(blocks(page(name), "sh"), node, tmp_path)
+            for name in ("using/windows.md", "using/formats.md", "promises.md")
+        )
+        with urllib.request.urlopen(f"{node.url}/v1/contexts/trip/context", timeout=30) as response:
+            assert json.loads(response.read())["messages"][1]["covers"] == [2, 5]
+    assert '"used_tokens":38' in windows and '"to_seq":5,"state":"evicted"' in windows
+    assert '"role":"model"' in formats
+    assert promises.count('"seq":1,') == 2
 
 
 def test_every_policy_on_the_policies_page_is_accepted(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ USING = Path(__file__).resolve().parents[2] / "docs/using"
 RECIPES = {
     f"{page}: {section.splitlines()[0]}": "\n".join(blocks)
     for page in ("chat.md", "memory.md")
-    for section in (USING / page).read_text("utf-8").split("\n## ")[1:]
+    for section in (USING / page).read_text("utf-8").split("\n## ")
     if (blocks := re.findall(r"```python\n(.*?)```", section, re.DOTALL))
 }
 
