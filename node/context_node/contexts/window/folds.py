@@ -2,7 +2,7 @@
 
 The first items of a window are *closed* if none of their units can grow or goes on behind them.
 An append then needs only their totals. Such items can be *folded*: they leave the list that appends
-work on, and may leave memory. docs/design/storage.md ("Folded windows") has the reasons.
+work on, and may leave memory. docs/design/storage.md ("Unloaded prefixes") has the reasons.
 """
 
 from collections.abc import Callable, Sequence
