@@ -103,6 +103,7 @@ nav:
           - Feedback and cost: design/feedback.md
           - Tokens: design/tokens.md
           - Privacy: design/privacy.md
+          - Loading a context: design/loads.md
           - Erasing a message: design/erasure.md
           - Backups: design/backups.md
           - Archive: design/archive.md

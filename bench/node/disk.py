@@ -6,7 +6,8 @@ the bytes of the state files for each byte of JSON that was sent: at their peak 
 and after it has stopped. The Raft log is not counted: its size has a limit.
 
 Each shard gets the same load as in a node with 200 contexts and 32 shards (`--contexts 200`).
-`CONTEXTSTORE_SEARCH_INDEX=false` measures a node without the search index.
+`CONTEXTSTORE_SEARCH_INDEX=false` measures a node without the search index. `--fork 10000` measures
+the time and the space that a fork of so many messages takes.
 """
 
 import argparse
@@ -18,6 +19,7 @@ import json
 import sys
 import tempfile
 import time
+import timeit
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -27,6 +29,7 @@ import aiohttp
 import apsw
 
 from context_node import formats
+from contextstore import Store
 from processes import node_server
 
 Message = dict[str, Any]
@@ -175,6 +178,21 @@ def measure(contexts: list[list[bytes]], batch: int, has_keys: bool) -> str:
     )
 
 
+def measure_fork(conversations: list[list[Message]], count: int) -> str:
+    """Fork a context of `count` messages five times, in a node that has stored it."""
+    history = itertools.islice(itertools.chain.from_iterable(itertools.cycle(conversations)), count)
+    messages = [json.dumps(message).encode() for message in history]
+    with tempfile.TemporaryDirectory(prefix="contextstore-disk-") as name:
+        with node_server(Path(name)) as node:
+            asyncio.run(fill(node.url, [messages], 100, False))
+        before = sum(file_sizes(Path(name)))
+        with node_server(Path(name)) as node, Store(node.url) as store:
+            seconds = timeit.repeat(store.context("chat-0").fork, number=1, repeat=5)
+        added = (sum(file_sizes(Path(name))) - before) / len(seconds)
+    sent = f"{count:,} messages, {sum(map(len, messages)) / 1e6:.1f} MB as JSON"
+    return f"{sent}: {sorted(seconds)[2]:.2f} s and {added / 1e6:.1f} MB of disk for each fork"
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -184,12 +202,15 @@ def main() -> None:
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=list(KINDS))
     parser.add_argument("--fills", nargs="+", choices=FILLS, default=list(FILLS))
     parser.add_argument("--quick", action="store_true", help="one shard, one fill")
+    parser.add_argument("--fork", type=int, metavar="MESSAGES", help="measure only a fork")
     options = parser.parse_args()
     if options.quick:
         options.contexts, options.fills = 6, ["single, keys"]
     recorded = read_conversations(options.data.expanduser())
     if not recorded:
         sys.exit(f"{options.data} has no conversations.")
+    if options.fork:
+        return print(measure_fork(recorded, options.fork))
     print("| messages | fill | sent | bytes each | running | stopped | stored bytes each |")
     print("| --- " * 7 + "|")
     for kind in options.kinds:

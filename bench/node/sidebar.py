@@ -125,7 +125,7 @@ def fill_shard(
             terms = index_terms(context_id, meta.metadata, None)
             own = encode_record(meta, window)
             changes.contexts.append(context_row(ordinal, context_id, meta, own, NO_PREAMBLE, terms))
-            changes.restored.messages += enumerate(packed, rowid(ordinal, 1))
+            changes.loaded.messages += enumerate(packed, rowid(ordinal, 1))
         store.flush(changes)
 
 

@@ -8,7 +8,7 @@ from support.nodes.archived_nodes import archived_node
 from support.nodes.running_nodes import history, message, run
 
 
-def test_h6_a_fork_brings_archived_messages_back_and_outlives_its_source(
+def test_h6_a_fork_copies_archived_messages_and_outlives_its_source(
     dsn: str, tmp_path: Path
 ) -> None:
     async def check() -> None:
@@ -21,17 +21,12 @@ def test_h6_a_fork_brings_archived_messages_back_and_outlives_its_source(
             assert node.trimmed_seq("talk") > 20
             whole = await history(service, "talk")
 
-            async def forked(source_id: str, seq: int) -> str:
-                request = Fork(seq)
-                fork_id: str = service.forks.new_fork_id(source_id, request, "")
-                await service.forks.fork_context(source_id, request, fork_id)
-                return fork_id
-
-            first = await forked("talk", 30)
+            first, second = "first", "second"
+            await service.forks.fork_context("talk", Fork(30), first)
             assert await history(service, first) == whole[:30]
             await node.archived()
             assert node.trimmed_seq(first) > 20
-            second = await forked(first, 25)
+            await service.forks.fork_context(first, Fork(25), second)
             for context_id in ("talk", first):
                 await service.writes.purge_context(context_id)
             await node.archived()

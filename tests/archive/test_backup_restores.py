@@ -36,7 +36,7 @@ def test_h6_restored_contexts_go_to_the_new_archive_before_they_are_trimmed(
             await append(old.service, "chat", *TEXTS)
             await old.service.forks.fork_context("chat", Fork(seq=5), "chat~4")
             for step in range(40):
-                await random_step(old.service, step, (4,))
+                await random_step(old.service, step)
             await old.archived()
             manifest, expected = await back_up(old.service, destination), await visible(old.service)
 

@@ -169,11 +169,9 @@ def test_a_cluster_that_is_not_empty_is_refused_and_conflicts_are_listed(
 
 
 @pytest.mark.slow
-def test_a_context_that_is_being_restored_refuses_writes(
+def test_a_context_with_a_missing_message_is_left_out_until_the_archive_is_repaired(
     dsn: str, lost: Lost, node: RunningNode
 ) -> None:
-    """A missing message in the archive leaves the context unfinished. Its history is readable, and
-    after a repair of the archive it can be completed."""
     copy_of_archive(lost.dsn, dsn)
     hole = query(
         dsn,
@@ -183,22 +181,7 @@ def test_a_context_that_is_being_restored_refuses_writes(
     done = restore(node, dsn)
     assert done.returncode == 1
     assert b"lacks message 280" in done.stderr
-    view = ask(node, "/contexts/long")
-    assert view["status"] == "restoring"
-    assert "restored_from" in view["metadata"]
-    assert "long" not in [one["id"] for one in ask(node, "/contexts?limit=1000")["contexts"]]
-    assert "long" in context_ids(node)
-    for method, path, body in (
-        ("POST", "/messages", {"message": text("no")}),
-        ("PUT", "", {"token_budget": 5}),
-        ("DELETE", "", None),
-        ("PATCH", "/metadata", {"metadata": {}}),
-        ("PUT", "/messages/1/pin", None),
-        ("POST", "/compact", {"rebuild": True}),
-        ("GET", "/context", None),
-    ):
-        status, response = call(f"{node.url}/v1/contexts/long{path}", method, body)
-        assert (status, response["error"]) == (503, "unavailable"), (method, path, response)
+    assert "long" not in context_ids(node)
     raw, data = hole[0]
     query(
         dsn,

@@ -145,44 +145,6 @@ async def test_b1_under_writes_each_context_is_that_of_one_moment(
     assert await backup_rows(destination, last) == await node_rows(node)
 
 
-async def test_an_unchanged_fork_is_not_kept_without_its_source(node: NodeLife) -> None:
-    destination = in_memory()
-    await append(node.service, "source", "one", "two")
-    await node.service.forks.fork_context("source", Fork(), "fork")
-    await back_up(node, destination)
-    await append(node.service, "source")
-
-    async def purge_both(query: Query) -> None:
-        if isinstance(query, RowsQuery) and await node_rows(node):
-            await node.service.writes.purge_context("fork")
-            await node.service.writes.purge_context("source")
-            await node.flush_all()
-
-    manifest = await back_up(node, destination, purge_both)
-
-    assert await backup_rows(destination, manifest) == {}
-
-
-@pytest.mark.usefixtures("small_pages")
-async def test_a_source_that_is_purged_during_its_read_keeps_the_shared_rows(
-    node: NodeLife,
-) -> None:
-    destination = in_memory()
-    await append(node.service, "source", *(noise(400) for _ in range(20)))
-    await node.service.forks.fork_context("source", Fork(3), "fork")
-
-    async def purge(query: Query) -> None:
-        if isinstance(query, RowsQuery) and (cursor := query.wants[0].cursor) and cursor.seq > 10:
-            await node.service.writes.purge_context("source")
-            await node.flush_all()
-
-    manifest = await back_up(node, destination, purge, object_bytes=1500)
-
-    rows = await backup_rows(destination, manifest)
-    assert rows == await node_rows(node)
-    assert list(rows[0, 1].messages) == [1, 2, 3]
-
-
 @pytest.mark.slow
 async def test_only_new_rows_are_read_and_sent(node: NodeLife) -> None:
     destination = in_memory()

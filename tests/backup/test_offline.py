@@ -80,7 +80,7 @@ def test_the_directory_of_a_killed_node_has_all_its_writes(tmp_path: Path, maint
     async def check() -> None:
         old = await life(tmp_path / "old", shards=2, maintenance=maintenance).start()
         for step in range(60):
-            await random_step(old.service, step, (2,))
+            await random_step(old.service, step)
         for number in range(5):  # A list would flush these.
             await append(old.service, "last", f"text {number}")
         with pytest.raises(BackupRefused, match="Stop it first"):
@@ -206,7 +206,7 @@ async def test_h8_an_archive_that_is_behind_brings_back_no_erased_message(tmp_pa
     assert [len(body["parts"]) for body in bodies] == [0, 0, 1]
 
 
-def test_h7_a_damaged_message_gets_a_placeholder_and_earlier_forks_are_whole(
+def test_h7_a_damaged_message_gets_a_placeholder_and_forks_are_whole(
     tmp_path: Path,
 ) -> None:
     async def check() -> None:
@@ -215,7 +215,6 @@ def test_h7_a_damaged_message_gets_a_placeholder_and_earlier_forks_are_whole(
         await append(old.service, "chat", "before", long, "after")
         await old.service.patches.patch_message_metadata("chat", 3, PatchMetadata({"rating": "up"}))
         await old.service.forks.fork_context("chat", Fork(seq=1), "early")
-        await old.service.forks.fork_context("chat", Fork(), "late")
         await old.restart()
         await append(old.service, "chat", "only in the log")
         await old.kill()
@@ -226,14 +225,12 @@ def test_h7_a_damaged_message_gets_a_placeholder_and_earlier_forks_are_whole(
         new, warnings = await rescued(tmp_path / "new", data)
 
         texts = {
-            name: message_texts(await history(new.service, name))
-            for name in ("early", "late", "chat")
+            name: message_texts(await history(new.service, name)) for name in ("early", "chat")
         }
         assert texts["early"] == ["before"]
-        assert texts["late"] == ["before", LOST_TEXT, "after"]
-        assert texts["chat"] == [*texts["late"], "only in the log"]
+        assert texts["chat"] == ["before", LOST_TEXT, "after", "only in the log"]
         assert (await history(new.service, "chat"))[2]["metadata"] == {"rating": "up"}
-        assert [warning.split()[0] for warning in warnings] == ["chat", "late"]
+        assert [warning.split()[0] for warning in warnings] == ["chat"]
         await new.stop()
 
     run(check())
@@ -273,19 +270,20 @@ async def test_h1_writes_that_read_old_messages_survive_a_replay_without_trims(
     await new.stop()
 
 
-async def test_h8_an_erasure_in_the_log_reaches_forks_that_the_repair_has_separated(
+async def test_h8_the_log_completes_a_fork_of_a_repaired_state_and_erases_its_message(
     tmp_path: Path,
 ) -> None:
-    data = tmp_path / "old"
+    data, behind = tmp_path / "old", str(tmp_path / "behind.db")
     old = await life(data, shards=1, maintenance=BY_HAND).start()
     await append(old.service, "chat", "a secret", "trimmed")
-    await old.service.forks.fork_context("chat", Fork(seq=1), "early")
-    await old.service.forks.fork_context("chat", Fork(), "late")
     replica = old.engine.replicas[0]
     replica.machine.has_trimmed = True
-    await old.flush_all()
-    behind = str(tmp_path / "behind.db")
-    replica.store.backup(behind)
+
+    def keep_state() -> None:
+        replica.flush()
+        replica.store.backup(behind)
+
+    await old.service.forks.fork_context("chat", Fork(), "fork", on_progress=keep_state)
     await old.service.erasures.erase_message("chat", 1)
     await old.kill()
     with closing(connect(behind, REAL_DISK)) as database:
@@ -295,8 +293,9 @@ async def test_h8_an_erasure_in_the_log_reaches_forks_that_the_repair_has_separa
 
     new, _ = await rescued(tmp_path / "new", data)
 
-    for name in ("chat", "early", "late"):
-        assert (await history(new.service, name))[0]["parts"] == [], name
+    for name, text in (("chat", LOST_TEXT), ("fork", "trimmed")):
+        erased, second = await history(new.service, name)
+        assert (erased["parts"], second["parts"][0]["text"]) == ([], text)
     await new.stop()
 
 
@@ -336,7 +335,7 @@ def test_h7_damage_to_any_page_is_harmless_or_reported(tmp_path: Path) -> None:
         data = tmp_path / "old"
         old = await life(data, shards=1, maintenance=BY_HAND).start()
         for step in range(260):
-            await random_step(old.service, step, (1,))
+            await random_step(old.service, step)
             if step == 230:
                 await old.restart()
         expected = await visible(old.service)

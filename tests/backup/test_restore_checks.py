@@ -10,13 +10,15 @@ from hypothesis import given, settings
 from msgspec.structs import replace
 
 from context_node.backup.resharding import plan_restore
-from context_node.contexts.api.backup_parts import BackupPart
+from context_node.backup.row_checks import check_rewrite, parse_record, read_message
 from context_node.contexts.api.errors import ApiError
+from context_node.contexts.api.loads import Completion, LoadPart
 from context_node.contexts.api.requests import Append, Compact, Fork, PutContext, Usage
-from context_node.contexts.apply.restore_checks import check_rewrite, parse_record, read_message
+from context_node.contexts.shard.audit import NO_ACTOR
 from context_node.contexts.shard.idempotency import is_id_digest
 from context_node.storage.state.packing import pack, unpack
 from support.contexts.random_commands import Step, logs, perform
+from support.disks.restored_shard import parts, talk
 from support.disks.stored_shard import StoredShard
 from support.machine.effort import EFFORT, examples
 from support.nodes.restored_nodes import back_up, folder, random_step
@@ -64,18 +66,18 @@ def changed(value: Any, rng: Random) -> Any:
     return "other" if isinstance(value, str) else [0]
 
 
-def damaged(part: BackupPart, rng: Random) -> BackupPart:
+def damaged(part: LoadPart, rng: Random) -> LoadPart:
     """A part that differs in one value. Half of the changes are in records."""
     while True:
-        pieces = msgspec.msgpack.decode(msgspec.msgpack.encode(part.pieces))
+        pieces = msgspec.msgpack.decode(msgspec.msgpack.encode(part.batches))
         piece = rng.choice(pieces)
         if piece[5] is not None and piece[5][1] and rng.random() < 0.5:
             piece[5][1] = changed(piece[5][1], rng)
         else:
             piece[:] = changed(piece, rng)
         try:
-            data = msgspec.msgpack.encode([part.backup, part.number, pieces])
-            return msgspec.msgpack.decode(data, type=BackupPart)
+            data = msgspec.msgpack.encode([part.name, part.number, pieces])
+            return msgspec.msgpack.decode(data, type=LoadPart)
         except msgspec.ValidationError:
             continue
 
@@ -111,7 +113,7 @@ def test_s1_no_changed_row_stops_a_shard(tmp_path: Path) -> None:
         await old.start()
         await new.start()
         for step in range(90):
-            await random_step(old.service, step, (1,))
+            await random_step(old.service, step)
         destination = folder(tmp_path / "backups")
         plan = await plan_restore(destination, await back_up(old.service, destination), 1)
         rows, last = [part async for _, part in plan.parts()]
@@ -121,16 +123,35 @@ def test_s1_no_changed_row_stops_a_shard(tmp_path: Path) -> None:
             await new.service.backup_restores.begin_restore(backup, plan.policies)
             try:
                 await new.service.backup_restores.restore_part(
-                    0, damaged(replace(rows, backup=backup), Random(seed))
+                    0, damaged(replace(rows, name=backup), Random(seed))
                 )
             except ApiError:
                 refused += 1
                 await new.service.backup_restores.reopen_shard(0, backup)
                 continue
-            await new.service.backup_restores.restore_part(0, replace(last, backup=backup))
+            await new.service.backup_restores.restore_part(0, replace(last, name=backup))
             await use_and_purge(new)
         assert 0 < refused < count
         await old.stop()
         await new.stop()
 
     run(check(), 1_000)
+
+
+async def test_s1_no_changed_record_of_the_archive_stops_a_shard(tmp_path: Path) -> None:
+    node = await life(tmp_path, shards=1).start()
+    refused, count = 0, examples(400)
+    for seed in range(count):
+        (part,), completion = parts(talk(), "c", (50,), 8 if seed % 2 else None)
+        end = replace(completion.end, record=changed(completion.end.record, Random(seed)))
+        completion = Completion(end, (), completion.is_rebuilt, (3, 2)[: seed % 3])
+        try:
+            await node.service.loads.restore_context(
+                "c", replace(part, name=str(seed)), completion, NO_ACTOR
+            )
+        except ApiError:
+            refused += 1
+        node.forget_all()
+        await use_and_purge(node)
+    assert 0 < refused < count and all(replica.failure is None for replica in node.replicas)
+    await node.stop()

@@ -13,15 +13,12 @@ from context_node.backup.manifest import Manifest
 from context_node.backup.resharding import plan_restore, restore_id
 from context_node.contexts.api.errors import Unavailable, Unprocessable
 from context_node.contexts.api.requests import (
-    Fork,
     PolicyChoice,
     PutContext,
     PutPolicy,
     ReadWindow,
 )
-from context_node.contexts.shard.restore_state import EndRestore
-from context_node.replication.shards import shard_for
-from support.disks.stored_text import packed_rows
+from context_node.contexts.shard.loads import EndRestore
 from support.machine.effort import EFFORT
 from support.machine.waiting import until
 from support.nodes.restored_nodes import (
@@ -38,10 +35,8 @@ from support.nodes.running_nodes import (
     EAGER,
     NodeLife,
     append,
-    history,
     life,
     list_ids,
-    message_texts,
     run,
 )
 
@@ -86,7 +81,7 @@ def test_b3_a_restored_node_equals_its_origin_and_goes_on_alike(tmp_path: Path, 
         async with pair(tmp_path, old, new, maintenance=(EAGER, BY_HAND)[seed % 2]) as both:
             for step in range(200):
                 both.clock.now_ms += 10
-                await random_step(both.old.service, 1_000 * seed + step, (old,))
+                await random_step(both.old.service, 1_000 * seed + step)
                 if step == 120:
                     await both.back_up()  # the last one has two layers
             await both.move()
@@ -96,40 +91,11 @@ def test_b3_a_restored_node_equals_its_origin_and_goes_on_alike(tmp_path: Path, 
             for step in range(200, 280):
                 both.clock.now_ms += 10
                 results = [
-                    comparable(await random_step(node.service, 1_000 * seed + step, (old, new)))
+                    comparable(await random_step(node.service, 1_000 * seed + step))
                     for node in (both.old, both.new)
                 ]
                 assert results[0] == results[1], step
             assert await visible(both.new.service) == await visible(both.old.service)
-
-    run(check())
-
-
-def test_forks_in_one_shard_share_rows_until_the_last_is_purged(tmp_path: Path) -> None:
-    async def rows(node: NodeLife) -> list[int]:
-        await node.flush_all()
-        return [len(packed_rows(node.engine.replicas[shard].store)) for shard in (0, 1)]
-
-    async def check() -> None:
-        async with pair(tmp_path) as both:
-            old, new = both.old.service, both.new.service
-            home = shard_for("source", 2)
-            names = [f"fork-{number}" for number in range(20)]
-            near = [name for name in names if shard_for(name, 2) == home][:2]
-            far = [name for name in names if shard_for(name, 2) != home][:2]
-            await append(old, "source", "a", "b", "c", "d")
-            for name, seq in zip((*near, *far), (4, 2, 3, 1), strict=True):
-                await old.forks.fork_context("source", Fork(seq=seq), name)
-
-            await both.move()
-            assert sorted(await rows(both.new)) == [3, 4]
-            await new.writes.purge_context("source")
-            await new.writes.purge_context(far[0])
-            assert sorted(await rows(both.new)) == [1, 4]
-            assert message_texts(await history(new, far[1])) == ["a"]
-            for name in (*near, far[1]):
-                await new.writes.purge_context(name)
-            assert await rows(both.new) == [0, 0]
 
     run(check())
 
@@ -179,7 +145,7 @@ def test_a_replica_stores_the_restored_rows_before_it_applies_a_write(tmp_path: 
             # As a follower whose checkpoint runs when the last entry arrives.
             replica = both.new.engine.replicas[0]
             async with replica.storing:
-                ending = replica.propose(EndRestore(0, rows.backup, 1))
+                ending = replica.propose(EndRestore(0, rows.name, 1))
                 await until(lambda: bool(replica.deferred), "the entry to be committed")
                 assert not ending.done()
             await ending

@@ -261,9 +261,12 @@ def test_forks_are_listed_with_their_source(node: RunningNode) -> None:
     with Store(node.url, prefix="acme:") as store:
         source = store.context("source")
         source.append(QUESTION, ANSWER)
-        fork = source.fork(seq=1)
+        fork = source.fork(seq=1, id="copy")
         (found,) = store.list(forked_from="source")
-        assert (found.id, found.forked_from) == (fork.id, ForkedFrom("source", 1))
+        assert (found.id, found.forked_from) == (
+            fork.id,
+            ForkedFrom("source", 1),
+        ) and fork.id == "copy"
 
 
 def test_any_id_is_one_context(store: Store) -> None:

@@ -5,15 +5,15 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from context_node.backup.row_checks import parse_record
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.apply.basis import window_basis
-from context_node.contexts.apply.restore_checks import parse_record
 from context_node.contexts.shard.branches import Tree, seqs_in
 from context_node.contexts.shard.commands import SwitchBranch
 from context_node.contexts.shard.context import encode_record, read_record
 from support.contexts.window_messages import RULES, assistant, call, result, system, user
-from support.disks.forked_shard import new_head, switch
 from support.disks.stored_shard import StoredShard, error, fill
+from support.disks.switched_shard import new_head, switch
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -11,14 +11,12 @@ from typing import Any
 import pytest
 
 from context_node.contexts.api.errors import VersionGone
-from context_node.contexts.api.results import Put
 from context_node.contexts.apply.basis import window_basis
 from context_node.contexts.apply.evicted_units import find_unit
 from context_node.contexts.shard.commands import (
     BeginRun,
     KeyUse,
     PinMessage,
-    Purge,
     RebuildWindow,
 )
 from context_node.contexts.shard.context import Context
@@ -35,8 +33,8 @@ from support.contexts.window_messages import (
     user,
 )
 from support.contexts.window_rules import check_window
-from support.disks.forked_shard import fork, switch
 from support.disks.stored_shard import StoredShard, error, fill, two_turns
+from support.disks.switched_shard import switch
 from support.machine.effort import examples
 
 SECRET = "<secret>"
@@ -192,38 +190,22 @@ def test_what_the_leader_read_before_an_erasure_does_not_bring_the_text_back() -
         error(shard.apply(command)[0], "stale")
 
 
-def test_a_message_goes_from_the_contexts_that_share_it_and_from_no_other() -> None:
-    shard = talk(3, secret_seq=3)
-    for source, name, seq in (("c", "early", 2), ("c", "d", 4), ("d", "e", 3)):
-        fork(shard, source, name, seq)
-    shard.append(user(), context_id="early")
-    shard.forget()
-
-    shard.erase(3, "e")
-
-    assert [shown(shard, name) for name in ("c", "d", "e", "early")] == [
-        *([1, 2, 4, 5, 6], [1, 2, 4], [1, 2], [1, 2, 3])
-    ]
-    assert not has_secret(shard)
-
-
 class Life:
-    """Random commands on a family of forks. Each message has a marker of its own, and a summary has
-    the markers of all that it stands for."""
+    """Random commands on a context. Each message has a marker of its own, and a summary has the
+    markers of all that it stands for."""
 
     STEPS = tuple(set(KEEPING_HISTORY) - {"purge", "policy", "put_ref", "range", "whole"})
 
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
         self.shard = StoredShard()
-        self.names = ["c"]
         self.erased: list[str] = []
         self._numbers = count()
         perform(self.shard, random_step(seed, ("put",))._replace(context_id="c"))
 
     def step(self) -> None:
         rng, shard = self.rng, self.shard
-        name, kind = rng.choice(self.names), rng.random()
+        name, kind = "c", rng.random()
         meta = context(shard, name).meta
         seq = rng.randint(max(1, meta.last_seq - 12), max(1, meta.last_seq))
         if kind < 0.1 and meta.last_seq:
@@ -235,8 +217,6 @@ class Life:
         elif kind < 0.25:
             summary = "compaction", self._markers(name, 1, meta.last_seq), 5
             shard.append(Message("assistant", (summary, ("text", 3))), context_id=name)
-        elif kind < 0.29 and len(self.names) < 4:
-            self.fork(name, min(seq, meta.sealed_seq))
         else:
             step = random_step(rng.getrandbits(32), sorted(self.STEPS))._replace(context_id=name)
             if messages := step.arguments.get("messages"):
@@ -245,30 +225,19 @@ class Life:
         if rng.random() < 0.1:
             rng.choice((shard.flush, shard.forget, shard.restart))()
 
-    def fork(self, name: str, seq: int) -> None:
-        new = f"fork-{next(self._numbers)}"
-        assert isinstance(fork(self.shard, name, new, seq), Put)
-        self.names.append(new)
-        if name == "c" and self.rng.random() < 0.3:
-            self.shard.apply(Purge(name, self.shard.at_ms, RULES))
-            self.names.remove(name)
-
     def erase(self, name: str, seq: int) -> None:
         self.shard.flush()
         ((_, body, _),) = self.shard.history_rows(context(self.shard, name), seq, seq)
         self.erased += filter(None, [json.loads(body)["metadata"].get("note")])
         self.shard.erase(seq, name)
-        for each in self.names:
-            check_window(self.shard.window(each))
+        check_window(self.shard.window(name))
 
     def check(self) -> None:
         rows = repr(self.shard.dump())
         assert [marker for marker in self.erased if marker in rows] == []
-        for name in self.names:
-            check_window(self.shard.window(name))
-            for version in range(context(self.shard, name).meta.version + 1)[::3]:
-                with suppress(VersionGone):
-                    check_window(self.shard.past_window(version, name))
+        for version in range(context(self.shard).meta.version + 1)[::3]:
+            with suppress(VersionGone):
+                check_window(self.shard.past_window(version))
 
     def _markers(self, name: str, first: int, last: int) -> str:
         items = context(self.shard, name).window.items

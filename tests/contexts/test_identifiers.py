@@ -19,8 +19,8 @@ from formats.replays.chat import Chat, Policy
 from support.contexts.random_commands import Step, perform, random_step
 from support.contexts.window_messages import RULES, user
 from support.contexts.window_rules import check_window
-from support.disks.forked_shard import fork, switch
 from support.disks.stored_shard import StoredShard
+from support.disks.switched_shard import switch
 from support.machine.effort import examples
 
 SYSTEM = {"role": "system", "content": "Be brief."}
@@ -184,14 +184,12 @@ def test_w1_the_list_costs_no_more_than_it_counts_also_after_a_recount(model: st
 
 def test_h8_an_erased_message_leaves_the_lists_of_all_windows() -> None:
     chat = run()
-    fork(chat, "c", "copy", 42)
     version = chat.window()["version"]
     take_steps(chat, range(2000, 2010))
     chat.erase(4)
     assert "A-1000" not in repr(chat.dump())
-    for window in (chat.window("copy"), chat.past_window(version)):
-        check_window(window)
-        assert "order_id: A-1001, A-1002" in listed(window)
+    check_window(window := chat.past_window(version))
+    assert "order_id: A-1001, A-1002" in listed(window)
 
 
 def test_w9_a_branch_has_only_its_own_identifiers() -> None:

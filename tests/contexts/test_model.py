@@ -35,8 +35,8 @@ from support.contexts import window_rules
 from support.contexts.random_commands import random_messages
 from support.contexts.reference import Entry, Model, Refused, read
 from support.contexts.window_messages import RULES, Message, prepare_one
-from support.disks.forked_shard import new_head, switch
 from support.disks.stored_shard import StoredShard
+from support.disks.switched_shard import new_head, switch
 from support.machine.effort import examples
 
 pytestmark = pytest.mark.generated

@@ -11,7 +11,7 @@ from context_node.contexts.compaction.explanations import Cause, Explanation, Wh
 from context_node.contexts.window.items import summary_item
 from support.contexts.random_commands import KEEPING_HISTORY, Step, logs, perform
 from support.contexts.window_messages import Message, assistant, call, result, user
-from support.disks.restored_shard import copy_policies, parts, restore
+from support.disks.restored_shard import restored_copy
 from support.disks.stored_shard import StoredShard
 from support.machine.effort import examples
 
@@ -168,13 +168,7 @@ def test_w5_each_version_equals_the_window_that_was_served(
     run(before)
     check()
 
-    shard.flush()
-    copy = StoredShard()
-    copy.at_ms = shard.at_ms
-    copy_policies(shard, copy)
-    for name in list(shard.records):
-        restore(copy, parts(shard, name, (7,)))
-    shard = copy
+    shard = restored_copy(shard, sizes=(7,))
     incarnations.clear()
     run(after)
     check()

@@ -12,7 +12,6 @@ from context_node.contexts.shard.commands import Defaults
 from support.contexts.recalls import blocks, candidates
 from support.contexts.window_messages import assistant, call, user
 from support.contexts.window_rules import check_window
-from support.disks.forked_shard import fork
 from support.disks.stored_shard import StoredShard, fill
 
 
@@ -106,10 +105,8 @@ def test_w2_waiting_calls_get_their_markers_before_the_block() -> None:
     shard.append(call("a"))
 
     ask(shard, {1: 1})
-    fork(shard, "c", "f", 23)
 
     assert [each["role"] for each in shard.window()["messages"][-3:]] == ["tool", "user", "user"]
-    assert shard.seqs("f")[-1] == 23
 
 
 def test_a_read_with_a_smaller_budget_keeps_the_block_while_it_fits() -> None:

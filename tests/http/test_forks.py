@@ -1,25 +1,35 @@
 """Forks over HTTP, from a real node."""
 
+import asyncio
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from context_node.contexts.api.errors import ContextNotFound
+from context_node.contexts.api.requests import Fork
+from context_node.contexts.shard.audit import NO_ACTOR
 from context_node.replication.shards import shard_for
-from context_node.service.contexts import forks
-from support.nodes.node_service import appended, node_api
-from support.nodes.running_nodes import SHARDS
+from context_node.service.privacy.selections import FIRST_PAGE, Selector
+from context_node.service.transfer import forks
+from support.disks.stored_text import packed_rows
+from support.nodes.node_service import node_api, text
+from support.nodes.running_nodes import SHARDS, append, history, life, list_ids
+from support.nodes.served_nodes import served
+
+ELSEWHERE = next(one for one in "abcdef" if shard_for(one, SHARDS) != shard_for("c1", SHARDS))
 
 
-async def test_a_fork_shares_the_history_and_goes_its_own_way(tmp_path: Path) -> None:
+async def test_a_fork_copies_the_history_and_goes_its_own_way(tmp_path: Path) -> None:
     path = "/v1/contexts/c1"
     async with node_api(tmp_path) as api:
         settings = {"token_budget": 200, "metadata": {"user": "42"}}
         await api.call("PUT", path, settings)
-        served = []
+        windows = []
         for number in range(20):
             message = {"id": f"m{number}", "role": "user", "content": f"Message {number} " * 5}
             await api.call("POST", f"{path}/messages", {"message": message})
-            served.append((await api.get(f"{path}/context")).json)
+            windows.append((await api.get(f"{path}/context")).json)
         first = await api.call("POST", f"{path}/fork", {"seq": 12}, {"Idempotency-Key": "k"})
         assert first.status == 201
         again = await api.call("POST", f"{path}/fork", {"seq": 12}, {"Idempotency-Key": "k"})
@@ -28,9 +38,9 @@ async def test_a_fork_shares_the_history_and_goes_its_own_way(tmp_path: Path) ->
         assert first.headers["Location"] == fork
         assert (first.json["last_seq"], first.json["metadata"]) == (12, {"user": "42"})
         window = (await api.get(f"{fork}/context")).json
-        assert window["messages"] == served[11]["messages"]
+        assert window["messages"] == windows[11]["messages"]
 
-        # A message id of the shared history is known, a later one is not.
+        # A message id of the copied history is known, a later one is not.
         for number, seq in ((3, 4), (15, 13)):
             message = {"id": f"m{number}", "role": "user", "content": f"Message {number} " * 5}
             response = await api.call("POST", f"{fork}/messages", {"message": message})
@@ -40,36 +50,87 @@ async def test_a_fork_shares_the_history_and_goes_its_own_way(tmp_path: Path) ->
 
         for body, status in (({"seq": 99}, 404), ({"id": "c1"}, 409), ({"seq": -1}, 400)):
             assert (await api.call("POST", f"{path}/fork", body)).status == status
-        elsewhere = next(
-            one for one in "abcdef" if shard_for(one, SHARDS) != shard_for("c1", SHARDS)
-        )
-        other = await api.call("POST", f"{path}/fork", {"id": elsewhere})
-        assert other.status == 422
-        possible = other.json["details"]["possible"]
-        assert (await api.call("POST", f"{path}/fork", {"id": possible})).json["id"] == possible
-        history = (await api.get(f"{path}/messages")).json["messages"]
+        assert (await api.call("POST", f"{path}/fork", {"id": ELSEWHERE})).json["id"] == ELSEWHERE
+        messages = (await api.get(f"{path}/messages")).json["messages"]
         assert (await api.call("DELETE", f"{path}?purge=true")).status == 204
 
     async with node_api(tmp_path) as api:
         assert (await api.get(path)).status == 404
         for context_id in (first.json["id"], second.json["id"]):
             page = (await api.get(f"/v1/contexts/{context_id}/messages")).json
-            assert page["messages"][:12] == history[:12]
+            assert page["messages"][:12] == messages[:12]
             assert len(page["messages"]) == 13
         for version in range(1, 13):
             past = (await api.get(f"{fork}/context?at_version={version}")).json
-            assert past["messages"] == served[version - 1]["messages"]
+            assert past["messages"] == windows[version - 1]["messages"]
 
 
-async def test_a_row_of_forks_has_an_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(forks, "FORKS_IN_A_ROW_MAX", 3)
-    async with node_api(tmp_path) as api:
-        await appended(api, "c1", 1)
-        newest = "c1"
-        for _ in range(3):
-            newest = (await api.call("POST", f"/v1/contexts/{newest}/fork")).json["id"]
-            await appended(api, newest, 1)
-        refused = await api.call("POST", f"/v1/contexts/{newest}/fork")
-        assert (refused.status, refused.json["details"]) == (422, {"forks_max": 3})
-        earlier = await api.call("POST", f"/v1/contexts/{newest}/fork", {"seq": 1})
-        assert earlier.status == 201, "it shares rows with fewer contexts"
+async def test_a_fork_has_nothing_of_what_was_edited_away(tmp_path: Path) -> None:
+    async with served(tmp_path) as one:
+        await one.chat("c1", "Hello", "My secret")
+        summary = {"covers": [1, 2], "replacement": [text("They have a secret.")]}
+        await one.ask("POST", "/contexts/c1/compact", summary)
+        await one.ask(
+            "POST", "/contexts/c1/messages", {"message": text("Never mind"), "replaces": 2}
+        )
+        fork = f"/contexts/{await one.fork('c1')}"
+
+        page = await one.ask("GET", f"{fork}/messages")
+        assert ([each["seq"] for each in page["messages"]], page["siblings"]) == ([1, 3], {})
+        gone = await one.api.get(f"/v1{fork}/context?at_version=3")
+        assert (gone.error, gone.json["details"]["oldest_version"]) == ("version_gone", 4)
+        assert (await one.ask("GET", f"{fork}/context?at_version=3&nearest=later"))["version"] == 4
+        assert (await one.api.call("DELETE", f"/v1{fork}/messages/2")).error == "message_not_found"
+        assert b"secret" in (await one.api.get("/v1/contexts/c1/export")).body
+        await one.purge("c1")
+        await one.node.vacuum()
+        assert b"secret" not in (await one.api.get(f"/v1{fork}/export")).body
+        rewrites = [each.store.query("SELECT record FROM rewrites") for each in one.node.replicas]
+        assert "secret" not in repr(rewrites)
+
+
+@pytest.mark.parametrize("before", ["load_rows", "finish_load"])
+@pytest.mark.parametrize("is_purge", [False, True])
+async def test_h8_an_erasure_during_the_copy_reaches_the_fork(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, before: str, is_purge: bool
+) -> None:
+    """The erasure comes after the text was read: before the load has begun, or before its end."""
+    node = await life(tmp_path).start()
+    service = node.service
+    await append(service, "c1", "a secret", "more")
+    step = getattr(service.loads, before)
+
+    async def erase_first(*arguments: Any) -> Any:
+        monkeypatch.undo()
+        if is_purge:
+            await service.selections.erase(Selector("c1", {}), FIRST_PAGE, NO_ACTOR)
+        else:
+            await service.erasures.erase_message("c1", 1)
+        return await step(*arguments)
+
+    monkeypatch.setattr(service.loads, before, erase_first)
+    if is_purge:
+        with pytest.raises(ContextNotFound):
+            await service.forks.fork_context("c1", Fork(), ELSEWHERE)
+    else:
+        await service.forks.fork_context("c1", Fork(), ELSEWHERE)
+        assert [each.get("erased") for each in await history(service, ELSEWHERE)] == [True, None]
+    await node.flush_all()
+    assert sum(len(packed_rows(each.store)) for each in node.replicas) == (0 if is_purge else 4)
+    await node.stop()
+
+
+async def test_h4_two_requests_with_one_key_make_one_fork_of_many_slices(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(forks, "SLICE_ROWS", 3)
+    node = await life(tmp_path).start()
+    await append(node.service, "c1", *map(str, range(20)))
+    calls = [node.service.forks.fork_context("c1", Fork(key="k"), ELSEWHERE) for _ in range(2)]
+
+    first, second = await asyncio.gather(*calls)
+
+    assert first == second and len(await list_ids(node.service)) == 2
+    assert await history(node.service, ELSEWHERE) == await history(node.service, "c1")
+    assert not any(each.machine.uploads for each in node.replicas)
+    await node.stop()

@@ -7,12 +7,13 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
+from msgspec.structs import replace
 
 from context_node.backup import erasures
 from context_node.cli.backup import creation
 from context_node.cli.commands import main
 from context_node.contexts.api.errors import Unavailable
-from context_node.contexts.api.requests import Restore
+from context_node.contexts.shard.audit import NO_ACTOR
 from context_node.service.transfer import backups
 from support.disks.restored_shard import parts, talk
 from support.nodes.running_nodes import Clock, history
@@ -146,31 +147,26 @@ async def test_b4_surviving_disks_have_the_records_and_a_damaged_one_stops_the_r
         assert await new.ids() == {"idle"}  # An old backup does not expire at once.
 
 
-async def test_b4_a_context_from_the_archive_is_closed_until_its_messages_are_erased(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("erased", [(2, 3), (9, 7), (7, 9, 2)])
+async def test_b4_a_context_from_the_archive_appears_with_its_messages_erased(
+    tmp_path: Path, erased: tuple[int, ...]
 ) -> None:
-    first, *_, last = requests = [
-        Restore(part.source, part.first_seq, part.messages, part.end, erasures=(2, 3))
-        for part in parts(talk(), "c", [3])
-    ]
+    """Messages 2 to 6 are in a summary, so they return to the window if it goes."""
+    (*others, last), completion = parts(talk(), "c", [3])
     async with served(tmp_path, shards=1) as one:
         service = one.node.service
-        erase = service.erasures.erase_restored
+        for part in others:
+            await service.loads.restore_context("c", part, None, NO_ACTOR)
+        assert (await one.api.get("/v1/contexts/c")).status == 404
 
-        async def cut(*arguments: Any) -> None:
-            await erase(*arguments)
-            raise Unavailable("The node has lost its leadership.")
+        for _ in range(2):
+            ending = replace(completion, erasures=erased)
+            await service.loads.restore_context("c", last, ending, NO_ACTOR)
 
-        await service.restores.restore_context("c", first)
-        assert (await one.api.get("/v1/contexts/c/messages")).status == 503
-        with monkeypatch.context() as patch, pytest.raises(Unavailable):
-            patch.setattr(service.erasures, "erase_restored", cut)
-            for request in requests:
-                await service.restores.restore_context("c", request)
-        for part in ("messages", "context", "export"):
-            assert (await one.api.get(f"/v1/contexts/c/{part}")).status == 503
-
-        assert (await service.restores.restore_context("c", last)).is_whole
-
-        assert [each["seq"] for each in await history(service, "c") if "erased" in each] == [2, 3]
-        assert (await service.reads.get_context("c")).status == "active"
+        found = [each["seq"] for each in await history(service, "c") if "erased" in each]
+        assert found == sorted(erased)
+        version = (await service.reads.get_context("c")).version
+        for at in range(version - len(erased), version + 1):
+            window = (await one.ask("GET", f"/contexts/c/context?at_version={at}"))["messages"]
+            assert {each["seq"] for each in window}.isdisjoint(erased)
+            assert any("covers" in each for each in window) == (2 not in erased)

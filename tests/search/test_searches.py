@@ -48,7 +48,7 @@ async def places(service: Service, text: str, **request: Any) -> list[tuple[str,
 
 
 async def fork(service: Service, source_id: str, **request: Any) -> str:
-    fork_id = service.forks.new_fork_id(source_id, Fork(**request), "owner", "")
+    fork_id = service.writes.new_id("", "owner", None)
     return (await service.forks.fork_context(source_id, Fork(**request), fork_id)).id
 
 
@@ -221,7 +221,7 @@ async def test_after_random_writes_a_search_finds_what_a_scan_finds_also_after_a
     words, rng = ("more", "find", "word", "number"), Random(1)
     async with running(tmp_path / "old", 2) as old, running(tmp_path / "new", 3) as new:
         for seed in range(100):
-            await random_step(old.service, seed, (2,))
+            await random_step(old.service, seed)
             if seed % 3 == 0 and (ids := await list_ids(old.service)):
                 texts = [" ".join(rng.choices(words, k=3)) for _ in range(2)]
                 parent = rng.choice((None, None, 1))

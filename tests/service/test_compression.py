@@ -15,7 +15,7 @@ from context_node.service.base.preparation import _recount
 from context_node.tokens import count_parts
 from formats.replays.chat import Chat, Policy, prepare_messages
 from support.contexts.window_messages import RULES
-from support.disks.forked_shard import fork, switch
+from support.disks.switched_shard import switch
 from support.formats.stored_messages import stored
 
 ROWS = {"rows": [{"sku": f"K-{n}", "name": "Crème", "price": n + 0.5} for n in range(40)]}
@@ -152,6 +152,5 @@ def test_w4_a_result_keeps_its_form_when_the_option_changes_and_on_branches() ->
     for message in TALK:
         chat.say(message)
     assert chat.window()["messages"][6]["parts"][0]["output"] == TEXT
-    fork(chat, "c", "copy", 4)
     switch(chat, 3)
-    assert result_in(chat) == result_in(chat, "copy") == before
+    assert result_in(chat) == before

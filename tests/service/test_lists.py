@@ -28,7 +28,7 @@ PREFIXES = ["", "a", "a:", "a:b", "a:b:", "a-", "a-1.", "550e8400-", "550e8400-e
 
 
 async def fork(service: Service, source_id: str, **request: Any) -> str:
-    fork_id = service.forks.new_fork_id(source_id, Fork(**request), "owner", source_id[:2])
+    fork_id = service.writes.new_id(source_id[:2], "owner", None)
     return (await service.forks.fork_context(source_id, Fork(**request), fork_id)).id
 
 

@@ -391,7 +391,7 @@ class Clients:
             return
 
     async def _fork(self, service: Service, context: str, request: Fork) -> None:
-        fork_id = service.forks.new_fork_id(context, request, "wild")
+        fork_id = service.writes.new_id("", "wild", request.key)
         await service.forks.fork_context(context, request, fork_id)
         self._forks.append(fork_id)
         self.validator.mark("a context was forked")

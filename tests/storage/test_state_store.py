@@ -9,7 +9,6 @@ import pytest
 import zstandard
 
 from context_node.contexts.shard.changes import rowid
-from context_node.contexts.shard.sources import Source
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageCorrupt, StorageFailed
 from context_node.storage.state.packing import name_hash, unpack
@@ -224,39 +223,6 @@ def test_a_deleted_context_disappears_at_once_and_its_rows_in_steps(store: State
         assert store._database.execute(f"SELECT count(*) FROM {table}").get == 0
     assert len(store.messages(1, [(0, 1 << 31)])) == 0
     assert len(store.messages(2, [(0, 1 << 31)])) == count
-
-
-def test_rows_that_a_fork_shares_stay_until_it_is_deleted(store: StateStore) -> None:
-    flush = changes(1)
-    flush.contexts = [context(1, "source"), context(2, "fork")]
-    flush.messages = [(rowid(1, seq), b"%d" % seq, b"") for seq in range(1, 11)]
-    flush.messages += [(rowid(2, 7), b"own", b"")]
-    flush.message_ids = [(1, f"m{seq}", seq, seq, 1, b"") for seq in range(1, 11)]
-    flush.rewrites = [(1, version, b"r%d" % version) for version in range(1, 11)]
-    flush.shares = [(1, 2, 6, 5)]
-    store.flush(flush)
-    sources = (Source(1, 6, 5),)
-    deletion = changes(2)
-    deletion.deleted_contexts = [1]
-    store.flush(deletion)
-
-    def count(table: str) -> int:
-        return int(store._database.execute(f"SELECT count(*) FROM {table}").get)
-
-    assert [count(table) for table in ("messages", "message_ids", "rewrites")] == [7, 6, 5]
-    bodies = [b"1", b"2", b"3", b"4", b"5", b"6", b"own"]
-    assert [body for _, body, _ in store.messages(2, [(1, 9)], sources)] == bodies
-    newest = store.page(2, 1, 9, 3, reverse=True, sources=sources)
-    assert newest == [(7, b"own"), (6, b"6"), (5, b"5")]
-    assert list(store.message_ids(2, ["m6", "m7"], sources)) == ["m6"]
-    assert store.last_rewrite(2, 99, sources) == (5, b"r5")
-    assert [version for version, _ in store.rewrites(2, 2, 99, sources)] == [2, 3, 4, 5]
-
-    deletion = changes(3)
-    deletion.deleted_contexts = [2]
-    store.flush(deletion)
-    for table in ("messages", "message_ids", "rewrites", "graves", "shares"):
-        assert count(table) == 0
 
 
 @pytest.mark.slow

@@ -961,21 +961,27 @@ class AsyncContext:
         )
 
     async def fork(
-        self, seq: int | None = None, *, metadata: Mapping[str, Any] | None = None
+        self,
+        seq: int | None = None,
+        *,
+        id: str | None = None,
+        metadata: Mapping[str, Any] | None = None,
     ) -> "AsyncContext":
-        """A new context that begins with the messages of this one (`POST /contexts/{id}/fork`). The
-        history is not copied. To edit a question within this context, see `append`.
+        """A new context that begins with a copy of one branch of this context (`POST
+        /contexts/{id}/fork`). To edit a question within this context, see `append`.
 
             copy = await chat.fork(seq=4)
 
         Args:
             seq: The last message of the fork, of any branch; by default that of the active one.
+            id: The id of the fork; by default a generated one.
             metadata: Replaces that of this context in the fork.
 
         Raises:
             NotFound: The context has not begun.
+            Conflict: Another context has this id.
         """
-        id = await self._store._run(self._calls.fork(seq, metadata))
+        id = await self._store._run(self._calls.fork(seq, id, metadata))
         return AsyncContext(self._store, id, {}, self._model)
 
     async def preview_compact(

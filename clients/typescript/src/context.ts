@@ -507,17 +507,21 @@ export class Context {
   }
 
   /**
-   * A new context that begins with the messages of this one (`POST /contexts/{id}/fork`). The
-   * history is not copied. To edit a question within this context, see `AppendOptions`.
+   * A new context that begins with a copy of one branch of this context (`POST
+   * /contexts/{id}/fork`). To edit a question within this context, see `AppendOptions`.
    *
    *     const copy = await chat.fork({ seq: 4 });
    *
-   * @param options - `seq` is the last message of the fork, by default the head. `metadata`
-   *   replaces that of this context in the fork.
-   * @throws `NotFound` if the context has not begun.
+   * @param options - `seq` is the last message of the fork, by default the head. `id` is its id,
+   *   by default a generated one. `metadata` replaces that of this context in the fork.
+   * @throws `NotFound` if the context has not begun, and `Conflict` if another one has this `id`.
    */
-  async fork(options: { seq?: number; metadata?: Record<string, unknown> } = {}): Promise<Context> {
-    const body = { ...options, prefix: this.shared.prefix || undefined };
+  async fork(
+    options: { seq?: number; id?: string; metadata?: Record<string, unknown> } = {},
+  ): Promise<Context> {
+    const { prefix } = this.shared;
+    const name = options.id === undefined ? { prefix: prefix || undefined } : { id: prefix + options.id };
+    const body = { ...options, ...name };
     const { id } = this.shared.withoutPrefix(read(await this.write("POST", "/fork", body)));
     return new Context(this.shared, id, { model: this.model });
   }

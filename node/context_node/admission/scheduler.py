@@ -5,10 +5,10 @@ A task finds its request in a context variable, so no function has to pass it on
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from contextvars import Context, ContextVar
-from typing import ParamSpec, TypeVar
+from typing import ParamSpec, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from context_node.admission.fair_queue import (
@@ -269,6 +269,16 @@ def next_caller() -> Caller | None:
         return None
     may_be_refused, request.may_be_refused = request.may_be_refused, False
     return request.flow, may_be_refused, request.room_bytes
+
+
+async def gather_all(calls: Iterable[Awaitable[Result]]) -> list[Result]:
+    """The results of calls that run at once. Raises the first error after all have ended, so that
+    none goes on without an owner."""
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    for result in results:
+        if isinstance(result, BaseException):
+            raise result
+    return cast(list[Result], results)
 
 
 def room_bytes() -> int | None:

@@ -135,9 +135,7 @@ class Backlog:
         meta = read_meta(row.record)
         if self._is_behind(meta, replica.machine.archive_epoch):
             archived = archived_upto(meta, replica.machine.archive_epoch)
-            first = replica.store.page(
-                row.ordinal, archived + 1, meta.sealed_seq, SAMPLED, sources=meta.sources
-            )
+            first = replica.store.page(row.ordinal, archived + 1, meta.sealed_seq, SAMPLED)
             self._estimate(row.id, first, meta.sealed_seq - archived)
 
     def _estimate(self, context_id: str, first: list[BodyRow], count: int) -> None:

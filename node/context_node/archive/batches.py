@@ -22,10 +22,10 @@ from context_node.contexts.shard.commands import Archived
 from context_node.contexts.shard.context import (
     Context,
     ContextMeta,
-    IdRow,
     OpenMessage,
     archived_upto,
 )
+from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.service.base.history import hot_rows
 from context_node.service.contexts.patched_metadata import patched_rows
@@ -130,8 +130,8 @@ class Batch:
             if self.bytes >= bytes_max:
                 break
         self.sizes[context.id] = self.bytes - before
-        remembered = _remembered(
-            replica, context, [columns.id for _, columns in taken if columns.id is not None]
+        remembered = id_rows(
+            context, [columns.id for _, columns in taken if columns.id is not None], replica.store
         )
         self.messages += [
             message_row(
@@ -167,9 +167,6 @@ async def next_batch(
             break
         # Read for each context, because other tasks may have changed them.
         context = replica.context(context_id)
-        if context is not None and context.unstored_seq:
-            await replica.stored()
-            context = replica.context(context_id)
         epoch = replica.machine.archive_epoch
         if context is None or not (context_id in again or limits.is_behind(context.meta, epoch)):
             on_idle(context_id)
@@ -184,13 +181,4 @@ def _open_message(replica: Replica, context: Context) -> OpenMessage | None:
         return None
     (row,) = hot_rows(replica, context, seq, seq)
     name = column_values(row.body).id or ""
-    return OpenMessage(row.body, row.info, _remembered(replica, context, [name])[name])
-
-
-def _remembered(replica: Replica, context: Context, ids: list[str]) -> dict[str, IdRow]:
-    """The stored responses (`IdRow`) of message ids."""
-    fresh = context.fresh_ids
-    stored = replica.store.message_ids(
-        context.ordinal, [one for one in ids if one not in fresh], context.meta.sources
-    )
-    return stored | {one: fresh[one] for one in ids if one in fresh}
+    return OpenMessage(row.body, row.info, id_rows(context, [name], replica.store)[name])

@@ -12,9 +12,8 @@ from collections.abc import Callable
 from typing import Protocol
 
 from context_node.archive.errors import ArchiveError
-from context_node.contexts.api.errors import ArchiveUnavailable, Unprocessable
-from context_node.contexts.api.requests import RestoredMessage
-from context_node.contexts.apply.restore_checks import check_messages
+from context_node.backup.row_checks import MALFORMED, read_message
+from context_node.contexts.api.errors import ArchiveUnavailable
 from context_node.contexts.shard.commands import StoredMessage
 
 logger = logging.getLogger("contextstore.archive")
@@ -180,8 +179,8 @@ def _problem(found: list[StoredMessage], wanted: range) -> tuple[str, str] | Non
         return "hole", "the archive lacks confirmed messages"
     for one in found:
         try:
-            check_messages(one.seq, [RestoredMessage(one.body, one.info)])
-        except Unprocessable:
+            read_message(one.seq, one.body, one.info)
+        except MALFORMED:
             return "damaged", f"message {one.seq} was changed in the archive"
     return None
 

@@ -37,13 +37,6 @@ _event = msgspec.msgpack.Decoder(AuditEvent).decode
 _policy = msgspec.msgpack.Decoder(PolicyRecord).decode
 
 
-class MessageCost(NamedTuple):
-    """What an archived message costs in a window."""
-
-    seq: int
-    tokens: int
-
-
 class ArchivedContextRow(NamedTuple):
     """A context whose messages up to `archived_seq` are archived. `node_data` is None if it is
     large; see `ArchiveReader.record`."""
@@ -227,17 +220,6 @@ class ArchiveReader:
                 break
             whole = seq
         return whole
-
-    async def newest_costs(
-        self, row: ArchivedContextRow, last_seq: int, limit: int
-    ) -> list[MessageCost]:
-        """The costs of the newest messages up to `last_seq`, newest first."""
-        return [
-            MessageCost(seq, tokens)
-            for seq, tokens in await self._rows(
-                sql.NEWEST_COSTS, row.id, row.incarnation, last_seq, limit
-            )
-        ]
 
     async def messages(
         self, context_id: str, incarnation: int, first: int, last: int, *, bytes_max: int

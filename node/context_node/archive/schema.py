@@ -421,11 +421,6 @@ PREAMBLE: Final = """
 MARK: Final = """
     SELECT archived_seq FROM {schema}.contexts WHERE context_id = $1 AND incarnation = $2
 """
-NEWEST_COSTS: Final = """
-    SELECT seq, token_count FROM {schema}.messages
-    WHERE context_id = $1 AND incarnation = $2 AND seq <= $3
-    ORDER BY seq DESC LIMIT $4
-"""
 SEQS_AFTER: Final = """
     SELECT seq FROM {schema}.messages
     WHERE context_id = $1 AND incarnation = $2 AND seq > $3 AND seq <= $4

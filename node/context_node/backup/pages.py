@@ -18,7 +18,7 @@ from context_node.backup.errors import BackupRefused
 from context_node.backup.parts import Header, Mark, Part
 from context_node.contexts.api.patched_metadata import PatchedRow, row_bytes
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
-from context_node.contexts.shard.context import RESTORING, ContextMeta, read_meta
+from context_node.contexts.shard.context import ContextMeta, read_meta
 from context_node.contexts.shard.file_state import CHUNK_BYTES
 from context_node.storage.state.audit import oldest_first, read_events
 from context_node.storage.state.files import HELD, decode_held
@@ -133,7 +133,7 @@ class RowsResponse(msgspec.Struct, frozen=True, array_like=True):
     """The next rows of a context."""
 
     part: Part | None
-    """None if the context is gone, or if the rows that the cursor needs are."""
+    """None if the context is gone."""
     is_continuation: bool = False
     """Of a first part: whether it adds to the known mark. If not, the known rows are void."""
     cursor: Cursor | None = None
@@ -169,16 +169,6 @@ def encode_response(applied_index: int, result: object) -> bytes:
 
 _encode = msgspec.msgpack.Encoder().encode
 
-_PURGED_SOURCES: Final = f"""
-SELECT source, seq, version, (
-    SELECT substr(packed, -{CHECKSUM_BYTES}) FROM messages
-    WHERE row_id BETWEEN source<<32 AND (source<<32)+seq ORDER BY row_id DESC LIMIT 1),
-    (SELECT erased_index FROM graves WHERE ordinal=source)
-FROM (
-    SELECT source, max(seq) AS seq, max(version) AS version FROM shares
-    WHERE source>? AND source<? AND source NOT IN (SELECT ordinal FROM contexts)
-    GROUP BY source ORDER BY source LIMIT ?)
-"""
 _MESSAGES: Final = (
     "SELECT row_id & 4294967295, packed FROM messages WHERE row_id>? AND row_id<=? ORDER BY row_id"
 )
@@ -217,10 +207,7 @@ def _state(connection: apsw.Connection) -> ShardState:
 def _listing(connection: apsw.Connection, query: ListQuery) -> Listing:
     statement = CONTEXTS + " WHERE ordinal>? AND ordinal<? ORDER BY ordinal LIMIT ?"
     rows = connection.execute(statement, (query.after, query.below, LISTED_MAX))
-    listed = [(row[0], _digest(row)) for row in rows]
-    below = listed[-1][0] if len(listed) == LISTED_MAX else query.below
-    rows = connection.execute(_PURGED_SOURCES, (query.after, below, LISTED_MAX))
-    return sorted(listed + [(row[0], _digest(row)) for row in rows])[:LISTED_MAX]
+    return [(row[0], _digest(row)) for row in rows]
 
 
 def _digest(values: tuple[Any, ...]) -> bytes:
@@ -246,7 +233,7 @@ class _Page:
         ordinal = want.ordinal
         rows: list[Any] = self._execute(CONTEXTS + " WHERE ordinal=?", (ordinal,)).fetchall()
         if not rows:
-            return self._purged_source(want)
+            return RowsResponse(None)
         row = ContextRow(*rows[0])
         meta = read_meta(row.record)
         part, cursor, known = Part(ordinal), want.cursor, want.known
@@ -256,28 +243,12 @@ class _Page:
             part.mark, part.header = self._mark(row, meta), self._header(row, meta, known)
             part.patched = self._patched(ordinal, meta, known)
             if known is None:
-                shared = meta.sources[-1].last_seq if meta.sources else 0
-                cursor = Cursor(part.mark, shared, -1, 0, 0)
+                cursor = Cursor(part.mark, 0, -1, 0, 0)
             else:
                 seq = known.sealed_seq
                 cursor = Cursor(part.mark, seq, known.version, seq, known.key_number)
         is_done = self._fill(part, cursor, meta.trimmed_seq)
         return RowsResponse(part, known is not None, None if is_done else cursor)
-
-    def _purged_source(self, want: Want) -> RowsResponse:
-        ordinal, cursor = want.ordinal, want.cursor
-        row = self._execute(_PURGED_SOURCES, (ordinal - 1, ordinal + 1, 1)).get
-        if row is None or (cursor is not None and cursor.end.digest != _digest(row)):
-            return RowsResponse(None)
-        digest, (_, seq, version, *_) = _digest(row), row
-        part = Part(ordinal)
-        if cursor is None:
-            part.mark, part.header = (
-                Mark(ordinal, digest, b"", b"", seq, version, 0, 0, None),
-                Header(None),
-            )
-            cursor = Cursor(part.mark, 0, -1, 0, 0)
-        return RowsResponse(part, False, None if self._fill(part, cursor, None) else cursor)
 
     def _continues(self, row: ContextRow, meta: ContextMeta, known: Mark) -> bool:
         """Whether the context has grown from the known state. It has not after an erasure, and
@@ -298,7 +269,7 @@ class _Page:
     ) -> tuple[bytes, bytes]:
         values = (rowid(row.ordinal, seq), row.ordinal, version)
         ((checksum, rewrite),) = self._execute(_ANCHOR, values)
-        identity = row.id, row.created_at, meta.incarnation, meta.sources, meta.erasures
+        identity = row.id, row.created_at, meta.incarnation, meta.erasures
         return _digest((*identity, rewrite)), checksum or b""
 
     def _mark(self, row: ContextRow, meta: ContextMeta) -> Mark:
@@ -306,7 +277,7 @@ class _Page:
         return Mark(
             row.ordinal,
             _digest(tuple(row)),
-            b"" if meta.status == RESTORING else anchor,
+            anchor,
             checksum,
             meta.sealed_seq,
             meta.version,
@@ -340,15 +311,14 @@ class _Page:
         self._room -= sum(row_bytes(row.members) for row in rows)
         return rows
 
-    def _fill(self, part: Part, cursor: Cursor, trimmed_seq: int | None) -> bool:
-        """Add rows to the part, and advance the cursor. Returns whether it is at the end.
-        `trimmed_seq` is None for a purged context, whose first own message is not known."""
+    def _fill(self, part: Part, cursor: Cursor, trimmed_seq: int) -> bool:
+        """Add rows to the part, and advance the cursor. Returns whether it is at the end."""
         ordinal, end = part.ordinal, cursor.end
         if cursor.seq < end.sealed_seq:
             span = rowid(ordinal, cursor.seq), rowid(ordinal, end.sealed_seq)
             part.messages = self._take(_MESSAGES, span)
             last = part.messages[-1][0] if self._is_cut(part.messages) else end.sealed_seq
-            if trimmed_seq is not None and len(part.messages) < last - cursor.seq:
+            if len(part.messages) < last - cursor.seq:
                 part.missing = list(_gaps(part, cursor.seq, last, trimmed_seq))
             cursor.seq = last
         if self._room > 0 and cursor.version < end.version:

@@ -33,14 +33,13 @@ DERIVED_TABLES: Final = (
     "audit",
     "graves",
     *("search", "search_config", "search_data", "search_docsize", "search_idx", "search_state"),
-    "shares",
     "totals",
     "listings",
     "file_objects",
     "file_graves",
 )
-"""These belong to the cluster, or follow from the contexts: `shares` from the `sources` of
-forks. `erasures.py` keeps the erasures of `audit` beside the backups."""
+"""These belong to the cluster, or follow from the contexts. `erasures.py` keeps the erasures of
+`audit` beside the backups."""
 
 PackedMessage = tuple[int, bytes]
 """(seq, the message as `packing.pack` returns it)."""
@@ -59,23 +58,22 @@ class Mark(msgspec.Struct, frozen=True, array_like=True, gc=False):
     digest: bytes
     """Changes whenever any row of the context does."""
     anchor: bytes
-    """Identifies the context and its last rewrite. Empty if a later backup cannot continue here."""
+    """Identifies the context and its last rewrite."""
     checksum: bytes
     """Of message `sealed_seq`; empty if the database did not have it."""
     sealed_seq: int
     version: int
     key_number: int
     preamble_revision: int
-    messages: int | None
-    """The length of its history; None for a purged context whose rows forks share."""
+    messages: int
+    """The length of its history."""
     patched_revision: int = 0
 
 
 class Header(msgspec.Struct, array_like=True, gc=False):
     """The rows of a context that change. A newer header replaces an older one."""
 
-    context: ContextRow | None
-    """None for a purged context whose rows forks share."""
+    context: ContextRow
     preamble: bytes | None = None
     """The record in `preambles`; None if there is none, or if an older header has it."""
     open_message: PackedMessage | None = None
@@ -85,7 +83,7 @@ class Header(msgspec.Struct, array_like=True, gc=False):
 
 
 class Part(msgspec.Struct, array_like=True, gc=False):
-    """Rows of one context. A fork has only its own; its sources have lower ordinals."""
+    """Rows of one context."""
 
     ordinal: int
     """Of the context in the shard that was backed up."""

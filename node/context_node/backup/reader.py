@@ -36,7 +36,7 @@ async def read_parts(destination: Destination, shard: ShardBackup) -> AsyncItera
             if opened is not None:
                 yield opened
             opened = _take_open_message(part.ordinal, header)
-            if header.context is not None and part.mark is not None and part.mark.key_number:
+            if part.mark is not None and part.mark.key_number:
                 meta = read_meta(header.context.record)
                 keys_from, keys_since_ms = meta.keys_from, meta.keys_since_ms
         part.keys = [key for key in part.keys if key[1] >= keys_from and key[2] >= keys_since_ms]

@@ -18,7 +18,7 @@ from context_node.contexts.shard.file_state import split_chunks
 from context_node.storage.state.rows import PolicyRow
 
 RESTARTS_MAX: Final = 10
-"""How often a context is read again because it, or one of its forks, was purged during the read."""
+"""How often a context is read again because it has lost a file during the read."""
 
 ROUNDS_MAX: Final = 3
 """How often a shard is copied while messages are erased. After that, a restore repeats the last of
@@ -58,8 +58,7 @@ class ShardCopy:
 
     async def run(self) -> None:
         """Copy the shard. Raises `BackupDamaged` if the base is, and other `BackupError`s."""
-        # An erasure changes rows that were read already, also those of other contexts. The next
-        # round reads only what has changed.
+        # An erasure changes rows that were read already. The next round reads only what changed.
         for _ in range(ROUNDS_MAX):
             if await self._round():
                 return
@@ -75,7 +74,7 @@ class ShardCopy:
             await without_contexts(uploads, self._base.layers, self._base.void)
         )
         start = await self._reader.state()
-        # Later contexts are left out. So no id is there twice, and every fork has its sources.
+        # Later contexts are left out. So no id is there twice.
         below, after = start.next_ordinal, 0
         known = _KnownMarks(merged_marks(uploads.destination, self._base.layers), self._gone)
         while listing := await self._reader.listing(after, below):
@@ -101,7 +100,6 @@ class ShardCopy:
             for want in pending
             if want.known is None or want.known.digest != digests[want.ordinal]
         )
-        is_outdated = False
         while changed:
             wants = [changed[position] for position in range(min(len(changed), WANTS_MAX))]
             responses = await self._reader.rows(wants)
@@ -110,16 +108,8 @@ class ShardCopy:
                 want = changed.popleft()
                 while (unchanged := pending.popleft()) is not want:
                     self._count(unchanged.known)
-                mark = await self._copy_context(want, response)
-                self._count(mark)
+                self._count(await self._copy_context(want, response))
                 self.share = want.ordinal / below
-                is_purged = mark is None or (
-                    mark.messages is None and mark.digest != digests[want.ordinal]
-                )
-                if is_purged and not is_outdated:
-                    # A fork that was listed as unchanged may be gone too, with rows of this one.
-                    changed, is_outdated = pending.copy(), True
-                    break
                 if self._restarts != restarts:
                     break  # The other responses are older than the rows of this one.
         for unchanged in pending:
@@ -142,7 +132,7 @@ class ShardCopy:
             self._restarts += 1
             await self._discard(ordinal)
             (response,) = await self._reader.rows([Want(ordinal)])
-        raise BackupFailed("A context keeps losing forks or files; try again.")
+        raise BackupFailed("A context keeps losing files; try again.")
 
     async def _write(self, response: RowsResponse, known: Mark | None) -> bool:
         """Write this part, the following ones, and the files that came after `known`. Returns
@@ -204,7 +194,7 @@ class ShardCopy:
         self._writer = LayerWriter(self._uploads, layers[0] if layers else [])
 
     def _count(self, mark: Mark | None) -> None:
-        if mark is not None and mark.messages is not None:
+        if mark is not None:
             self.contexts += 1
             self.messages += mark.messages
 

@@ -17,7 +17,13 @@ from typing import Any, Generic, TypeVar, TypeVarTuple, get_type_hints
 
 import msgspec
 
-from context_node.contexts.api.errors import BY_CODE, ApiError, OutcomeUnknown, Unavailable
+from context_node.contexts.api.errors import (
+    BY_RESULT_CODE,
+    ApiError,
+    OutcomeUnknown,
+    Unavailable,
+    to_result,
+)
 from context_node.contexts.shard.cluster_state import BackupRecord, NodeRecord
 from context_node.health.cluster_view import ArchiveView
 from context_node.replication.shards import NotShardLeader
@@ -216,8 +222,8 @@ class RemoteCall(Generic[*Arguments, Result]):
         message, details = _errors.decode(body)
         if code == _NOT_HERE:
             raise NotShardLeader(message, leader=int(details.get("leader", 0)), retry_after_s=1)
-        if code in BY_CODE:
-            error = BY_CODE[code](message)
+        if code in BY_RESULT_CODE:
+            error = BY_RESULT_CODE[code](message)
             error.details = details
             raise error
         # Only a newer version knows this code, so a write may have been committed.
@@ -247,7 +253,7 @@ def encode_error(error: ApiError) -> bytes:
     """The error of a call."""
     if isinstance(error, NotShardLeader):
         return _encode((_NOT_HERE, (error.message, {**error.details, "leader": error.leader})))
-    return _encode((error.code, (error.message, dict(error.details))))
+    return _encode((to_result(error).code, (error.message, dict(error.details))))
 
 
 _NOT_HERE = "not_here"

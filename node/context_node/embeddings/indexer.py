@@ -22,7 +22,7 @@ import apsw
 from context_node.backoff import Backoff
 from context_node.compactors.errors import RunError
 from context_node.contexts.api.errors import ApiError
-from context_node.contexts.shard.context import RESTORING, BodyRow, Context, ContextMeta, read_meta
+from context_node.contexts.shard.context import BodyRow, Context, ContextMeta, read_meta
 from context_node.contexts.shard.lineage import Lineage, ancestor_mark
 from context_node.contexts.shard.shard_state import Event
 from context_node.embeddings.model import Model, is_same_model, model_input
@@ -298,7 +298,8 @@ class Indexer:
             if meta.lineage is not None and progress.seq < meta.lineage.seq:
                 copy = partial(self._copied, progress, meta.lineage, meta.sealed_seq)
                 if step := await self.in_thread(copy):
-                    step.rows = [row for row in step.rows if row[0] not in erased]
+                    kept = (row for row in step.rows if row[0] not in erased)
+                    step.rows = [row for row in kept if not meta.omits(row[0])]
                     return step
             last = min(meta.sealed_seq, progress.seq + count)
             bodies = await self._histories.read(
@@ -428,8 +429,7 @@ class Indexer:
             shard = shard_for(context_id, self._shards.count)
             with suppress(StorageError):
                 if (replica := self._replica(shard)) is not None:
-                    meta = _find_meta(replica, context_id)
-                    metas[context_id] = None if meta is None or meta.status == RESTORING else meta
+                    metas[context_id] = _find_meta(replica, context_id)
                 elif self._has_left(shard):
                     metas[context_id] = None
             if context_id not in metas:

@@ -12,9 +12,8 @@ from context_node.contexts.shard.commands import (
     CountCuts,
     EraseMessage,
     FailRun,
-    ForkContext,
+    FinishLoad,
     GrowMessage,
-    KeepMessages,
     KeyUse,
     NoteArchived,
     PatchMessageMetadata,
@@ -23,7 +22,6 @@ from context_node.contexts.shard.commands import (
     Purge,
     PurgeEverywhere,
     RebuildWindow,
-    RestoreContext,
     RewriteWindow,
     StoredMessage,
     SwitchBranch,
@@ -33,11 +31,10 @@ from context_node.contexts.shard.commands import (
 from context_node.contexts.shard.context import Context, IdRow
 from context_node.contexts.shard.file_state import EndUpload, FileCommand, MoveFile, StoreChunk
 from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found, find_form, known_rows
-from context_node.contexts.shard.restore_state import RestoreCommand
+from context_node.contexts.shard.loads import LoadCommand, LoadRows
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
 from context_node.contexts.shard.shard_state import ShardState
-from context_node.contexts.shard.sources import owner_of
-from context_node.storage.state.erased_rows import ErasedRows
+from context_node.storage.state.applied_rows import AppliedRows
 from context_node.storage.state.mapping import key_row
 from context_node.storage.state.state_store import StateStore
 
@@ -62,7 +59,7 @@ MakesRoom = (
 WithoutContext = (
     PolicyCommand
     | ClusterCommand
-    | RestoreCommand
+    | LoadCommand
     | FileCommand
     | Compare
     | UseArchive
@@ -72,17 +69,7 @@ WithoutContext = (
 )
 """Commands that name no context."""
 
-WithoutKey = (
-    Tombstone
-    | Purge
-    | PurgeEverywhere
-    | EraseMessage
-    | PinMessage
-    | BeginRun
-    | FailRun
-    | RestoreContext
-    | KeepMessages
-)
+WithoutKey = Tombstone | Purge | PurgeEverywhere | EraseMessage | PinMessage | BeginRun | FailRun
 """Commands for a context that have no idempotency key."""
 
 
@@ -94,13 +81,25 @@ WithText = (
     | RewriteWindow
     | RebuildWindow
     | PinMessage
-    | KeepMessages
 )
 """Commands for a context that carry messages."""
 
 
+def needs_stored_rows(command: Command, state: ShardState) -> bool:
+    """Whether the database must have all changes before the command is applied. It may then change
+    old rows, which readers take from the database, so another flush must follow."""
+    if isinstance(command, EraseMessage | FinishLoad):
+        return True
+    # The contexts of a backup are only in the database.
+    is_closed = state.restore.is_running
+    return is_closed and bool(state.changes.loaded) and not isinstance(command, LoadRows)
+
+
 def found_for(
-    command: Command, context_of: Callable[[str], Context | None], store: StateStore
+    command: Command,
+    state: ShardState,
+    context_of: Callable[[str], Context | None],
+    store: StateStore,
 ) -> Found:
     """Load the contexts that a command names, by `context_of`. Returns the stored rows of its key
     and message ids."""
@@ -115,7 +114,8 @@ def found_for(
         ids = [command.message.id or ""] if isinstance(command, GrowMessage) else []
         return Found(None, id_rows(context, ids, store), open_message(context, store))
     elif isinstance(command, EraseMessage):
-        return _found_for_erasure(command, context_of, ErasedRows(store))
+        context_of(command.context_id)
+        return Found(rows=AppliedRows(store, state.changes))
     elif isinstance(command, NoteArchived):
         for mark in command.archived:
             context_of(mark.context_id)
@@ -123,57 +123,33 @@ def found_for(
     elif isinstance(command, EndUpload):
         context_of(command.context_id)
         return NOTHING_FOUND
+    elif isinstance(command, LoadRows) and command.start is not None:
+        context_of(command.start.context_id)
+        return NOTHING_FOUND
     elif isinstance(command, WithoutContext):
         return NOTHING_FOUND
     elif not isinstance(command, WithoutKey):
         key = command.key
-        if isinstance(command, ForkContext | PatchMessageMetadata):
-            return _with_patched_rows(command, context_of, store)
-    context = context_of(command.context_id)
+    context, known = context_of(command.context_id), None
+    if context is not None and key is not None and key.key not in context.fresh_keys:
+        known = key_row(store.key(context.ordinal, key.key))
+    if isinstance(command, FinishLoad):
+        return Found(known, rows=AppliedRows(store, state.changes))
+    if context is not None and isinstance(command, PatchMessageMetadata):
+        return Found(known, patched=store.patched_rows(context.ordinal, command.seq, command.seq))
     if context is None or (key is None and not ids):
         return NOTHING_FOUND
-    known = None
-    if key is not None and key.key not in context.fresh_keys:
-        known = key_row(store.key(context.ordinal, key.key))
-    return Found(known, store.message_ids(context.ordinal, ids, context.meta.sources))
-
-
-def _with_patched_rows(
-    command: ForkContext | PatchMessageMetadata,
-    context_of: Callable[[str], Context | None],
-    store: StateStore,
-) -> Found:
-    context, known, patched = context_of(command.context_id), None, {}
-    if context is not None and command.key is not None:
-        known = key_row(store.key(context.ordinal, command.key.key))
-    first, owner = command.seq, context
-    if isinstance(command, ForkContext):
-        first, owner = 1, context_of(command.source_id)
-    if owner is not None and owner.meta.patched_revision:
-        patched = store.patched_rows(owner.ordinal, first, command.seq)
-    return Found(known, patched=patched)
-
-
-def _found_for_erasure(
-    command: EraseMessage, context_of: Callable[[str], Context | None], rows: ErasedRows
-) -> Found:
-    """The database must have all applied changes."""
-    if (context := context_of(command.context_id)) is None:
-        return NOTHING_FOUND
-    owner = owner_of(context.ordinal, context.meta.sources, command.seq)
-    sharing = map(context_of, rows.sharing(owner, command.seq))
-    return Found(sharing=[each for each in sharing if each is not None], rows=rows)
+    return Found(known, store.message_ids(context.ordinal, ids))
 
 
 def may_have_erased_text(command: Command, state: ShardState) -> bool:
-    """Whether a command that had no effect may have put erased text into the log again: a retry, or
-    a summary that came too late."""
-    if isinstance(command, ForkContext):
-        context = state.contexts.get(command.source_id)
-    elif isinstance(command, WithText):
-        context = state.contexts.get(command.context_id)
-    else:
-        return False
+    """Whether a command that had no effect may have put erased text into the log again: a retry, a
+    summary that came too late, or a part of a fork that an erasure has cancelled."""
+    if isinstance(command, FinishLoad):
+        return True
+    if isinstance(command, LoadRows):
+        return command.part.name.encode() not in state.uploads
+    context = state.contexts.get(command.context_id) if isinstance(command, WithText) else None
     return context is not None and bool(context.meta.erasures)
 
 
@@ -187,14 +163,14 @@ def added_bytes(
     """About how much a command of this encoded size adds to the size of its context. It is 0 for
     the retry of a write that has happened, which must get its first result (H4). Raises
     `IdempotencyConflict`."""
-    if isinstance(command, MakesRoom):
+    if isinstance(command, MakesRoom | LoadRows | FinishLoad):  # A fork counts its own rows.
         return 0
     if isinstance(command, StoreChunk):
         return command.size_bytes
     if not isinstance(command, WithoutContext | WithoutKey | GrowMessage) and (
         context := context_of(command.context_id)
     ):
-        found = found_for(command, context_of, store)
+        found = found_for(command, state, context_of, store)
         if state.known_key(context, command.key, command.rules, found) is not None:
             return 0
         if isinstance(command, AppendMessages):
@@ -204,11 +180,6 @@ def added_bytes(
                 for message in command.messages
             ):
                 return 0
-    if isinstance(command, ForkContext):
-        source = context_of(command.source_id)
-        shared = [] if source is None else source.files.values()
-        file_bytes = sum(file.size_bytes for file in shared if file.seqs[0] <= command.seq)
-        return max(command_bytes, command.history_bytes) + file_bytes
     if isinstance(command, AppendMessages):
         held = {} if (context := context_of(command.context_id)) is None else context.files
         sizes = {file.digest: file.size_bytes for one in command.messages for file in one.files}
@@ -220,7 +191,7 @@ def id_rows(context: Context, ids: Sequence[str], store: StateStore) -> dict[str
     """The present rows of the known ones among these message ids."""
     fresh = {name: context.fresh_ids[name] for name in ids if name in context.fresh_ids}
     others = [name for name in ids if name not in fresh]
-    return store.message_ids(context.ordinal, others, context.meta.sources) | fresh
+    return store.message_ids(context.ordinal, others) | fresh
 
 
 def open_message(context: Context, store: StateStore) -> StoredMessage | None:
@@ -230,5 +201,5 @@ def open_message(context: Context, store: StateStore) -> StoredMessage | None:
         return None
     if context.tail:
         return StoredMessage(seq, *context.tail[-1][1:])
-    (row,) = store.messages(context.ordinal, [(seq, seq)], context.meta.sources)
+    (row,) = store.messages(context.ordinal, [(seq, seq)])
     return StoredMessage(*row)

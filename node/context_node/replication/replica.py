@@ -24,7 +24,6 @@ from context_node.contexts.shard.commands import (
     NEWEST,
     Command,
     Compare,
-    EraseMessage,
     NewerRevision,
     PatchMetadataCommand,
     PutConfig,
@@ -33,9 +32,7 @@ from context_node.contexts.shard.commands import (
     encode_command,
 )
 from context_node.contexts.shard.context import BodyInfoRow, Context, Rows, RowsGone, read_context
-from context_node.contexts.shard.restore_state import RestoreRows
 from context_node.contexts.shard.shard_state import Event
-from context_node.contexts.shard.sources import Source
 from context_node.contexts.window.ranges import Range
 from context_node.raft import (
     CommittedEntry,
@@ -53,6 +50,7 @@ from context_node.replication.command_needs import (
     added_bytes,
     found_for,
     may_have_erased_text,
+    needs_stored_rows,
 )
 from context_node.replication.held_messages import HeldMessages, SnapshotAnnouncements
 from context_node.replication.proposals import Proposal, Proposals
@@ -338,12 +336,12 @@ class Replica:
         """Returns False, with nothing changed, if the command must wait."""
         is_own = proposal is not None and proposal.term == term
         command = proposal.command if proposal is not None and is_own else self._decode(data)
-        is_erasure = type(command) is EraseMessage
-        if is_erasure or (self.machine.changes.restored and type(command) is not RestoreRows):
+        reads_rows = needs_stored_rows(command, self.machine)
+        if reads_rows:
             if self.storing.locked():
                 return False
             self.flush()
-        found = found_for(command, self.context, self.store)
+        found = found_for(command, self.machine, self.context, self.store)
         audit = self.machine.changes.audit
         recorded = len(audit)
         result, event = self.machine.apply(index, command, found)
@@ -352,15 +350,13 @@ class Replica:
                 log_erasure(*erasure)
         if event is not None:
             self._on_event(self, event)
-            for other in event.others:
-                self._on_event(self, other)
         elif may_have_erased_text(command, self.machine):
             self._on_event(self, Event("discarded", ""))
         elif type(command) is PutConfig or type(command) is PatchMetadataCommand:
             self._on_event(self, Event("configured", command.context_id))
         elif type(command) is Compare:
             self._compared = command.mark
-        if is_erasure:
+        if reads_rows:
             # Readers take earlier messages and windows from the database.
             self.applied_index, self.applied_term = index, term
             self.flush()
@@ -514,12 +510,10 @@ class Replica:
         stopped or a snapshot has replaced it."""
         return partial(self._read_rows, ordinal)
 
-    def _read_rows(
-        self, ordinal: int, ranges: list[Range], sources: Sequence[Source]
-    ) -> list[BodyInfoRow]:
+    def _read_rows(self, ordinal: int, ranges: list[Range]) -> list[BodyInfoRow]:
         if self.failure is not None and ranges:
             raise RowsGone(self.failure, retry_after_s=1)
-        return self.store.messages(ordinal, ranges, sources)
+        return self.store.messages(ordinal, ranges)
 
     # --- storing ------------------------------------------------------------------------------
 

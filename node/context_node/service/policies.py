@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from context_node import tokens
+from context_node.admission.scheduler import gather_all
 from context_node.contexts.api.errors import (
     ApiError,
     InvalidPolicy,
@@ -181,9 +182,7 @@ class PolicyCopier:
             for replica in self._shards.replicas()
             if replica.leads and _lacks(replica, record)
         ]
-        for result in await asyncio.gather(*copies, return_exceptions=True):
-            if isinstance(result, BaseException):
-                raise result
+        await gather_all(copies)
 
     async def _copy_to(self, replica: Replica, record: PolicyRecord) -> None:
         async def attempt() -> None:

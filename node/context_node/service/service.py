@@ -19,7 +19,6 @@ from context_node.service.base.history import HistoryReader
 from context_node.service.base.preparation import MessagePreparer
 from context_node.service.base.proposals import Proposer
 from context_node.service.base.routing import OperationRouter
-from context_node.service.contexts.forks import Forks
 from context_node.service.contexts.patched_metadata import MetadataPatches
 from context_node.service.contexts.previews import Previews
 from context_node.service.contexts.workers import Workers
@@ -39,7 +38,8 @@ from context_node.service.search.searches import Searches
 from context_node.service.streams.streams import StreamReads
 from context_node.service.transfer.backup_restores import BackupRestores
 from context_node.service.transfer.backups import Backups
-from context_node.service.transfer.restores import Restores
+from context_node.service.transfer.forks import Forks
+from context_node.service.transfer.loads import Loads
 from context_node.service.windows.cache import WindowCache
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.window_reads import WindowReads
@@ -129,16 +129,6 @@ class Service:
             preparer=preparer,
             rules=rules,
         )
-        self.forks = Forks(
-            shards=shards,
-            router=router,
-            histories=histories,
-            loader=loader,
-            proposer=proposer,
-            rules=rules,
-            now_ms=now_ms,
-            random_bytes=parts.random_bytes,
-        )
         self.patches = MetadataPatches(
             shards=shards, router=router, histories=histories, rules=rules, now_ms=now_ms
         )
@@ -215,6 +205,7 @@ class Service:
         )
         self.inlining = Inlining(files=self.files)
         self.erasures = MessageErasures(
+            files=self.files,
             shards=shards,
             router=router,
             loader=loader,
@@ -222,7 +213,9 @@ class Service:
             rules=rules,
             now_ms=now_ms,
         )
-        self.selections = Selections(writes=self.writes, shards=shards, router=router)
+        self.selections = Selections(
+            writes=self.writes, files=self.files, shards=shards, router=router
+        )
         self.audit = Audit(shards=shards, router=router, now_ms=now_ms)
         self.backups = Backups(
             shards=shards,
@@ -233,7 +226,9 @@ class Service:
             cluster_id=parts.cluster_id,
             now_ms=now_ms,
         )
+        self.loads = Loads(shards=shards, router=router, rules=rules, now_ms=now_ms)
         self.backup_restores = BackupRestores(
+            loads=self.loads,
             erasures=self.erasures,
             writes=self.writes,
             shards=shards,
@@ -241,13 +236,15 @@ class Service:
             defaults=parts.defaults,
             now_ms=now_ms,
         )
-        self.restores = Restores(
+        self.forks = Forks(
+            loads=self.loads,
             files=self.files,
-            erasures=self.erasures,
             shards=shards,
             router=router,
+            loader=loader,
+            proposer=proposer,
             rules=rules,
-            now_ms=now_ms,
+            random_bytes=parts.random_bytes,
         )
         if router is not None:
             router.serve(vars(self).values())

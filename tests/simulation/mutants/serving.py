@@ -103,7 +103,7 @@ MUTANTS = (
                 REPLICA,
                 "            self._proposals.outlive(self.ticks)\n",
                 "            for index, one in self._proposals._waiting.items():\n                if not one.result.done():\n"
-                "                    result, _ = self.machine.apply(index, one.command, found_for(one.command, self.context, self.store))\n"
+                "                    result, _ = self.machine.apply(index, one.command, found_for(one.command, self.machine, self.context, self.store))\n"
                 "                    one.result.set_result(result)\n            self._proposals.outlive(self.ticks)\n",
             ),
         ),
@@ -141,7 +141,7 @@ MUTANTS = (
                 "class Engine:\n",
                 "def _early(replica, waiting):\n"
                 "    import copy\n    from context_node.replication.command_needs import found_for\n"
-                "    found = found_for(waiting.command, replica.context, replica.store)\n"
+                "    found = found_for(waiting.command, replica.machine, replica.context, replica.store)\n"
                 "    machine = copy.deepcopy(replica.machine)\n"
                 "    result, _ = machine.apply(replica.applied_index + 1, waiting.command, found)\n"
                 "    return result\n\n\nclass Engine:\n",
@@ -176,7 +176,7 @@ MUTANTS = (
         (
             (
                 COMMAND_NEEDS,
-                "    if key is not None and key.key not in context.fresh_keys:\n",
+                "    if context is not None and key is not None and key.key not in context.fresh_keys:\n",
                 "    if False:\n",
             ),
         ),
@@ -221,8 +221,8 @@ MUTANTS = (
         (
             (
                 REPLICA,
-                "        found = found_for(command, self.context, self.store)\n",
-                "        found = found_for(command, self.context, self.store)\n"
+                "        found = found_for(command, self.machine, self.context, self.store)\n",
+                "        found = found_for(command, self.machine, self.context, self.store)\n"
                 "        found = found if self.group.is_leader else type(found)()\n",
             ),
         ),

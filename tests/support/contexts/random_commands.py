@@ -35,8 +35,8 @@ from context_node.contexts.shard.commands import (
 from context_node.contexts.window.preambles import Preamble, PreambleChange, Sizes
 from support.contexts.recalls import candidates
 from support.contexts.window_messages import RULES, Message, Part, system
-from support.disks.forked_shard import new_head, switch
 from support.disks.stored_shard import StoredShard
+from support.disks.switched_shard import new_head, switch
 
 CALL_IDS = ("a", "b", "c")
 SMALL_RULES = Rules(window_items_max=24, keys_max=3, keys_ttl_ms=50)

@@ -11,6 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from context_node.backup.row_checks import message_id
 from context_node.contexts.api.results import CommandResult, ErrorResult
 from context_node.contexts.apply.evicted_units import find_unit, newest_callers
 from context_node.contexts.apply.machine import Machine
@@ -22,6 +23,7 @@ from context_node.contexts.shard.commands import (
     Command,
     Defaults,
     EraseMessage,
+    FinishLoad,
     FoundCall,
     KeyUse,
     PinMessage,
@@ -50,10 +52,10 @@ from context_node.contexts.shard.policies import (
     policy_encoder,
 )
 from context_node.contexts.shard.shard_state import Event
-from context_node.contexts.shard.sources import Source, message_ranges, owner_of, rewrite_ranges
 from context_node.contexts.window.extents import Extent, held_ranges
 from context_node.contexts.window.items import info_decoder
 from context_node.contexts.window.preambles import decode_preamble, encode_preamble
+from context_node.storage.state.packing import unpack
 from support.contexts.window_messages import (
     RULES,
     Message,
@@ -89,7 +91,6 @@ class StoredShard:
         self.ids: dict[tuple[int, str], IdRow] = {}
         self.policies: dict[str, bytes] = {}
         self.preambles: dict[int, bytes] = {}
-        self.shares: list[tuple[int, int, int, int]] = []
 
     def apply(self, command: Command) -> tuple[CommandResult, Event | None]:
         """Apply a command after encoding and decoding it, as the log does."""
@@ -97,9 +98,10 @@ class StoredShard:
         self.index += 1
         if self.folds and self.index % 3:
             self.fold()
-        if isinstance(command, EraseMessage):
+        if isinstance(command, EraseMessage | FinishLoad):
             self.flush()
-            outcome = self.machine.apply(self.index, command, self._sharing(command))
+            self.context(command.context_id)
+            outcome = self.machine.apply(self.index, command, Found(rows=_Rows(self)))
             self.flush()
             return outcome
         return self.machine.apply(self.index, command, self._found(command))
@@ -117,43 +119,24 @@ class StoredShard:
         return context
 
     def rows(
-        self,
-        ordinal: int,
-        ranges: Iterable[tuple[int, int]],
-        sources: Sequence[Source] = (),
+        self, ordinal: int, ranges: Iterable[tuple[int, int]]
     ) -> list[tuple[int, bytes, bytes]]:
         """Stored messages by ranges of seq."""
-        return [
-            (seq, *self.messages[owner << 32 | seq])
-            for each in ranges
-            for owner, first, last in message_ranges(ordinal, sources, *each)
-            for seq in range(first, last + 1)
-            if owner << 32 | seq in self.messages
-        ]
+        keys = (ordinal << 32 | seq for first, last in ranges for seq in range(first, last + 1))
+        return [(key & SEQ_MASK, *self.messages[key]) for key in keys if key in self.messages]
 
     def _window_rows(
-        self, ordinal: int, ranges: Iterable[tuple[int, int]], sources: Sequence[Source]
+        self, ordinal: int, ranges: Iterable[tuple[int, int]]
     ) -> list[tuple[int, bytes, bytes]]:
-        rows = self.rows(ordinal, ranges, sources)
+        rows = self.rows(ordinal, ranges)
         self.rows_read += len(rows)
         return rows
-
-    def _id_rows(self, context: Context, names: Iterable[str | None]) -> dict[str, IdRow]:
-        """The stored rows of message ids."""
-        owners = [(source.ordinal, source.last_seq) for source in context.meta.sources]
-        return {
-            name: row
-            for name in names
-            if name is not None
-            for owner, last_seq in (*owners, (context.ordinal, SEQ_MASK))
-            if (row := self.ids.get((owner, name))) is not None and row.seq <= last_seq
-        }
 
     def history_rows(
         self, context: Context, first: int, last: int
     ) -> list[tuple[int, bytes, bytes]]:
         """Messages that a leader reads for a command. Subclasses may have them elsewhere."""
-        return self.rows(context.ordinal, [(first, last)], context.meta.sources)
+        return self.rows(context.ordinal, [(first, last)])
 
     def branch_rows(self, context: Context, head: int | None = None) -> list[StoredMessage]:
         """The messages of the active branch, or of that which ends at `head`."""
@@ -161,36 +144,26 @@ class StoredShard:
         rows = [row for each in branch.ranges for row in self.history_rows(context, *each)]
         return [StoredMessage(*row) for row in rows]
 
-    def _sharing(self, command: EraseMessage) -> Found:
-        if (context := self.context(command.context_id)) is None:
-            return Found()
-        owner = owner_of(context.ordinal, context.meta.sources, command.seq)
-        forks = [row[1] for row in self.shares if row[0] == owner and row[2] >= command.seq]
-        names = {ordinal: name for name, (ordinal, _) in self.records.items()}
-        found = [self.context(names[each]) for each in (owner, *forks) if each in names]
-        return Found(sharing=[each for each in found if each is not None], rows=_Rows(self))
-
     def _found(self, command: Any) -> Found:
         for mark in getattr(command, "archived", ()):
             self.context(mark.context_id)
-        if hasattr(command, "source_id"):
-            self.context(command.source_id)
         context = self.context(command.context_id) if hasattr(command, "context_id") else None
         if context is None:
             return Found()
         use: KeyUse | None = getattr(command, "key", None)
-        ids = self._id_rows(
-            context,
-            [message.id for message in command.messages]
-            if isinstance(command, AppendMessages)
-            else [],
-        )
+        messages = command.messages if isinstance(command, AppendMessages) else []
+        names = [(context.ordinal, message.id or "") for message in messages]
+        ids = {name[1]: self.ids[name] for name in names if name in self.ids}
         return Found(self.keys.get((context.ordinal, use.key)) if use is not None else None, ids)
 
     def flush(self) -> None:
         """Store all applied changes."""
         changes = self.machine.changes
-        self.shares += changes.shares
+        for ordinal, batch, _ in changes.loaded:
+            rows = dict(enumerate(map(unpack, batch.messages), batch.first_seq))
+            self.messages.update({ordinal << 32 | seq: row for seq, row in rows.items()})
+            for named in batch.ids:
+                self.ids[ordinal, message_id(rows[named[1]][0]) or ""] = IdRow(*named[1:])
         for ordinal in changes.purged:
             self._erase(ordinal)
         for ordinal, gone in changes.trimmed.items():
@@ -235,24 +208,12 @@ class StoredShard:
         self.machine.changes = type(changes)()
 
     def _erase(self, ordinal: int) -> None:
-        """Delete a context, except the rows that its forks share."""
-        self.shares = [row for row in self.shares if row[1] != ordinal]
         self.preambles.pop(ordinal, None)
-        shared = [row[2:] for row in self.shares if row[0] == ordinal]
-        seq, version = map(max, zip((0, -1), *shared, strict=True))
-        self.messages = {
-            key: row
-            for key, row in self.messages.items()
-            if key >> 32 != ordinal or key & SEQ_MASK <= seq
-        }
+        self.messages = {key: row for key, row in self.messages.items() if key >> 32 != ordinal}
         self.records = {name: row for name, row in self.records.items() if row[0] != ordinal}
-        self.rewrites = {
-            key: row for key, row in self.rewrites.items() if key[0] != ordinal or key[1] <= version
-        }
+        self.rewrites = {key: row for key, row in self.rewrites.items() if key[0] != ordinal}
         self.keys = {key: row for key, row in self.keys.items() if key[0] != ordinal}
-        self.ids = {
-            key: row for key, row in self.ids.items() if key[0] != ordinal or row.seq <= seq
-        }
+        self.ids = {key: row for key, row in self.ids.items() if key[0] != ordinal}
 
     def fold(self) -> None:
         """Fold every window, as a full cache does."""
@@ -269,6 +230,7 @@ class StoredShard:
         self.flush()
         old = self.machine
         self.machine = Machine(clock_ms=old.clock_ms, next_ordinal=old.next_ordinal)
+        self.machine.uploads = old.uploads
         for name, data in self.policies.items():
             stored = policy_decoder.decode(data)
             self.machine.policies[name] = parse_policy(stored.record, stored.users, stored.sizes)
@@ -390,13 +352,8 @@ class StoredShard:
         self.flush()
         context = self.context(context_id)
         assert context is not None
-        ordinal, sources = context.ordinal, context.meta.sources
-        records = {
-            at: read_rewrite(self.rewrites[owner, at])
-            for owner, first, last in rewrite_ranges(ordinal, sources, 0, context.meta.version)
-            for at in range(first, last + 1)
-            if (owner, at) in self.rewrites
-        }
+        ordinal = context.ordinal
+        records = {at: read_rewrite(record) for at, record in _Rows(self).rewrites(ordinal)}
         at = max((each for each in records if each <= version), default=None)
         rewrite = None if at is None else records[at]
         extents = []
@@ -406,7 +363,7 @@ class StoredShard:
             extents = whole_extents(rewrite, others)
         rows = {
             seq: (body, info_decoder.decode(info))
-            for seq, body, info in self.rows(ordinal, [(1, context.meta.last_seq)], sources)
+            for seq, body, info in self.rows(ordinal, [(1, context.meta.last_seq)])
         }
         since = rewrite.last_seq if rewrite is not None else 0
         later = [(seq, *row) for seq, row in rows.items() if seq > since]
@@ -446,13 +403,14 @@ class _Rows:
         self._shard = shard
 
     def messages(
-        self, ordinal: int, ranges: Iterable[tuple[int, int]], sources: Sequence[Source] = ()
+        self, ordinal: int, ranges: Iterable[tuple[int, int]]
     ) -> list[tuple[int, bytes, bytes]]:
-        return self._shard.rows(ordinal, ranges, sources)
+        return self._shard.rows(ordinal, ranges)
 
-    def rewrites(self, ordinal: int, first: int, last: int) -> list[tuple[int, bytes]]:
-        rows = sorted(self._shard.rewrites.items())
-        return [(at, row) for (owner, at), row in rows if owner == ordinal and first <= at <= last]
+    def rewrites(self, ordinal: int) -> list[tuple[int, bytes]]:
+        return sorted(
+            (at, row) for (owner, at), row in self._shard.rewrites.items() if owner == ordinal
+        )
 
     def keys(self, ordinal: int) -> list[tuple[bytes, CommandResult]]:
         rows = self._shard.keys.items()

@@ -69,8 +69,22 @@ class Chat:
             seqs.append(self.messages[seqs[-1] - 1].parent)
         return seqs[-2::-1]
 
+    def fork(self, fork_id: str, seq: int) -> "Chat":
+        """A fork at a message of the active branch."""
+        kept = {at for at in self.branch() if at <= seq}
+        messages = [
+            each if at in kept else Message(each.parent, each.role, "", is_erased=True)
+            for at, each in enumerate(self.messages[:seq], 1)
+        ]
+        thumbs = {at: each for at, each in self.thumbs.items() if at in kept}
+        return Chat(fork_id, dict(self.metadata), messages, seq, thumbs)
+
+    def seqs(self) -> list[int]:
+        """All messages, except those that a fork has left out."""
+        return [at for at, each in enumerate(self.messages, 1) if each.marker]
+
     def children(self, seq: int) -> list[int]:
-        return [at for at, each in enumerate(self.messages, 1) if each.parent == seq]
+        return [at for at in self.seqs() if self.messages[at - 1].parent == seq]
 
     def newest_leaf(self, seq: int) -> int:
         below = {seq}

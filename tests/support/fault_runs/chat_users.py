@@ -127,7 +127,7 @@ class User:
     async def visit_branches(self, api: Api) -> None:
         """Compare the window of each leaf, and return to the head."""
         for chat in self.chats:
-            leaves = [seq for seq in range(1, len(chat.messages) + 1) if not chat.children(seq)]
+            leaves = [seq for seq in chat.seqs() if not chat.children(seq)]
             for head in (*leaves, chat.head):
                 await api.ask("PUT", f"/contexts/{chat.id}/branch", {"head": head})
                 chat.head = head
@@ -192,12 +192,12 @@ class User:
             await self._say(api, chat, "assistant")
 
     async def _switch(self, api: Api, chat: Chat) -> None:
-        seq = self._random.randint(1, len(chat.messages))
+        seq = self._random.choice(chat.seqs())
         await api.ask("PUT", f"/contexts/{chat.id}/branch", {"through": seq})
         chat.head = chat.newest_leaf(seq)
 
     async def _rate(self, api: Api, chat: Chat) -> None:
-        seq = self._one_of(chat, range(1, len(chat.messages) + 1), "assistant")
+        seq = self._one_of(chat, chat.seqs(), "assistant")
         if not seq or chat.messages[seq - 1].is_erased:
             return
         path, thumbs = f"/contexts/{chat.id}", self._random.choice((1, -1))
@@ -223,7 +223,7 @@ class User:
             await api.ask("POST", f"/contexts/{chat.id}/compact", body, self._name())
 
     async def _erase(self, api: Api, chat: Chat) -> None:
-        everything = range(1, len(chat.messages) + 1)
+        everything = chat.seqs()
         seq = self._random.choice(self._random.choice((chat.branch()[-8:], everything)) or [1])
         await api.ask("DELETE", f"/contexts/{chat.id}/messages/{seq}")
         chat.messages[seq - 1].is_erased = True
@@ -240,9 +240,7 @@ class User:
             seq = self._random.choice(chat.branch())
             made = await api.ask("POST", f"/contexts/{chat.id}/fork", {"seq": seq}, self._name())
             expect(made["forked_from"], {"id": chat.id, "seq": seq}, "the source")
-            thumbs = {at: each for at, each in chat.thumbs.items() if at <= seq}
-            fork = Chat(made["id"], dict(chat.metadata), chat.messages[:seq], seq, thumbs)
-            self.chats.insert(0, fork)
+            self.chats.insert(0, chat.fork(made["id"], seq))
             await self._compare(api, self.chats[0])
 
     async def _purge(self, api: Api, chat: Chat) -> None:

@@ -111,8 +111,6 @@ async def node_rows(life: NodeLife) -> AllRows:
             found[shard, row.ordinal].context = row
         for ordinal, record in execute("SELECT * FROM preambles"):
             found[shard, ordinal].preamble = record
-        for (source,) in execute("SELECT source FROM shares"):
-            found.setdefault((shard, source), Rows())
         for row_id, packed in execute("SELECT * FROM messages"):
             found[shard, row_id >> 32].messages[row_id & 0xFFFFFFFF] = packed
         for ordinal, name, *rest in execute("SELECT * FROM message_ids"):
@@ -127,20 +125,7 @@ async def node_rows(life: NodeLife) -> AllRows:
 
 
 def whole_contexts(rows: AllRows) -> dict[str, Rows]:
-    """The contexts by id, forks with the rows that they share."""
-    found = {}
-    for (shard, _), own in rows.items():
-        if own.context is None:
-            continue
-        whole = Rows(own.context, own.preamble, keys=own.keys)
-        for source in read_meta(own.context.record).sources:
-            shared = rows[shard, source.ordinal]
-            whole.messages |= {k: v for k, v in shared.messages.items() if k <= source.last_seq}
-            whole.ids |= {k: v for k, v in shared.ids.items() if v[0] <= source.last_seq}
-            whole.rewrites |= {k: v for k, v in shared.rewrites.items() if k <= source.last_version}
-        whole.messages |= own.messages
-        whole.ids |= own.ids
-        whole.rewrites |= own.rewrites
-        assert own.context.id not in found
-        found[own.context.id] = whole
+    """The contexts by id."""
+    found = {own.context.id: own for own in rows.values() if own.context is not None}
+    assert len(found) == len(rows)
     return found

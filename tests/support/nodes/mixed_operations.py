@@ -164,6 +164,7 @@ class Chats:
         if made := await self._ask("POST", "/fork", body):
             self.ids.append(made["id"])
             await self.check(made["id"])
+            await self.check_copy(made["id"], made["version"], made["last_seq"])
 
     async def erase(self, seq: int = 0) -> None:
         message = (await self._history("all"))[(seq or await self._any_seq()) - 1]
@@ -210,6 +211,26 @@ class Chats:
             assert response.status == 200 or response.error in REFUSALS, (read, response.body)
             served = self.erased & set(MARKER.findall(response.body.decode()))
             assert not served, f"H8: {read} has {served}"
+
+    async def check_copy(self, fork_id: str, version: int, seq: int) -> None:
+        """A new fork has one branch of its source with its past windows, and no other text."""
+        path, branch = f"/v1/contexts/{fork_id}", list[Message]()
+        history = await self._history("all")
+        while seq:
+            branch.insert(0, history[seq - 1])
+            seq = branch[0].get("parent", seq - 1)
+        assert (await self.api.get(f"{path}/messages?limit=1000")).json["messages"] == branch
+        served = [(await self.api.get(f"{path}/export")).body]
+        for at in range(version, -1, -3):
+            own, others = [
+                await self.api.get(f"/v1/contexts/{each}/context?at_version={at}&explain=true")
+                for each in (fork_id, self._id)
+            ]
+            assert own.status == 200 or own.error == "version_gone", own.body
+            served.append(own.body)
+            if at < version and own.status == others.status == 200 and _is_on(others.json, branch):
+                assert own.json["messages"] == others.json["messages"], "W5"
+        assert set(MARKER.findall(str(served))) <= set(MARKER.findall(str(branch)))
 
     # --- helpers ------------------------------------------------------------------------------
 
@@ -281,6 +302,10 @@ def _check_budget(window: Message, tokenizer: str, model: str) -> None:
             costs.append(sum(tokens.count_text(tokenizer, line) for line in lines) - 2)
         fresh = MESSAGE_OVERHEAD_TOKENS + min(costs)
         assert fresh <= message["token_count"], f"W1: {model} counts {fresh} for {message}"
+
+
+def _is_on(window: Message, branch: list[Message]) -> bool:
+    return any(each["seq"] == window["head_seq"] for each in branch)
 
 
 def _links(messages: list[Message]) -> tuple[set[str], set[str]]:

@@ -18,7 +18,6 @@ from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.requests import Append, Fork, NewMessage, PatchMetadata, ReadWindow
 from context_node.contexts.api.usage import TokenUsage
 from context_node.formats.registry import FORMATS
-from context_node.replication.shards import shard_for
 from context_node.service.service import Service
 from support.nodes.node_lives import RANDOM_IDS, random_write
 from support.nodes.running_nodes import history, list_ids, message
@@ -70,20 +69,15 @@ async def outcome(call: Awaitable[Any]) -> Any:
         return error.code
 
 
-async def random_step(service: Service, seed: int, shards: tuple[int, ...]) -> Any:
+async def random_step(service: Service, seed: int) -> Any:
     """Send a random write: one of `random_write`, a fork, a patch, a tool call or a message that
-    grows. A fork gets an id that is possible with each of these numbers of shards."""
+    grows."""
     rng = Random(seed)
     ids = sorted({*RANDOM_IDS, *await list_ids(service, status="any")})
     context_id, kind, number = rng.choice(ids), rng.random(), rng.randint(0, 5)
     if kind < 0.08:
-        fork_id = next(
-            name
-            for name in (f"fork-{seed}-{ending}" for ending in range(10_000))
-            if all(shard_for(name, count) == shard_for(context_id, count) for count in shards)
-        )
         fork = Fork(seq=rng.choice((None, None, number)))
-        return await outcome(service.forks.fork_context(context_id, fork, fork_id))
+        return await outcome(service.forks.fork_context(context_id, fork, f"fork-{seed}"))
     if kind > 0.9:
         patch = PatchMetadata({rng.choice("ab"): rng.choice((None, seed, {str(number): seed}))})
         return await outcome(service.patches.patch_message_metadata(context_id, number, patch))

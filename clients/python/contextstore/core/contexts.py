@@ -359,8 +359,11 @@ class ContextCalls:
         response = yield from self._send("PUT", "/branch", body=_given(options), key=new_key())
         return parse_info(response.json(), self._prefix)
 
-    def fork(self, seq: int | None, metadata: Mapping[str, Any] | None) -> Steps[str]:
-        body = _given({"seq": seq, "metadata": metadata, "prefix": self._prefix or None})
+    def fork(
+        self, seq: int | None, id: str | None, metadata: Mapping[str, Any] | None
+    ) -> Steps[str]:
+        name = {"prefix": self._prefix or None} if id is None else {"id": self._prefix + id}
+        body = _given({"seq": seq, "metadata": metadata, **name})
         response = yield from self._send("POST", "/fork", body=body, key=new_key())
         return parse_info(response.json(), self._prefix).id
 

@@ -55,7 +55,7 @@ class ContextInfo:
 
     id: str
     status: str
-    """`active`, `tombstoned` (deleted) or `restoring`."""
+    """`active` or `tombstoned` (deleted)."""
     token_budget: int
     """Maximum size of the window in tokens."""
     policy: dict[str, Any]

@@ -8,28 +8,30 @@ would fail every read: a note takes the place of the part that had it.
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
 from contextlib import closing, suppress
+from functools import partial
 from typing import Any
 
 import apsw
 import msgspec
 from msgspec.structs import replace
 
+from context_node.backup.copies import ContextCopy, CopiedMessage, as_loaded, new_window
 from context_node.backup.offline.replay import Replay
-from context_node.contexts.api.requests import RestoredMessage, RestoreEnd
+from context_node.backup.row_checks import message_id
+from context_node.contexts.api.loads import Completion, LoadPart
+from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.api.results import ErrorResult
-from context_node.contexts.apply.restore_checks import message_id
-from context_node.contexts.shard.changes import rowid
-from context_node.contexts.shard.commands import RestoreContext, Rules, StoredMessage
+from context_node.contexts.shard.changes import SEQ_MASK, rowid
+from context_node.contexts.shard.commands import FinishLoad, Rules, StoredMessage
 from context_node.contexts.shard.context import (
-    RESTORING,
     ContextMeta,
-    encode_record,
+    IdRow,
     read_meta,
     read_record,
 )
 from context_node.contexts.shard.erasures import all_left, left
-from context_node.contexts.shard.file_state import Upload, chunk_count
-from context_node.contexts.shard.sources import message_ranges
+from context_node.contexts.shard.file_state import Upload
+from context_node.contexts.shard.loads import LoadRows
 from context_node.contexts.window.extents import Extent, Unchanged, held_ranges
 from context_node.contexts.window.items import Info, info_decoder, info_encoder, timestamp
 from context_node.contexts.window.preambles import NO_PREAMBLE, encode_preamble
@@ -52,8 +54,8 @@ LOST_FILE_TEXT = "[This file was lost.]"
 LOST_TOKENS = 10
 
 PAGE_MESSAGES = 100
-REBUILT_MESSAGES = 1_000
-"""A window that has lost a message is rebuilt from this many of the newest."""
+
+_LOADED_TABLES = ("rewrites", "message_ids", "keys", "patched_metadata")
 
 
 class Repair:
@@ -68,10 +70,6 @@ class Repair:
         self._old = old
         self._archive = archive
         self._lost_files = lost_files
-        self._copied: dict[int, int] = {}
-        """By ordinal of a source: its messages up to here are in the new database."""
-        self._owners: dict[int, bool] = {}
-        """By ordinal: whether all its rows other than messages were copied."""
 
     async def write(self, path: str) -> StateStore:
         """Create the new database. Raises `StorageError` and `apsw.Error`."""
@@ -87,6 +85,10 @@ class Repair:
             if not _copy_rows(source, target, "audit", "1"):
                 self.losses.append(f"Shard {self._old.shard} has lost records of erasures.")
             _copy_contents(source, target)
+            uploads = machine_record(self._old.applied().machine).uploads
+            lost_loads = [
+                name for name, one in uploads.items() if not _copy_load(source, target, one.ordinal)
+            ]
             broken = [
                 row.ordinal
                 for row in self._contexts()
@@ -97,6 +99,9 @@ class Repair:
             )
         new = StateStore(path, self._old.shard)
         replay = Replay(new)
+        for name in lost_loads:
+            load = replay.machine.uploads.pop(name)
+            self.losses.append(f"{load.context_id} is missing: it was damaged while it was copied.")
         for ordinal in broken:
             row = self._old.context_by_ordinal(ordinal)
             assert row is not None
@@ -112,7 +117,7 @@ class Repair:
             except StorageCorrupt:
                 unreadable += 1
                 continue
-            if row is not None and row.status != RESTORING:
+            if row is not None:
                 yield row
         if unreadable:
             self.losses.append(
@@ -123,45 +128,28 @@ class Repair:
     async def _copy_context(
         self, source: apsw.Connection, target: apsw.Connection, row: ContextRow
     ) -> bool:
-        """Returns False if a row is lost. Its other rows stay for its forks."""
-        meta = read_meta(row.record)
-        owners = [*(one.ordinal for one in meta.sources), row.ordinal]
-        for owner in owners:
-            if owner not in self._owners:
-                self._owners[owner] = all(
-                    _copy_rows(source, target, table, f"ordinal={owner}")
-                    for table in ("rewrites", "message_ids")
-                )
-        is_whole = all(self._owners[owner] for owner in owners) and all(
-            _copy_rows(source, target, table, f"ordinal={row.ordinal}")
-            for table in ("preambles", "keys", "patched_metadata", "file_holders")
-        )
-        for owner, first, last in message_ranges(row.ordinal, meta.sources, 1, meta.last_seq):
-            first = max(first, self._copied.get(owner, 0) + 1)
-            async for seq, message in self._messages(row, meta, first, last):
-                if message is None or self._files_lost_by(message):
-                    return False
-                packed = pack(message.body, message.info)
-                target.execute(tables.PUT_MESSAGE, (rowid(owner, seq), packed))
-                self._copied[owner] = seq
-        if is_whole:
-            target.execute(tables.PUT_CONTEXT, row)
-            shares = [
-                (at.ordinal, row.ordinal, at.last_seq, at.last_version) for at in meta.sources
-            ]
-            target.executemany(tables.PUT_SHARE, shares)
-        return is_whole
+        """Returns False if a row is lost."""
+        for table in (*_LOADED_TABLES, "preambles", "file_holders"):
+            if not _copy_rows(source, target, table, f"ordinal={row.ordinal}"):
+                return False
+        async for seq, message in self._messages(row, read_meta(row.record)):
+            if message is None or self._files_lost_by(message):
+                return False
+            packed = pack(message.body, message.info)
+            target.execute(tables.PUT_MESSAGE, (rowid(row.ordinal, seq), packed))
+        target.execute(tables.PUT_CONTEXT, row)
+        return True
 
     async def _messages(
-        self, row: ContextRow, meta: ContextMeta, first: int, last: int
+        self, row: ContextRow, meta: ContextMeta
     ) -> AsyncIterator[tuple[int, StoredMessage | None]]:
-        """The messages [first, last] of a context by seq; None for a lost one."""
-        for low in range(first, last + 1, PAGE_MESSAGES):
-            seqs = range(low, min(last + 1, low + PAGE_MESSAGES))
+        """The messages of a context by seq; None for a lost one."""
+        for low in range(1, meta.last_seq + 1, PAGE_MESSAGES):
+            seqs = range(low, min(meta.last_seq + 1, low + PAGE_MESSAGES))
             found: dict[int, StoredMessage] = {}
             for seq in seqs:
                 with suppress(StorageCorrupt):
-                    for one in self._old.messages(row.ordinal, [(seq, seq)], meta.sources):
+                    for one in self._old.messages(row.ordinal, [(seq, seq)]):
                         found[seq] = StoredMessage(*one)
             if len(found) < len(seqs) and self._archive is not None:
                 archived = await self._archive(row.id, meta.incarnation, low, seqs[-1])
@@ -177,24 +165,20 @@ class Repair:
     async def _create_again(self, replay: Replay, row: ContextRow) -> None:
         meta, window = read_record(row.record)
         held = {seq for low, high in held_ranges(window.extents) for seq in range(low, high + 1)}
-        newest = max(1, meta.last_seq - REBUILT_MESSAGES + 1)
         lost: set[int] = set()
         changed: set[int] = set()
         lost_files: set[bytes] = set()
-        batch: list[RestoredMessage] = []
+        copy, page, parts = ContextCopy(), list[CopiedMessage](), 0
+        # The later entries of the log name the context by its incarnation.
+        apply = partial(replay.apply, meta.incarnation - replay.machine.restore.incarnation_base)
 
-        def send(upto: int, end: RestoreEnd | None = None) -> object:
-            first = upto - len(batch) + 1
-            command = RestoreContext(row.id, 0, Rules(), "repair", first, tuple(batch), end)
-            files = [file for one in batch for file in info_decoder.decode(one.info).files]
-            # `files.find_lost` looks at their contents later.
-            chunks = {file.digest: chunk_count(file.size_bytes) for file in files}
-            replay.machine.uploads[b"repair"] = Upload(row.id, chunks)
-            batch.clear()
-            # The later entries of the log name the context by its incarnation.
-            return replay.apply(meta.incarnation - replay.machine.restore.incarnation_base, command)
+        def send() -> None:
+            nonlocal parts
+            parts += 1
+            apply(LoadRows(0, LoadPart("repair", parts, [copy.messages(page)]), Upload(row.id)))
+            page.clear()
 
-        async for seq, message in self._messages(row, meta, 1, meta.last_seq):
+        async for seq, message in self._messages(row, meta):
             if message is None:
                 lost.add(seq)
             found = message or left(_placeholder(seq, meta), meta.erasures)
@@ -202,40 +186,43 @@ class Repair:
                 found = _without_files(found, digests)
                 changed.add(seq)
                 lost_files |= digests
-            name = self._id_row(row, meta, found)
-            if seq == meta.open_seq and name is None:
+            page.append(CopiedMessage(found.body, found.info, self._id_row(row, found)))
+            if seq == meta.open_seq and page[-1].id_row is None:
                 meta.open_revision = None
-            batch.append(
-                RestoredMessage(found.body, found.info, name, seq in held or seq >= newest)
-            )
-            if len(batch) == PAGE_MESSAGES:
-                send(seq)
-        preamble = NO_PREAMBLE
+            if len(page) == PAGE_MESSAGES:
+                send()
+        send()
+        preamble, patched = NO_PREAMBLE, dict[int, PatchedRow]()
         with suppress(StorageCorrupt):
             preamble = self._old.preamble(row.ordinal)
-        end = RestoreEnd(b"", meta.last_seq, preamble=encode_preamble(preamble))
         try:
             patched = self._old.patched_rows(row.ordinal, 1, meta.last_seq)
-            end = replace(end, patched=tuple(patched.values()))
         except StorageCorrupt:
             self.losses.append(f"{row.id} has lost the patched metadata of its messages.")
         if gone := (lost | changed) & held:
             self.rebuilt.append(row.id)
-            # A restore rebuilds the window of a record that is ahead of its messages.
-            end, meta.last_seq = replace(end, rebuild_from=newest), meta.last_seq + 1
-            window.extents, window.stable_count = _without(window.extents, gone), 0
-        result = send(end.last_seq, replace(end, record=encode_record(meta, window)))
+            window = new_window(_without(window.extents, gone), meta.version)
+            meta.open_revision = None
+        # `files.find_lost` looks at the contents of its files later.
+        end = as_loaded(copy.end(row.id, meta, window, encode_preamble(preamble)), 0)
+        completion = Completion(end, tuple(patched.values()), is_rebuilt=bool(gone))
+        result = apply(FinishLoad(row.id, 0, Rules(), "repair", parts, completion))
         self.losses.append(_loss(row.id, lost, meta, result))
         self.losses += [f"{row.id} has lost the file {one.hex()}." for one in sorted(lost_files)]
 
-    def _id_row(
-        self, row: ContextRow, meta: ContextMeta, message: StoredMessage
-    ) -> tuple[str, int, int, bytes] | None:
-        with suppress(StorageCorrupt, KeyError):
+    def _id_row(self, row: ContextRow, message: StoredMessage) -> IdRow | None:
+        with suppress(StorageCorrupt):
             if (name := message_id(message.body)) is not None:
-                found = self._old.message_ids(row.ordinal, [name], meta.sources)[name]
-                return name, found.version, found.estimate, found.digest
+                return self._old.message_ids(row.ordinal, [name]).get(name)
         return None
+
+
+def _copy_load(source: apsw.Connection, target: apsw.Connection, ordinal: int) -> bool:
+    """Copy the rows of a load that the log may complete. Returns False if some are damaged."""
+    span = f"row_id BETWEEN {rowid(ordinal, 0)} AND {rowid(ordinal, SEQ_MASK)}"
+    return _copy_rows(source, target, "messages", span) and all(
+        _copy_rows(source, target, table, f"ordinal={ordinal}") for table in _LOADED_TABLES
+    )
 
 
 def _copy_rows(source: apsw.Connection, target: apsw.Connection, table: str, where: str) -> bool:

@@ -1,27 +1,21 @@
 """Applies commands to a state database outside a node."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import partial
 
 from msgspec.structs import replace
 
-from context_node.contexts.api.requests import ListContexts
-from context_node.contexts.api.results import CommandResult, Rewritten
+from context_node.contexts.api.results import CommandResult
 from context_node.contexts.shard.changes import Changes
 from context_node.contexts.shard.commands import (
     Command,
-    EraseMessage,
-    ForkContext,
     NoteArchived,
     PreparedCommand,
     decode_command,
 )
 from context_node.contexts.shard.context import Context, read_context
-from context_node.contexts.shard.index_terms import root_term
-from context_node.contexts.shard.lineage import appender_mark
-from context_node.contexts.shard.list_filter import Family, ListFilter, family_of
 from context_node.raft import EntryKind, LoggedEntry
-from context_node.replication.command_needs import found_for
+from context_node.replication.command_needs import found_for, needs_stored_rows
 from context_node.storage.state.mapping import read_machine, state_changes
 from context_node.storage.state.state_store import StateStore
 
@@ -38,42 +32,31 @@ class Replay:
         self._store = store
         self._index, self._term = store.applied().index, store.applied().term
 
-    def run(
-        self,
-        entries: Iterable[LoggedEntry],
-        *,
-        has_copies: bool = False,
-        rebuilt: Iterable[str] = (),
-    ) -> None:
+    def run(self, entries: Iterable[LoggedEntry], *, rebuilt: Collection[str] = ()) -> None:
         """Apply the entries that follow the database's state, and store their effects.
-        `has_copies`: forks may have copies of rows that they shared when the log was written.
         `rebuilt` are the ids of contexts that have another window than at that time.
         Raises `msgspec.DecodeError` for a command of a newer version."""
-        others = set(rebuilt)
         for index, term, kind, data, _ in entries:
             self._index, self._term = index, term
             command = decode_command(data) if kind == EntryKind.NORMAL and data else None
             # Marks of the archive would only trim messages.
             if command is not None and not isinstance(command, NoteArchived):
-                if isinstance(command, ForkContext) and command.source_id in others:
-                    others.add(command.context_id)
-                if isinstance(command, PreparedCommand) and command.context_id in others:
+                if isinstance(command, PreparedCommand) and command.context_id in rebuilt:
                     command = _for_any_window(command)
-                result = self.apply(index, command)
-                if has_copies and isinstance(command, EraseMessage) and type(result) is Rewritten:
-                    self._erase_copies(index, command)
+                self.apply(index, command)
         self.flush()
 
     def apply(self, index: int, command: Command) -> CommandResult:
         """Apply a command as that of entry `index`."""
-        machine, is_erasure = self.machine, isinstance(command, EraseMessage)
-        if is_erasure:
+        machine = self.machine
+        if reads_rows := needs_stored_rows(command, machine):
             self.flush()
-        result, _ = machine.apply(index, command, found_for(command, self._context, self._store))
+        found = found_for(command, machine, self._context, self._store)
+        result, _ = machine.apply(index, command, found)
         is_full = (
             machine.changes.pending_bytes > FLUSH_BYTES or len(machine.contexts) > CONTEXTS_MAX
         )
-        if is_full or is_erasure or machine.changes.restored:
+        if is_full or reads_rows:
             self.flush()
         return result
 
@@ -83,22 +66,6 @@ class Replay:
         self._store.flush(state_changes(self.machine, self._index, self._term, conf_state))
         self.machine.changes = Changes()
         self.machine.contexts.clear()
-
-    def _erase_copies(self, index: int, command: EraseMessage) -> None:
-        """Repeat an erasure in all contexts that have its message (H8)."""
-        erased, seq = self._context(command.context_id), command.seq
-        assert erased is not None
-        mark = appender_mark(erased.id, erased.meta.created_at_ms, erased.meta.lineage, seq)
-        root_id = family_of(erased.id, erased.meta).root_id
-        forks = ListFilter(ListContexts(status="any"), Family(root_id, None))
-        streams = self._store.listings.streams(forks, (root_term(root_id),), None, CONTEXTS_MAX)
-        for name in [root_id, *(name for stream in streams for _, name in stream)]:
-            if (context := self._context(name)) is None:
-                continue
-            meta = context.meta
-            if appender_mark(name, meta.created_at_ms, meta.lineage, seq) == mark:
-                again = replace(command, context_id=name, incarnation=meta.incarnation)
-                self.apply(index, replace(again, archived=(), basis=None))
 
     def _context(self, context_id: str) -> Context | None:
         contexts = self.machine.contexts

@@ -154,14 +154,14 @@ class Survivors:
     async def _replayed(
         self, chosen: _Choice, is_intact: bool, archive: ReadArchive | None
     ) -> StateStore:
-        store, has_copies, rebuilt = chosen.state.store, False, list[str]()
+        store, rebuilt = chosen.state.store, list[str]()
         if not is_intact or machine_record(store.applied().machine).has_trimmed:
             repair = Repair(store, archive)
             store = await repair.write(str(self._scratch / f"{store.shard}-repaired.db"))
             self._losses += repair.losses
-            has_copies, rebuilt = bool(repair.losses), repair.rebuilt
+            rebuilt = repair.rebuilt
         replay = Replay(store)
-        replay.run(chosen.entries, has_copies=has_copies, rebuilt=rebuilt)
+        replay.run(chosen.entries, rebuilt=rebuilt)
         if replay.machine.restore.is_running:
             self._losses.append(f"Shard {store.shard} has only a part of the backup it restored.")
         return store

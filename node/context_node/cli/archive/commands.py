@@ -89,8 +89,7 @@ async def restore_command(
 
     Start a new, empty cluster. Pass the URL of any of its nodes and a key with scope admin. The
     command restores histories, windows, pins, summaries, message ids, metadata, versions, deleted
-    contexts and named policies, but not idempotency keys. A context accepts no writes and has no
-    window until it is complete.
+    contexts and named policies, but not idempotency keys. A context appears when it is complete.
 
     The new cluster needs its own archive schema. Set another --archive-schema on its nodes, or
     first rename the old schema (ALTER SCHEMA contextstore RENAME TO before).

@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 from context_node.archive.errors import ArchiveError
 from context_node.archive.reader import ArchivedContextRow, ArchiveReader, Stray
 from context_node.archive.rows import verified
+from context_node.backup.row_checks import MALFORMED
 from context_node.cli.archive.comparison import Ranges, archived_bodies, compare_messages
 from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context, list_contexts
 from context_node.cli.remote.progress import ProgressBar
-from context_node.contexts.apply.restore_checks import MALFORMED
 from context_node.contexts.shard.context import read_meta, read_open_message
 from context_node.contexts.window.items import info_decoder
 from contextstore import AsyncStore, NotFound, ServerError, Unavailable

@@ -24,9 +24,9 @@ from context_node.cli.backup.creation import MSGPACK, node_errors
 from context_node.cli.backup.results import contents, exit_codes, print_result, summary
 from context_node.cli.remote.client import open_client
 from context_node.cli.remote.progress import ProgressBar
-from context_node.contexts.api.backup_parts import ClusterRestore
 from context_node.contexts.api.errors import Unprocessable
-from context_node.contexts.apply.backup_restores import check_takes
+from context_node.contexts.api.loads import ClusterRestore
+from context_node.contexts.apply.loads import check_takes
 from contextstore import AsyncStore
 
 PARTS_AT_ONCE = 8
@@ -85,20 +85,16 @@ async def _restore(
     for warning in manifest.warnings:
         _say(f"Warning: {warning}")
     plan = await _checked(destination, manifest, len(found.shards), known, quiet)
-    found = await _call(client, "PUT", (restore_id(manifest), plan.policies))
+    found = await _call(client, "PUT", (restore_id(manifest), plan.policies, True))
     for policy in found.kept_policies:
         _say(f"The cluster's policy {policy} differs from that of the backup, and stays.")
     with ProgressBar("restore", manifest.messages, unit=" messages", quiet=quiet) as progress:
         await _send_parts(client, plan, found, progress)
-    for context_id in plan.left_out:
-        _say(f"Left out {context_id}: it was being restored from an archive during the backup.")
     if seqs := [seq for some in plan.erasures.values() for _, seq in some]:
         _say(
             f"Erased {seqs.count(0):,} contexts and {len(seqs) - seqs.count(0):,} messages again,"
             " which were erased after the backup."
         )
-    if plan.copied_messages:
-        _say(f"Copied {plan.copied_messages:,} messages for forks that are now in other shards.")
 
 
 async def _choose(destination: Destination, name: str | None, found: ClusterRestore) -> Manifest:
@@ -138,14 +134,14 @@ async def _send_parts(
     try:
         async with aclosing(plan.parts()) as parts:
             async for shard, part in parts:
-                if has_rows and not part.pieces:
+                if has_rows and not part.batches:
                     has_rows = False
                     while sending:  # No shard serves before all have their rows.
                         await wait_for_one()
                     await _repeat_erasures(client, plan)
                 while shard in sending or len(sending) >= PARTS_AT_ONCE:
                     await wait_for_one()
-                if part.number > found.shards[shard].parts:
+                if found.shards[shard].is_running and part.number > found.shards[shard].parts:
                     sending[shard] = asyncio.create_task(_request(client, "POST", (shard, part)))
                     await asyncio.sleep(0)
                 _show(progress, plan.read_messages)

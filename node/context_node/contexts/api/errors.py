@@ -85,7 +85,7 @@ class VersionGone(ApiError):
 
 
 class ContextExists(ApiError):
-    """A fork cannot have the id of an existing context."""
+    """A fork or a restored context cannot have the id of an existing context."""
 
     code = "context_exists"
 
@@ -165,7 +165,9 @@ class Stale(Unavailable):
 
 
 _STALE = "stale"
-"""The code of `Stale` in the result of a command."""
+"""The code of `Stale` in the result of a command, and between nodes."""
+
+BY_RESULT_CODE: Mapping[str, type[ApiError]] = {**BY_CODE, _STALE: Stale}
 
 
 def to_result(error: ApiError) -> ErrorResult:
@@ -184,8 +186,7 @@ def drop_tracebacks(error: BaseException | None) -> None:
 def accepted(result: CommandResult) -> CommandResult:
     """Return `result`. If it is an error, raise it as the matching `ApiError` instead."""
     if type(result) is ErrorResult:
-        kind = Stale if result.code == _STALE else BY_CODE.get(result.code, ApiError)
-        error = kind(result.message)
+        error = BY_RESULT_CODE.get(result.code, ApiError)(result.message)
         error.details = result.details
         raise error
     return result

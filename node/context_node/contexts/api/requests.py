@@ -9,7 +9,6 @@ from typing import Any, Literal
 
 import msgspec
 
-from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.api.recall import RecallSettings
 from context_node.contexts.api.usage import TokenUsage
 
@@ -216,11 +215,10 @@ class Compact(msgspec.Struct, frozen=True):
 
 
 class Fork(msgspec.Struct, frozen=True):
-    """Create a context with the history of another one up to message `seq`; None is the newest that
-    is complete. Without an `id` one is generated. `metadata` replaces that of the source."""
+    """Create a context with the branch of another one that ends at message `seq`; None is the
+    newest that is complete. `metadata` replaces that of the source."""
 
     seq: int | None = None
-    id: str | None = None
     metadata: Mapping[str, Any] | None = None
     key: str | None = None
 
@@ -284,49 +282,3 @@ class PutPolicy(msgspec.Struct, frozen=True):
     tools: bytes = b""
     retention: str = ""
     recall: RecallSettings | None = None
-
-
-class RestoredMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A message of another cluster's history."""
-
-    body: bytes
-    info: bytes
-    """The encoded `Info`."""
-    id: tuple[str, int, int, bytes] | None = None
-    """The message id with its version, estimate and digest; see `IdRow`."""
-    is_held: bool = False
-    """Whether the window of the restored context will hold the message."""
-
-
-class RestoreEnd(msgspec.Struct, frozen=True, array_like=True):
-    """The last part of a restore, which turns the restored messages into a context."""
-
-    record: bytes
-    """The context's record as the other cluster stored it."""
-    last_seq: int
-    """The newest message that was found."""
-    rebuild_from: int = 0
-    """If the record is ahead of `last_seq`, the window is rebuilt from the messages from this seq
-    on. Otherwise 0."""
-    is_current: bool = True
-    """Whether the newest generation of its named policy compacted the window."""
-    preamble: bytes = b""
-    """The context's own instructions and tools as the other cluster stored them, if it had any."""
-    patched: tuple[PatchedRow, ...] = ()
-    """The patched metadata of its messages."""
-
-
-class Restore(msgspec.Struct, frozen=True, array_like=True):
-    """One part of a restore; see `RestoreContext`."""
-
-    source: str
-    first_seq: int
-    messages: tuple[RestoredMessage, ...] = ()
-    end: RestoreEnd | None = None
-    upload: bytes = b""
-    """The name of the upload that has the files of `messages`, if they have any."""
-    chunks: tuple[tuple[bytes, int, int, bytes], ...] = ()
-    """(digest, size of the file in bytes, number, data) to add to it. Such a part has nothing
-    else, and its result says nothing."""
-    erasures: tuple[int, ...] = ()
-    """Messages that were erased after the archive got them. Each part has all."""

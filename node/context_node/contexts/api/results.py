@@ -58,15 +58,7 @@ class NodeNumber(msgspec.Struct, frozen=True, array_like=True, tag=6):
     number: int
 
 
-class RestoredUpTo(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """Result of one part of a restore: the newest restored message, and whether the context is
-    complete."""
-
-    last_seq: int
-    is_whole: bool
-
-
-class Begun(msgspec.Struct, frozen=True, array_like=True, tag=8):
+class Begun(msgspec.Struct, frozen=True, array_like=True, tag=7):
     """Result of the beginning of a run of the external compactor: its number, and the version of
     the window that it reads."""
 
@@ -74,4 +66,4 @@ class Begun(msgspec.Struct, frozen=True, array_like=True, tag=8):
     version: int
 
 
-CommandResult = Appended | Rewritten | Put | Done | ErrorResult | NodeNumber | RestoredUpTo | Begun
+CommandResult = Appended | Rewritten | Put | Done | ErrorResult | NodeNumber | Begun

@@ -42,7 +42,7 @@ class ContextView(msgspec.Struct, frozen=True):
     """A context as GET returns it. `used_tokens` is the size of its window."""
 
     id: str
-    status: Literal["active", "tombstoned", "restoring"]
+    status: Literal["active", "tombstoned"]
     token_budget: int
     trigger_ratio: float
     target_ratio: float

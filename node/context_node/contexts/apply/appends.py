@@ -16,7 +16,6 @@ from context_node.contexts.apply.checks import (
     check_floor,
     check_guards,
     check_messages_to_append,
-    check_whole,
 )
 from context_node.contexts.apply.evicted_units import calls, missing_calls, with_unit
 from context_node.contexts.apply.files import add_files, check_files, drop_files
@@ -66,7 +65,6 @@ def append(
         state.checked_preamble(config)
         context = state.create(index, command.context_id, config)
     else:
-        check_whole(context)
         known = None
         if command.key is not None:
             known = state.known_key(context, command.key, command.rules, found)
@@ -356,15 +354,7 @@ def _record_message(
     if message.usage is not None or meta.newest_usage is not None:
         fields += _count_usage(meta, message, former is not None)
     body = b'{"seq":%d,%b,"inserted_at":"%b"}' % (seq, fields, state.timestamp())
-    info = Info(
-        message.role,
-        message.tokens,
-        message.marks,
-        meta.version,
-        is_prompt,
-        meta.history_bytes,
-        message.files,
-    )
+    info = Info(message.role, message.tokens, message.marks, meta.version, is_prompt, message.files)
     meta.last_message_at_ms = state.clock_ms
     if message.role == "user":
         note_question(meta, seq, body)

@@ -13,7 +13,6 @@ from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import NoteArchived, StoredMessage, UseArchive
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.shard_state import ShardState
-from context_node.contexts.shard.sources import owner_of
 from context_node.contexts.window.items import LIVE
 
 
@@ -56,7 +55,7 @@ def note_archived(state: ShardState, command: NoteArchived) -> CommandResult:
             state.has_trimmed = True
             # Trim from the first message on: messages that an earlier trim had to leave in the
             # window may have left it since.
-            gone[context.ordinal] = list(_gaps(context.held_ranges(upto), meta.kept_seq + 1, upto))
+            gone[context.ordinal] = list(_gaps(context.held_ranges(upto), upto))
         state.changes.touch(context)
     if gone:
         state.changes.trim(gone)
@@ -65,8 +64,9 @@ def note_archived(state: ShardState, command: NoteArchived) -> CommandResult:
     return Done()
 
 
-def _gaps(held: Iterable[tuple[int, int]], begin: int, upto: int) -> Iterable[tuple[int, int]]:
-    """The parts of [begin, upto] that are outside the ascending ranges `held`."""
+def _gaps(held: Iterable[tuple[int, int]], upto: int) -> Iterable[tuple[int, int]]:
+    """The parts of [1, upto] that are outside the ascending ranges `held`."""
+    begin = 1
     for first, last in held:
         if begin < first:
             yield begin, first - 1
@@ -77,15 +77,13 @@ def _gaps(held: Iterable[tuple[int, int]], begin: int, upto: int) -> Iterable[tu
 
 def bring_back(state: ShardState, context: Context, restored: Iterable[StoredMessage]) -> None:
     """Put messages that a command brought from the archive back into the hot store if the window
-    holds them, because windows are read from there. A fork has its shared messages in the rows of
-    its sources: nothing would read, trim or erase a copy."""
+    holds them, because windows are read from there."""
     trimmed = context.meta.trimmed_seq
     if not trimmed:
         return
     held = {item.seq for item in context.window.items if item.kind == LIVE}
     for message in restored:
-        is_own = owner_of(context.ordinal, context.meta.sources, message.seq) == context.ordinal
-        if is_own and message.seq <= trimmed and message.seq in held:
+        if message.seq <= trimmed and message.seq in held:
             row = (rowid(context.ordinal, message.seq), message.body, message.info)
             state.changes.messages.append(row)
             state.changes.pending_bytes += len(message.body) + len(message.info)

@@ -10,13 +10,12 @@ from collections.abc import Sequence
 from context_node.contexts.api.errors import (
     ContextTombstoned,
     MessageNotFound,
-    Unavailable,
     Unprocessable,
     VersionConflict,
 )
 from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX
 from context_node.contexts.shard.commands import AppendMessages, SwitchBranch
-from context_node.contexts.shard.context import ACTIVE, RESTORING, Context, ContextMeta
+from context_node.contexts.shard.context import ACTIVE, Context, ContextMeta
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.window.items import SYSTEM_ROLES
 from context_node.contexts.window.window import Window
@@ -26,28 +25,9 @@ WAITING_CALLS_MAX = 1_000
 """Maximum number of a context's tool calls that wait for their results, revision 1."""
 
 
-def check_whole(context: Context) -> None:
-    """Raises `Unavailable` while the context is being restored."""
-    if context.meta.status == RESTORING:
-        raise Unavailable(
-            "This context is being restored. The messages restored so far can be read; retry all"
-            " other requests when the restore is complete.",
-            id=context.id,
-            last_seq=context.meta.last_seq,
-            retry_after_s=5,
-        )
-
-
-def awaits_erasures(meta: ContextMeta) -> bool:
-    """Whether a restore has brought the whole context, and only its erasures are left. A context
-    gets a revision with the last part."""
-    return bool(meta.pending_erasures and meta.revision)
-
-
 def check_active(context: Context) -> None:
-    """Raises `ContextTombstoned`, or `Unavailable` while the context is being restored."""
+    """Raises `ContextTombstoned`."""
     if context.meta.status != ACTIVE:
-        check_whole(context)
         raise ContextTombstoned(
             "This context is deleted and takes no writes; PUT it to revive it.", id=context.id
         )
@@ -58,6 +38,12 @@ def check_seq(meta: ContextMeta, seq: int, lowest: int = 1) -> None:
     if not lowest <= seq <= meta.last_seq:
         raise MessageNotFound(
             f"There is no message {seq}; the newest is {meta.last_seq}.",
+            seq=seq,
+            last_seq=meta.last_seq,
+        )
+    if meta.omits(seq):
+        raise MessageNotFound(
+            f"Message {seq} was on another branch when this fork was made, so the fork lacks it.",
             seq=seq,
             last_seq=meta.last_seq,
         )

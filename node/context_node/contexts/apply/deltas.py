@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from context_node.contexts.api.errors import MessageNotFound, Stale
 from context_node.contexts.api.results import Appended, CommandResult, Done
 from context_node.contexts.apply.appends import append
-from context_node.contexts.apply.checks import check_active, check_whole, conflict
+from context_node.contexts.apply.checks import check_active, conflict
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import AppendMessages, CountCuts, GrowMessage
 from context_node.contexts.shard.context import Context, IdRow
@@ -24,7 +24,6 @@ def check_base(
 ) -> Appended | None:
     """The first result of a delta that comes again; None if it is new and continues the present
     form of the open message. `row` is that of its id. Raises an `ApiError` otherwise."""
-    check_whole(context)
     if row is None:
         raise MessageNotFound("No message of this context has this id; append it first.")
     if (first := find_form(row, delta_digest)) is not None:

@@ -19,7 +19,6 @@ from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.erasures import Erasure, left
 from context_node.contexts.shard.past_windows import RewriteRecord, read_rewrite
-from context_node.contexts.shard.sources import rewrites_before
 from context_node.contexts.shard.stored_rows import StoredRows
 from context_node.contexts.window.blocks import without_blocks
 from context_node.contexts.window.extents import (
@@ -189,17 +188,14 @@ def uncounted(context: Context, items: Sequence[Item]) -> list[Item]:
     ]
 
 
-def past_records(
-    context: Context, rows: StoredRows
-) -> Iterator[tuple[int, int, int, RewriteRecord]]:
-    """(owner, version, head, record) of a context's past windows, the newest first."""
-    meta, head = context.meta, 0
-    for owner, first, last in rewrites_before(context.ordinal, meta.sources, meta.version):
-        for version, encoded in reversed(rows.rewrites(owner, first, last)):
-            record = read_rewrite(encoded)
-            if record.last_seq >= 0:  # The record of a restore is for the same branch as the next.
-                head = record.head_seq
-            yield owner, version, head, record
+def past_records(context: Context, rows: StoredRows) -> Iterator[tuple[int, int, RewriteRecord]]:
+    """(version, head, record) of a context's past windows, the newest first."""
+    head = 0
+    for version, encoded in reversed(rows.rewrites(context.ordinal)):
+        record = read_rewrite(encoded)
+        if record.last_seq >= 0:  # The record of a restore is for the same branch as the next.
+            head = record.head_seq
+        yield version, head, record
 
 
 def own_summaries(record: RewriteRecord) -> list[Summary]:
@@ -221,7 +217,7 @@ class _History:
     def read(self, ranges: list[Range]) -> list[StoredMessage]:
         """Ascending."""
         context = self._context
-        stored = self._rows.messages(context.ordinal, ranges, context.meta.sources)
+        stored = self._rows.messages(context.ordinal, ranges)
         found = {row[0]: self._loss.left(StoredMessage(*row)) for row in stored}
         for each in self._archived:
             if any(first <= each.seq <= last for first, last in ranges):
@@ -246,7 +242,7 @@ def _earlier_summaries(context: Context, loss: Loss, rows: StoredRows) -> list[I
     if not lost:
         return []
     active = context.meta.branch
-    records = (record for _, _, head, record in past_records(context, rows) if head in active)
+    records = (record for _, head, record in past_records(context, rows) if head in active)
     possible = [
         each
         for record in records

@@ -1,8 +1,7 @@
-"""Erases a message in all contexts that share its row, with everything that was made from it.
+"""Erases a message of one context, with everything that was made from it.
 
-This is the only command that changes stored rows. So the caller stores all changes before it and
-directly after it, and the command reads the database (`StoredRows`). docs/design/erasure.md has the
-reasons.
+An erasure changes stored rows. So the caller stores all changes before the command and directly
+after it, and the command reads the database (`StoredRows`). docs/design/erasure.md has the reasons.
 """
 
 from collections.abc import Sequence
@@ -11,8 +10,7 @@ from msgspec.structs import replace
 
 from context_node.contexts.api.results import Appended, CommandResult, Done, Rewritten
 from context_node.contexts.apply.archive_marks import bring_back
-from context_node.contexts.apply.basis import model_basis
-from context_node.contexts.apply.checks import awaits_erasures, check_seq, check_whole
+from context_node.contexts.apply.checks import check_seq
 from context_node.contexts.apply.erased_windows import (
     Loss,
     extents_left,
@@ -29,13 +27,12 @@ from context_node.contexts.compaction.plan import compact
 from context_node.contexts.compaction.run_state import rewritten
 from context_node.contexts.shard import previews
 from context_node.contexts.shard.changes import rowid
-from context_node.contexts.shard.commands import EraseMessage, StoredMessage
-from context_node.contexts.shard.context import ACTIVE, TOMBSTONED, Context
-from context_node.contexts.shard.erasures import Erasure, all_left, erased_seqs, is_outdated
+from context_node.contexts.shard.commands import EraseMessage, Recount, StoredMessage
+from context_node.contexts.shard.context import Context, ContextMeta
+from context_node.contexts.shard.erasures import Erasure, all_left, erased_seqs
 from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.past_windows import encode_rewrite
 from context_node.contexts.shard.shard_state import Event, ShardState, compaction_event, not_found
-from context_node.contexts.shard.sources import owner_of
 from context_node.contexts.shard.stored_rows import StoredRows
 from context_node.contexts.window.items import Item
 from context_node.contexts.window.ranges import merged
@@ -46,160 +43,114 @@ def erase(
 ) -> tuple[CommandResult, Event | None]:
     """Apply an erasure. Raises an `ApiError`; the state is then unchanged."""
     context = state.existing(command)
-    if context.meta.incarnation != command.incarnation:
+    meta, rows = context.meta, found.rows
+    if meta.incarnation != command.incarnation:
         raise not_found(context.id)
-    if not awaits_erasures(context.meta):
-        check_whole(context)
-    check_seq(context.meta, command.seq)
-    assert found.rows is not None
-    family = _Family(state, command, found.rows)
-    events = [family.erase_in(each) for each in found.sharing if not family.is_done(each)]
-    result = Rewritten(context.meta.version)
-    if not events:
-        return result, None
+    check_seq(meta, command.seq)
+    if command.seq in erased_seqs(meta.erasures):
+        return Rewritten(meta.version), None
+    assert rows is not None
+    loss = Loss.of(context, command.seq)
+    _note(meta, loss)
+    _erase_messages(state, context, loss, rows)
+    drop_files(state, context, loss.seq)
+    versions = _erase_past_windows(state, context, loss, rows)
+    patched = rows.patched(context.ordinal, loss.seq)
+    for key, result in rows.keys(context.ordinal):
+        if _had_text(result, loss, versions, was_patched=patched is not None):
+            state.changes.erased_keys.append((context.ordinal, key))
+    _rewrite_window(state, context, command, loss, rows)
+    if patched is not None:
+        clear_row(state, context, patched)
+    state.record_erasure(context, command.actor, loss.seq)
     state.erased_messages += 1
-    return result, replace(events[0], others=events[1:])
+    event = replace(compaction_event(context), kind="message_erased", first_seq=loss.seq)
+    return Rewritten(meta.version), event
 
 
-class _Family:
-    """One erasure in the contexts that share the message. Each shared row is written once."""
+def _note(meta: ContextMeta, loss: Loss) -> None:
+    if loss.seq == meta.open_seq:
+        meta.open_revision, meta.has_cut_bounds = None, False
+    meta.tree = replace(meta.tree, pins=tuple(at for at in meta.tree.pins if at != loss.seq))
+    for seq in loss.seqs:
+        previews.forget(meta, seq)
+    revision = meta.revision + 1
+    # The open message is in no archive yet, and its next form is the client's to choose.
+    sealed = [seq for seq in loss.seqs[1:] if seq != meta.open_seq]
+    meta.erasures += (
+        Erasure(loss.seq, revision),
+        *[Erasure(seq, revision, is_whole=False) for seq in sealed],
+    )
+    meta.provider_summaries = tuple(seq for seq in meta.provider_summaries if seq not in loss.seqs)
 
-    def __init__(self, state: ShardState, command: EraseMessage, rows: StoredRows) -> None:
-        self._state = state
-        self._command = command
-        self._rows = rows
-        self._messages: set[tuple[int, int]] = set()
-        """(ordinal, seq) of the rows that are done."""
-        self._rewrites: set[tuple[int, int]] = set()
-        """The same by (ordinal, version)."""
 
-    def is_done(self, context: Context) -> bool:
-        """Whether the message was erased before. A backup that ran during that time may have the
-        record of a fork from after it, and the row of its source from before."""
-        seq, meta = self._command.seq, context.meta
-        if seq not in erased_seqs(meta.erasures):
-            return False
-        rows = self._rows.messages(context.ordinal, [(seq, seq)], meta.sources)
-        return not is_outdated([StoredMessage(*row) for row in rows], meta.erasures)
+def _erase_messages(state: ShardState, context: Context, loss: Loss, rows: StoredRows) -> None:
+    changes, ordinal = state.changes, context.ordinal
+    changes.erased_messages.append(rowid(ordinal, loss.seq))
+    for seq in loss.seqs:
+        if seq != context.meta.open_seq:
+            changes.erased_ids.append((ordinal, seq))
+        for row in rows.messages(ordinal, [(seq, seq)]):  # none if it is trimmed
+            new = loss.left(StoredMessage(*row))
+            changes.messages.append((rowid(ordinal, seq), new.body, new.info))
 
-    def erase_in(self, context: Context) -> Event:
-        """Erase the message in one context."""
-        meta, command = context.meta, self._command
-        loss = Loss.of(context, command.seq)
-        self._note(context, loss)
-        self._erase_messages(context, loss)
-        drop_files(self._state, context, loss.seq)
-        versions = self._erase_past_windows(context, loss)
-        patched = self._rows.patched(context.ordinal, loss.seq)
-        self._erase_keys(context, loss, versions, was_patched=patched is not None)
-        archived = command.archived if context.id == command.context_id else ()
-        self._rewrite_window(context, loss, all_left(archived, meta.erasures))
-        if patched is not None:
-            clear_row(self._state, context, patched)
-        self._state.record_erasure(context, command.actor, loss.seq)
-        return replace(compaction_event(context), kind="message_erased", first_seq=loss.seq)
 
-    def _note(self, context: Context, loss: Loss) -> None:
-        meta = context.meta
-        if loss.seq == meta.open_seq:
-            meta.open_revision, meta.has_cut_bounds = None, False
-        meta.tree = replace(meta.tree, pins=tuple(at for at in meta.tree.pins if at != loss.seq))
-        for seq in loss.seqs:
-            previews.forget(meta, seq)
-        if meta.pending_erasures:
-            meta.pending_erasures = tuple(at for at in meta.pending_erasures if at != loss.seq)
-            if not meta.pending_erasures:
-                meta.status = ACTIVE if meta.tombstoned_at_ms is None else TOMBSTONED
-        revision = meta.revision + 1
-        # The open message is in no archive yet, and its next form is the client's to choose.
-        sealed = [seq for seq in loss.seqs[1:] if seq != meta.open_seq]
-        meta.erasures += (
-            Erasure(loss.seq, revision),
-            *[Erasure(seq, revision, is_whole=False) for seq in sealed],
-        )
-        meta.provider_summaries = tuple(
-            seq for seq in meta.provider_summaries if seq not in loss.seqs
-        )
+def _erase_past_windows(
+    state: ShardState, context: Context, loss: Loss, rows: StoredRows
+) -> set[int]:
+    """Returns the versions of the rewrites that gave an erased summary."""
+    versions: set[int] = set()
+    for version, head, old in past_records(context, rows):
+        if (lost := loss.on(context.meta.tree.branch(head))) is None:
+            continue
+        versions.update(each.origin[0] for each in own_summaries(old) if lost.is_in(each))
+        extents = extents_left(old.extents, lost)
+        if extents != old.extents:
+            ranges = merged([*old.uncovered, *uncovered(old.extents, lost)])
+            new = replace(old, extents=extents, uncovered=tuple(ranges))
+            state.changes.rewrites.append((context.ordinal, version, encode_rewrite(new)))
+    return versions
 
-    def _erase_messages(self, context: Context, loss: Loss) -> None:
-        meta, changes = context.meta, self._state.changes
-        for seq in loss.seqs:
-            owner = owner_of(context.ordinal, meta.sources, seq)
-            if (owner, seq) in self._messages:
-                continue
-            self._messages.add((owner, seq))
-            if seq == loss.seq:
-                changes.erased_messages.append(rowid(owner, seq))
-            if seq != meta.open_seq:
-                changes.erased_ids.append((owner, seq))
-            for row in self._rows.messages(owner, [(seq, seq)]):  # none if it is trimmed
-                new = loss.left(StoredMessage(*row))
-                changes.messages.append((rowid(owner, seq), new.body, new.info))
-        changes.erased_owners.update(source.ordinal for source in meta.sources)
 
-    def _erase_past_windows(self, context: Context, loss: Loss) -> set[int]:
-        """Returns the versions of the rewrites that gave an erased summary."""
-        meta = context.meta
-        versions: set[int] = set()
-        for owner, version, head, old in past_records(context, self._rows):
-            if (lost := loss.on(meta.tree.branch(head))) is None:
-                continue
-            versions.update(each.origin[0] for each in own_summaries(old) if lost.is_in(each))
-            extents = extents_left(old.extents, lost)
-            if extents != old.extents and (owner, version) not in self._rewrites:
-                self._rewrites.add((owner, version))
-                ranges = merged([*old.uncovered, *uncovered(old.extents, lost)])
-                new = replace(old, extents=extents, uncovered=tuple(ranges))
-                self._state.changes.rewrites.append((owner, version, encode_rewrite(new)))
-        return versions
+def _had_text(result: CommandResult, loss: Loss, versions: set[int], *, was_patched: bool) -> bool:
+    """Whether the request with this result had some of the erased text. Its digest must go."""
+    match result:
+        case Appended(first_seq, last_seq):
+            return any(first_seq <= seq <= last_seq for seq in loss.seqs)
+        case Rewritten(version):
+            return version in versions
+        case Done():  # It does not say which message was patched.
+            return was_patched
+    return False
 
-    def _erase_keys(
-        self, context: Context, loss: Loss, versions: set[int], *, was_patched: bool
-    ) -> None:
-        """Remove the digests of the requests that had some of the erased text."""
-        for key, result in self._rows.keys(context.ordinal):
-            match result:
-                case Appended(first_seq, last_seq):
-                    is_erased = any(first_seq <= seq <= last_seq for seq in loss.seqs)
-                case Rewritten(version):
-                    is_erased = version in versions
-                case Done():  # It does not say which message was patched.
-                    is_erased = was_patched
-                case _:
-                    is_erased = False
-            if is_erased:
-                self._state.changes.erased_keys.append((context.ordinal, key))
 
-    def _rewrite_window(
-        self,
-        context: Context,
-        loss: Loss,
-        archived: Sequence[StoredMessage],
-    ) -> None:
-        """It is a rewrite also if the window stays as it is: that ends what was prepared for the
-        window before, such as a summary that is being written."""
-        state, meta, window = self._state, context.meta, context.window
-        plan = state.plan(context, self._command.rules)
-        if (lost := loss.on(meta.branch)) is not None:
-            items = window_left(context, lost, plan, self._rows, archived)
-            window.replace_items(self._counted(context, items))
-            window.is_discount_due = True  # an earlier summary of a provider may count again
-        context.recounted = None
-        meta.version += 1
-        context.mark_rewritten(meta.version, 0, meta.last_seq)
-        meta.run = rewritten(meta.run, (0, meta.last_seq))
-        outcome = compact(window, plan)
-        bring_back(state, context, archived)
-        state.note_rewrite(context, outcome, "erasure")
-        state.touch(context)
+def _rewrite_window(
+    state: ShardState, context: Context, command: EraseMessage, loss: Loss, rows: StoredRows
+) -> None:
+    """It is a rewrite also if the window stays as it is: that ends what was prepared for the
+    window before, such as a summary that is being written."""
+    meta, window = context.meta, context.window
+    plan, archived = state.plan(context, command.rules), all_left(command.archived, meta.erasures)
+    if (lost := loss.on(meta.branch)) is not None:
+        items = window_left(context, lost, plan, rows, archived)
+        window.replace_items(_counted(context, items, command.recounts))
+        window.is_discount_due = True  # an earlier summary of a provider may count again
+    context.recounted = None
+    meta.version += 1
+    context.mark_rewritten(meta.version, 0, meta.last_seq)
+    meta.run = rewritten(meta.run, (0, meta.last_seq))
+    outcome = compact(window, plan)
+    bring_back(state, context, archived)
+    state.note_rewrite(context, outcome, "erasure")
+    state.touch(context)
 
-    def _counted(self, context: Context, items: Sequence[Item]) -> list[Item]:
-        """The items with counts for the context's model. The leader may have expected other ones.
-        They get upper bounds, because busy forks could make an erasure stale for ever."""
-        basis, recounts = self._command.recounts.get(context.id, (None, ()))
-        known = by_item(recounts if basis == model_basis(context.meta.config) else ())
-        new = {
-            item: recounted_item(item, known.get((item.kind, item.seq)) or [upper_bound(item)])
-            for item in uncounted(context, items)
-        }
-        return [new.get(item, item) for item in items]
+
+def _counted(context: Context, items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:
+    """The items with counts for the context's model. The leader may have expected other items.
+    These get upper bounds, because a busy context could make an erasure stale for ever."""
+    known = by_item(recounts)
+    new = {
+        item: recounted_item(item, known.get((item.kind, item.seq)) or [upper_bound(item)])
+        for item in uncounted(context, items)
+    }
+    return [new.get(item, item) for item in items]

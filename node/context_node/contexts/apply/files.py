@@ -31,11 +31,24 @@ def apply_file_command(
         case StoreChunk():
             _store_chunk(state, command)
         case EndUpload():
-            return Done(), _end_upload(state, command)
+            return Done(), end_upload(state, command.upload)
         case MoveFile():
             state.changes.files.objects.append((command.digest, command.name))
             state.changes.files.released.add(command.digest)
     return Done(), None
+
+
+def end_upload(state: ShardState, name: bytes) -> Event | None:
+    """Forget an upload, and delete what no context has taken of it."""
+    upload = state.uploads.pop(name, None)
+    if upload is None:
+        return None
+    context = state.contexts.get(upload.context_id)
+    unused = upload.chunks.keys() - (() if context is None else context.files.keys())
+    state.changes.files.released |= unused
+    if upload.ordinal:
+        state.changes.purged.append(upload.ordinal)
+    return Event("discarded", "") if unused or upload.ordinal else None
 
 
 def check_files(state: ShardState, context_id: str, files: Iterable[FileRef]) -> None:
@@ -61,19 +74,11 @@ def add_files(state: ShardState, context: Context, seq: int, files: Iterable[Fil
 
 
 def drop_files(state: ShardState, context: Context, seq: int, kept: Sequence[FileRef] = ()) -> None:
-    """Message `seq` has lost its files, except `kept`. A file goes with its last message. Each
-    fork holds its files itself, so call this for every context that shares the message."""
+    """Message `seq` has lost its files, except `kept`. A file goes with its last message."""
     digests = {file.digest for file in kept}
     for digest, held in list(context.files.items()):
         if seq in held.seqs and digest not in digests:
             _hold(state, context, digest, held, tuple(one for one in held.seqs if one != seq))
-
-
-def share_files(state: ShardState, source: Context, fork: Context) -> None:
-    """Give a new fork the files of the messages that it shares."""
-    for digest, held in source.files.items():
-        if seqs := tuple(seq for seq in held.seqs if seq <= fork.meta.last_seq):
-            _hold(state, fork, digest, held, seqs)
 
 
 def _store_chunk(state: ShardState, command: StoreChunk) -> None:
@@ -89,16 +94,6 @@ def _store_chunk(state: ShardState, command: StoreChunk) -> None:
     if arrived + 1 == chunk_count(command.size_bytes):
         # Another replica may have deleted the object, if nothing held the file for a while.
         state.changes.files.objects.append((command.digest, None))
-
-
-def _end_upload(state: ShardState, command: EndUpload) -> Event | None:
-    upload = state.uploads.pop(command.upload, None)
-    if upload is None:
-        return None
-    context = state.contexts.get(command.context_id)
-    unused = upload.chunks.keys() - (() if context is None else context.files.keys())
-    state.changes.files.released |= unused
-    return Event("discarded", "") if unused else None
 
 
 def _hold(

@@ -22,14 +22,8 @@ from context_node.contexts.api.results import CommandResult, Done, Put, Rewritte
 from context_node.contexts.apply import pins
 from context_node.contexts.apply.appends import append
 from context_node.contexts.apply.archive_marks import bring_back, note_archived, use_archive
-from context_node.contexts.apply.backup_restores import (
-    begin_restore,
-    end_restore,
-    restore_policies,
-    restore_rows,
-)
 from context_node.contexts.apply.basis import check_basis
-from context_node.contexts.apply.checks import check_active, check_whole, conflict
+from context_node.contexts.apply.checks import check_active, conflict
 from context_node.contexts.apply.compaction import (
     begin_run,
     fail_run,
@@ -40,10 +34,15 @@ from context_node.contexts.apply.compaction import (
 from context_node.contexts.apply.deltas import count_cuts, grow
 from context_node.contexts.apply.erasures import erase
 from context_node.contexts.apply.files import apply_file_command
-from context_node.contexts.apply.forks import fork, keep
+from context_node.contexts.apply.loads import (
+    begin_restore,
+    end_restore,
+    finish_load,
+    load_rows,
+    restore_policies,
+)
 from context_node.contexts.apply.patched_metadata import patch_message
 from context_node.contexts.apply.recounts import recounted_items
-from context_node.contexts.apply.restores import restore
 from context_node.contexts.apply.switches import switch_branch
 from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.audit import NoteCall
@@ -66,9 +65,8 @@ from context_node.contexts.shard.commands import (
     DeletePolicyCommand,
     EraseMessage,
     FailRun,
-    ForkContext,
+    FinishLoad,
     GrowMessage,
-    KeepMessages,
     NoteArchived,
     PatchMessageMetadata,
     PatchMetadataCommand,
@@ -81,7 +79,6 @@ from context_node.contexts.shard.commands import (
     RebuildWindow,
     Recount,
     ReportUsage,
-    RestoreContext,
     RestorePolicies,
     RewriteWindow,
     SwitchBranch,
@@ -106,8 +103,8 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.shard.file_state import EndUpload, MoveFile, StoreChunk
 from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found
+from context_node.contexts.shard.loads import BeginRestore, EndRestore, LoadRows
 from context_node.contexts.shard.policies import copy_policy, deleted_policy, numbered_policy
-from context_node.contexts.shard.restore_state import BeginRestore, EndRestore, RestoreRows
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention, watched
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
 from context_node.contexts.window.preambles import NO_PREAMBLE, changed_preamble
@@ -132,10 +129,12 @@ class Machine(ShardState):
         try:
             if self.restore.is_running and _needs_open_shard(command):
                 self.check_serves()
-            if isinstance(command, PreparedCommand) and command.basis is not None:
-                read = command.source_id if type(command) is ForkContext else command.context_id
-                if (context := self.contexts.get(read)) is not None:
-                    check_basis(context, command.basis)
+            if (
+                isinstance(command, PreparedCommand)
+                and command.basis is not None
+                and (context := self.contexts.get(command.context_id)) is not None
+            ):
+                check_basis(context, command.basis)
             if type(command) is AppendMessages:
                 return CommandOutcome(*append(self, index, command, found))
             return CommandOutcome(*self._apply_other(index, command, found))
@@ -182,20 +181,16 @@ class Machine(ShardState):
                 return begin_run(self, command), None
             case FailRun():
                 return fail_run(self, command), None
-            case RestoreContext():
-                return restore(self, index, command)
+            case LoadRows():
+                return load_rows(self, command), None
+            case FinishLoad():
+                return finish_load(self, index, command, found)
             case BeginRestore():
                 return begin_restore(self, index, command), None
-            case RestoreRows():
-                return restore_rows(self, command), None
             case EndRestore():
                 return end_restore(self, command)
             case RestorePolicies():
                 return restore_policies(self, command), None
-            case ForkContext():
-                return fork(self, index, command, found)
-            case KeepMessages():
-                return keep(self, command), None
             case StoreChunk() | EndUpload() | MoveFile():
                 return apply_file_command(self, command)
             case CopyPolicy():
@@ -245,7 +240,6 @@ class Machine(ShardState):
             result = Put(True, context.meta.version, context.meta.revision)
             self.remember(context, command.key, command.rules, result)
             return result, None
-        check_whole(context)
         known = self.known_key(context, command.key, command.rules, found)
         if known is not None:
             return known, None
@@ -341,7 +335,6 @@ class Machine(ShardState):
 
     def _tombstone(self, command: Tombstone) -> tuple[CommandResult, Event | None]:
         context = self.existing(command)
-        check_whole(context)
         if context.meta.status == TOMBSTONED:
             return Done(), None
         context.meta.status = TOMBSTONED
@@ -413,6 +406,8 @@ def _needs_open_shard(command: Command) -> bool:
     """Whether a running restore refuses the command. It repeats erasures itself."""
     if isinstance(command, Purge | PurgeEverywhere | EraseMessage):
         return command.actor.cause != "restore"
+    if isinstance(command, LoadRows):
+        return command.start is not None
     return isinstance(command, ContextCommand | NoteArchived)
 
 

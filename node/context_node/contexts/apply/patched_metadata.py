@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from context_node.contexts.api.errors import MessageNotFound, TooLarge, Unprocessable
+from context_node.contexts.api.errors import TooLarge, Unprocessable
 from context_node.contexts.api.patched_metadata import (
     NO_MEMBERS,
     PATCHED_BYTES_MAX,
@@ -18,7 +18,7 @@ from context_node.contexts.api.patched_metadata import (
     with_patch,
 )
 from context_node.contexts.api.results import CommandResult, Done
-from context_node.contexts.apply.checks import check_active
+from context_node.contexts.apply.checks import check_active, check_seq
 from context_node.contexts.shard.commands import PatchMessageMetadata
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.erasures import erased_seqs
@@ -38,10 +38,10 @@ def patch_message(
     if (known := state.known_key(context, command.key, command.rules, found)) is not None:
         return known, None
     check_active(context)
-    check_has_message(context, seq)
+    check_seq(meta, seq)
     if seq in erased_seqs(meta.erasures):
         raise Unprocessable(f"Message {seq} was erased, and takes no metadata.", seq=seq)
-    row = _rows(state, context, found).get(seq)
+    row = state.changes.patched.get(context.ordinal, {}).get(seq) or found.patched.get(seq)
     old, appended = (
         NO_MEMBERS if row is None else row.members,
         msgspec.json.decode(command.appended),
@@ -62,26 +62,12 @@ def patch_message(
     return Done(), event
 
 
-def check_has_message(context: Context, seq: int) -> None:
-    """Raises `MessageNotFound` unless the history has a message that can be patched."""
-    last_seq = context.meta.last_seq
-    if not 1 <= seq <= last_seq:
-        raise MessageNotFound(
-            f"There is no message {seq}; the newest is {last_seq}.", seq=seq, last_seq=last_seq
-        )
-
-
-def copy_to_fork(state: ShardState, source: Context, fork: Context, found: Found) -> None:
-    """Give a new fork its own copy of the source's rows."""
-    put_rows(state, fork, _rows(state, source, found).values())
-
-
 def put_rows(state: ShardState, context: Context, rows: Iterable[PatchedRow]) -> None:
     """Give a new context those of the rows whose messages it has, as of its present revision."""
     meta = context.meta
     meta.patched_bytes = meta.patched_revision = 0
     for seq, _, members in rows:
-        if seq <= meta.last_seq and members != NO_MEMBERS:
+        if seq <= meta.last_seq and not meta.omits(seq) and members != NO_MEMBERS:
             meta.patched_bytes += row_bytes(members)
             _store(state, context, seq, members)
 
@@ -91,10 +77,6 @@ def clear_row(state: ShardState, context: Context, row: PatchedRow) -> None:
     so that the archive learns of it."""
     context.meta.patched_bytes -= row_bytes(row.members) - row_bytes(NO_MEMBERS)
     _store(state, context, row.seq, NO_MEMBERS)
-
-
-def _rows(state: ShardState, context: Context, found: Found) -> dict[int, PatchedRow]:
-    return {**found.patched, **state.changes.patched.get(context.ordinal, {})}
 
 
 def _store(state: ShardState, context: Context, seq: int, members: bytes) -> None:

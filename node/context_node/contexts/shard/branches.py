@@ -10,7 +10,7 @@ the parent of a first message. Invariant: a parent has a lower seq, so seqs asce
 """
 
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from operator import itemgetter
 
@@ -122,8 +122,11 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         named = [child for child, parent in self.parents if parent == seq]
         return [seq + 1, *named] if seq < last_seq and self.parent(seq + 1) == seq else named
 
-    def siblings(self, seqs: Iterable[int]) -> dict[int, list[int]]:
-        """For each of `seqs` that shares its parent: all messages with that parent, ascending."""
+    def siblings(
+        self, seqs: Iterable[int], omits: Callable[[int], bool] = lambda _seq: False
+    ) -> dict[int, list[int]]:
+        """For each of `seqs` that shares its parent: all messages with that parent, ascending,
+        except those that a fork `omits`."""
         if not self.parents:
             return {}
         families: dict[int, list[int]] = {}
@@ -131,7 +134,11 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
             if parent not in families:
                 families[parent] = [parent + 1] if self.parent(parent + 1) == parent else []
             families[parent].append(seq)
-        found = {seq: families.get(self.parent(seq), []) for seq in seqs}
+        found = {
+            seq: [each for each in families.get(self.parent(seq), ()) if not omits(each)]
+            for seq in seqs
+            if not omits(seq)
+        }
         return {seq: family for seq, family in found.items() if len(family) > 1}
 
     def newest_leaf(self, seq: int, last_seq: int) -> int:
@@ -173,18 +180,16 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
             tuple(sorted(seq for seq in {*self.pins, *pins} if seq not in branch)),
         )
 
-    def up_to(self, last_seq: int, head: int, version: int, pins: Iterable[int] = ()) -> "Tree":
+    def up_to(self, last_seq: int, head: int, version: int) -> "Tree":
         """The tree of the messages up to `last_seq` with this head, as far as it is known at
-        `version`. `pins` are those of the window."""
+        `version`."""
         branch = self.branch(head)
         left = [(seq, at) for seq, at in self.left if seq <= last_seq and at <= version]
         return Tree(
             self.parents[: bisect_right(self.parents, last_seq, key=_first)],
             None if head == last_seq else head,
             left=tuple(each for each in left if each[0] != head),
-            pins=tuple(
-                sorted(at for at in {*self.pins, *pins} if at <= last_seq and at not in branch)
-            ),
+            pins=tuple(at for at in self.pins if at <= last_seq and at not in branch),
         )
 
     def is_valid(self, last_seq: int, version: int) -> bool:

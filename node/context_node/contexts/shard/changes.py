@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
-from context_node.contexts.api.backup_parts import Piece
+from context_node.contexts.api.loads import RowBatch
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.shard.audit import AuditEvent
 from context_node.contexts.shard.context import Context, ContextMeta, IdRow, MessageRow
@@ -26,11 +26,11 @@ def rowid(ordinal: int, seq: int) -> int:
     return ordinal << SEQ_BITS | seq
 
 
-class RestoredPiece(NamedTuple):
-    """Rows of a backup for the context `ordinal`. `meta` is that of the record at their end."""
+class LoadedBatch(NamedTuple):
+    """Rows of a load for the context `ordinal`. `meta` is that of the record at their end."""
 
     ordinal: int
-    piece: Piece
+    batch: RowBatch
     meta: ContextMeta | None
 
 
@@ -49,11 +49,6 @@ class Changes:
     """(ordinal, id, row)."""
     rewrites: list[tuple[int, int, bytes]] = field(default_factory=list)
     """(ordinal, version, record)."""
-    shares: list[tuple[int, int, int, int]] = field(default_factory=list)
-    """(source, fork, seq, version): the fork shares the source's rows up to this seq and
-    version."""
-    kept: set[int] = field(default_factory=set)
-    """Ordinals of contexts with `messages` that came back from the archive for forks."""
     keys_below: dict[int, tuple[int, int]] = field(default_factory=dict)
     """By ordinal, the lowest key number and the earliest time (ms) to keep."""
     expired_keys: list[tuple[int, int, int]] = field(default_factory=list)
@@ -62,10 +57,8 @@ class Changes:
     """(ordinal, seq) of stored message ids that lose their digest."""
     erased_keys: list[tuple[int, bytes]] = field(default_factory=list)
     """(ordinal, stored key) of idempotency keys that lose their digest."""
-    erased_owners: set[int] = field(default_factory=set)
-    """Ordinals of the sources whose rows an erasure may have changed."""
     purged: list[int] = field(default_factory=list)
-    """Ordinals."""
+    """Ordinals of contexts, and of loads that have ended without one."""
     purged_ids: set[str] = field(default_factory=set)
     """The ids of the same contexts. One that is used again is also in `contexts`."""
     contexts: dict[str, Context] = field(default_factory=dict)
@@ -75,7 +68,7 @@ class Changes:
     """Ordinals of those `contexts` whose own preamble has changed."""
     patched: dict[int, dict[int, PatchedRow]] = field(default_factory=dict)
     """By ordinal and seq, the patched metadata of messages."""
-    restored: list[RestoredPiece] = field(default_factory=list)
+    loaded: list[LoadedBatch] = field(default_factory=list)
     audit: list[tuple[AuditEvent, str]] = field(default_factory=list)
     """Events, each with the id of its context, which is not stored. A call has none."""
     files: FileChanges = field(default_factory=FileChanges)
@@ -90,19 +83,6 @@ class Changes:
         self.messages.append(row)
         self.pending_bytes += len(row[1]) + len(row[2])
         context.tail.append(row)
-
-    def add_restored(self, restored: RestoredPiece) -> None:
-        """Store rows of a backup."""
-        self.restored.append(restored)
-        self.pending_bytes += restored.piece.size_bytes()
-        files, piece = self.files, restored.piece
-        for digest, number, data in piece.chunks:
-            files.chunks.setdefault((digest, number), data)  # as in the database, the first stays
-            if not number:
-                files.objects.append((digest, None))
-                files.released.add(digest)  # in case its context is never completed
-        for digest, held in () if piece.end is None else piece.end.files:
-            files.held[restored.ordinal, digest] = held
 
     def add_chunk(self, digest: bytes, number: int, data: bytes) -> None:
         """Store a chunk of a content, unless the database has it."""
@@ -135,28 +115,16 @@ class Changes:
             (self.never_stored if is_gone else self.messages).append(row)
 
     def purge(self, context: Context) -> None:
-        """Drop the pending rows of the context and delete its stored ones, except those that forks
-        share."""
-        self.contexts.pop(context.id, None)
-        self.keys_below.pop(context.ordinal, None)
-        self.trimmed.pop(context.ordinal, None)
-        self.patched.pop(context.ordinal, None)
+        """Drop the pending rows of the context and delete its stored ones."""
         ordinal = context.ordinal
-        # Forks that are stored already need stored rows only.
-        forks = [row for row in self.shares if row[0] == ordinal]
-        seq = max([row[2] for row in forks], default=0)
-        version = max([row[3] for row in forks], default=-1)
-        self.messages = [
-            row
-            for row in self.messages
-            if row[0] >> SEQ_BITS != ordinal or row[0] & SEQ_MASK <= seq
-        ]
-        self.message_ids = [
-            row for row in self.message_ids if row[0] != ordinal or row[2].seq <= seq
-        ]
-        self.rewrites = [row for row in self.rewrites if row[0] != ordinal or row[1] <= version]
-        self.shares = [row for row in self.shares if row[1] != ordinal]
-        self.purged.append(context.ordinal)
+        self.contexts.pop(context.id, None)
+        self.keys_below.pop(ordinal, None)
+        self.trimmed.pop(ordinal, None)
+        self.patched.pop(ordinal, None)
+        self.messages = [row for row in self.messages if row[0] >> SEQ_BITS != ordinal]
+        self.message_ids = [row for row in self.message_ids if row[0] != ordinal]
+        self.rewrites = [row for row in self.rewrites if row[0] != ordinal]
+        self.purged.append(ordinal)
         self.purged_ids.add(context.id)
 
 

@@ -16,14 +16,14 @@ from typing import Final
 
 import msgspec
 
+from context_node.contexts.api.loads import Completion
 from context_node.contexts.api.recall import RecallSettings, Skipped
-from context_node.contexts.api.requests import RestoredMessage, RestoreEnd
 from context_node.contexts.api.searches import Coverage
 from context_node.contexts.shard.audit import Actor, NoteCall
 from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.file_state import FileCommand
+from context_node.contexts.shard.loads import LoadCommand
 from context_node.contexts.shard.prepared_messages import PreparedMessage
-from context_node.contexts.shard.restore_state import RestoreCommand
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
 from context_node.contexts.shard.splices import Splice
 from context_node.contexts.window.blocks import Quote
@@ -320,8 +320,8 @@ class PurgeEverywhere(msgspec.Struct, frozen=True, array_like=True, tag="purge-a
 
 
 class EraseMessage(msgspec.Struct, frozen=True, array_like=True, tag="erase-message/1"):
-    """Make a message a tombstone, in this context and in all that share it. `archived` are trimmed
-    messages that may return to the window in place of a summary."""
+    """Make a message a tombstone, in this context only. `archived` are trimmed messages that may
+    return to the window in place of a summary."""
 
     context_id: str
     at_ms: int
@@ -331,8 +331,8 @@ class EraseMessage(msgspec.Struct, frozen=True, array_like=True, tag="erase-mess
     archived: tuple[StoredMessage, ...] = ()
     actor: Actor = Actor()
     basis: Basis | None = None
-    recounts: dict[str, tuple[Basis, tuple[Recount, ...]]] = {}
-    """By id, for each sharing context that has changed its model: the counts for what returns."""
+    recounts: tuple[Recount, ...] = ()
+    """The counts for what returns, if the context has changed its model."""
 
 
 class Archived(msgspec.Struct, frozen=True, array_like=True):
@@ -426,62 +426,20 @@ class FailRun(msgspec.Struct, frozen=True, array_like=True, tag="run-failed/1"):
     retry_at_ms: int
 
 
-class ForkContext(msgspec.Struct, frozen=True, array_like=True, tag="fork/1"):
-    """Create a context with the history of another one up to `seq`. Both are in the same shard.
-
-    Its window has `messages` at `extents`. Without `extents` it is the beginning of
-    the source's present window. The fork shares the source's windows up to `version`; None is the
-    present one.
-    """
+class FinishLoad(msgspec.Struct, frozen=True, array_like=True, tag="load-end/1"):
+    """Create the context whose rows the first `parts` parts of a load have brought. The leader has
+    validated `completion`."""
 
     context_id: str
     at_ms: int
     rules: Rules
-    source_id: str
-    incarnation: int
-    """Of the source."""
-    seq: int
-    metadata: bytes | None = None
-    """None copies that of the source."""
-    version: int | None = None
-    extents: list[Extent] | None = None
-    messages: tuple[StoredMessage, ...] = ()
-    key: KeyUse | None = None
-    history_bytes: int = 0
-    """Size of the history that the fork shares."""
-    prompt_seq: int = 0
+    name: str
+    parts: int
+    completion: Completion
     base_version: int | None = None
-    """Both as in `NewHead`, if there are `extents`."""
-    basis: Basis | None = None
-    """Of the source."""
-
-
-class KeepMessages(msgspec.Struct, frozen=True, array_like=True, tag="keep/1"):
-    """Bring archived messages back to the hot store for good. They begin after those that are kept
-    already."""
-
-    context_id: str
-    at_ms: int
-    rules: Rules
-    incarnation: int
-    messages: tuple[StoredMessage, ...]
-
-
-class RestoreContext(msgspec.Struct, frozen=True, array_like=True, tag="restore/1"):
-    """Add `messages`, which begin at `first_seq`, to a context that is being restored. The first
-    part creates the context and `end` completes it. `source` names the origin, so that two sources
-    never mix.
-    """
-
-    context_id: str
-    at_ms: int
-    rules: Rules
-    source: str
-    first_seq: int
-    messages: tuple[RestoredMessage, ...] = ()
-    end: RestoreEnd | None = None
-    erasures: tuple[int, ...] = ()
-    """The `pending_erasures` of the context."""
+    """Only a fork has one; see `NewHead`. Other contexts have no earlier windows."""
+    key: KeyUse | None = None
+    actor: Actor = Actor()
 
 
 class PolicyRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -562,9 +520,7 @@ ContextCommand = (
     | PinMessage
     | BeginRun
     | FailRun
-    | RestoreContext
-    | ForkContext
-    | KeepMessages
+    | FinishLoad
 )
 PreparedCommand = (
     AppendMessages
@@ -575,7 +531,6 @@ PreparedCommand = (
     | RewriteWindow
     | RebuildWindow
     | PinMessage
-    | ForkContext
 )
 """The commands with a `Basis`."""
 PolicyCommand = PutPolicyCommand | DeletePolicyCommand | CopyPolicy | RestorePolicies
@@ -583,7 +538,7 @@ Command = (
     ContextCommand
     | PolicyCommand
     | ClusterCommand
-    | RestoreCommand
+    | LoadCommand
     | FileCommand
     | Compare
     | NoteCall

@@ -24,7 +24,6 @@ from context_node.contexts.shard.commands import PolicySpec
 from context_node.contexts.shard.erasures import Erasure
 from context_node.contexts.shard.index_terms import index_terms
 from context_node.contexts.shard.lineage import Lineage
-from context_node.contexts.shard.sources import Source
 from context_node.contexts.window.extents import (
     Extent,
     add_extents,
@@ -40,12 +39,10 @@ from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, Preamb
 from context_node.contexts.window.ranges import Range
 from context_node.contexts.window.window import Window
 
-ACTIVE, TOMBSTONED, RESTORING = 0, 1, 2
-"""The status of a context. A RESTORING one accepts only more of its messages, and takes the status
-of the archived context when it is complete."""
+ACTIVE, TOMBSTONED = 0, 1
 
-Status = Literal["active", "tombstoned", "restoring"]
-STATUSES: tuple[Status, ...] = ("active", "tombstoned", "restoring")
+Status = Literal["active", "tombstoned"]
+STATUSES: tuple[Status, ...] = ("active", "tombstoned")
 
 
 class Config(msgspec.Struct, frozen=True, array_like=True):
@@ -115,10 +112,6 @@ class ContextMeta(msgspec.Struct, array_like=True):
     """The newest message that was ever replaced."""
     extras: tuple[int, int, int] = (0, 0, 0)
     """The last three reports of `ReportUsage`; see `calibration`."""
-    sources: tuple[Source, ...] = ()
-    """If it is a fork: the contexts whose rows it shares."""
-    kept_seq: int = 0
-    """Messages up to here never leave the hot store, because forks share them."""
     run: Run | None = None
     """The newest run of the external compactor, if there was one."""
     preamble: PreambleMark = PreambleMark()
@@ -129,13 +122,13 @@ class ContextMeta(msgspec.Struct, array_like=True):
     """Whether the open message has upper bounds for the costs of its cuts, as deltas leave it."""
     history_bytes: int = 0
     """Size of all messages as JSON and of the records of all rewrites, which have the summaries.
-    It includes what is only in the archive, and what a fork shares."""
+    It includes what is only in the archive."""
     newest_bytes: int = 0
     """The part of `history_bytes` that is the newest message, for the time when it is replaced."""
     history_tokens: int = 0
     """The tokens of all messages. A fork begins with those of its first window."""
     erasures: tuple[Erasure, ...] = ()
-    """Its erased messages, also those that it shares."""
+    """Its erased messages."""
     provider_summaries: tuple[int, ...] = ()
     """The messages with a provider's own summary, which the erasure of an earlier one removes."""
     file_bytes: int = 0
@@ -149,9 +142,6 @@ class ContextMeta(msgspec.Struct, array_like=True):
     """If it is a fork: where it comes from."""
     file_changes: int = 0
     """How often it has got or lost a file."""
-    pending_erasures: tuple[int, ...] = ()
-    """Messages that its restore from an archive must still erase. Until then it is RESTORING, and
-    none of its messages can be read."""
 
     @property
     def head_seq(self) -> int:
@@ -176,6 +166,10 @@ class ContextMeta(msgspec.Struct, array_like=True):
     def sealed_seq(self) -> int:
         """The newest message that never changes again."""
         return self.last_seq if self.open_revision is None else self.last_seq - 1
+
+    def omits(self, seq: int) -> bool:
+        """Whether it is a fork that has left this message out."""
+        return self.lineage is not None and self.lineage.omits(seq)
 
     @property
     def open_seq(self) -> int:
@@ -290,8 +284,8 @@ BodyRow = tuple[int, bytes]
 BodyInfoRow = tuple[int, bytes, bytes]
 """(seq, body as JSON, packed `Info`) of a message. A plain tuple, as SQLite returns it."""
 
-Rows = Callable[[list[Range], Sequence[Source]], Iterable[BodyInfoRow]]
-"""Reads messages by ranges of seq (inclusive, ascending), for a fork also those of its sources."""
+Rows = Callable[[list[Range]], Iterable[BodyInfoRow]]
+"""Reads messages by ranges of seq (inclusive, ascending)."""
 
 CONTEXT_BYTES = 1024
 """What a context counts for its id and its record; see `context_size_bytes`."""
@@ -352,9 +346,6 @@ class Context:
     """The window of the last read with another budget, for the next such read."""
     recounted: Recounted | None = None
     plan: Plan | None = None
-    unstored_seq: int = 0
-    """Messages up to here can only be read after the next flush: a fork shares them with a context
-    to which they just came back from the archive."""
     preamble: Preamble = NO_PREAMBLE
     """Its own instructions and tools. They have a row of their own."""
     files: dict[bytes, HeldFile] = field(default_factory=dict)
@@ -385,9 +376,7 @@ class Context:
 
     @property
     def cold_seq(self) -> int:
-        """Messages up to here must be read from the archive, or after a flush."""
-        if self.unstored_seq:
-            return self.unstored_seq
+        """Messages up to here must be read from the archive."""
         return min(self.meta.trimmed_seq, self.meta.last_seq - len(self.tail))
 
     def index_terms(self) -> frozenset[int]:
@@ -403,7 +392,6 @@ class Context:
         self.fresh_ids.clear()
         self.fresh_keys.clear()
         self.tail.clear()
-        self.unstored_seq = 0
         self.window.stored_count = self.window.closed_count
 
     def held_ranges(self, upto: int) -> list[Range]:
@@ -458,7 +446,7 @@ class Context:
         """Drop from memory what an append does not need, as far as `rows` can read it again."""
         self.fitted = self.recounted = None
         self.window.fold_closed(self.meta.open_seq)
-        self.window.release(partial(_read_items, self.window_extents(), self.meta.sources, rows))
+        self.window.release(partial(_read_items, self.window_extents(), rows))
 
     def record(self, opened: OpenMessage | None = None) -> bytes:
         """The bytes to store. `opened` is for an archive."""
@@ -538,7 +526,7 @@ def read_context(context_id: str, ordinal: int, record: bytes, rows: Rows) -> Co
     """Read a stored context. Its window is folded: `rows` reads the items that are not closed now,
     and the others when they are needed."""
     meta, stored = read_record(record)
-    read = partial(_read_items, stored.extents, meta.sources, rows)
+    read = partial(_read_items, stored.extents, rows)
     window = Window(
         read(stored.closed.count, sys.maxsize),
         Fold(stored.closed, read=read),
@@ -555,13 +543,11 @@ def read_context(context_id: str, ordinal: int, record: bytes, rows: Rows) -> Co
     return Context(context_id, ordinal, meta, window, stored.rewritten, stored.rewritten_floor)
 
 
-def _read_items(
-    extents: Sequence[Extent], sources: Sequence[Source], rows: Rows, start: int, stop: int
-) -> list[Item]:
+def _read_items(extents: Sequence[Extent], rows: Rows, start: int, stop: int) -> list[Item]:
     """The items at the positions [start, stop). Raises `RowsGone`."""
     wanted = extents_between(extents, start, stop)
     ranges = held_ranges(wanted)
-    messages = {seq: (body, info_decoder.decode(info)) for seq, body, info in rows(ranges, sources)}
+    messages = {seq: (body, info_decoder.decode(info)) for seq, body, info in rows(ranges)}
     if len(messages) < sum([last - first + 1 for first, last in ranges]):
         raise RowsGone("The window has just changed; try again.", retry_after_s=1)
     return restore_items(wanted, messages)

@@ -52,28 +52,23 @@ def left(message: StoredMessage, erasures: Iterable[Erasure]) -> StoredMessage:
     return message if new == message else new
 
 
-def is_outdated(messages: Iterable[StoredMessage], erasures: Sequence[Erasure]) -> bool:
-    """Whether the leader read one of the messages of a command before its erasure."""
-    return bool(erasures) and any(left(each, erasures) is not each for each in messages)
-
-
 def all_left(messages: Sequence[StoredMessage], erasures: Sequence[Erasure]) -> list[StoredMessage]:
     """`left` of each message."""
     seqs = {each.seq for each in erasures}
     return [left(each, erasures) if each.seq in seqs else each for each in messages]
 
 
-def erasures_upto(erasures: Iterable[Erasure], seq: int) -> tuple[Erasure, ...]:
-    """Those of a fork at `seq`. No archive has had the text of its copies."""
-    return tuple(replace(each, revision=0) for each in erasures if each.seq <= seq)
+def omitted(message: StoredMessage) -> StoredMessage:
+    """What a fork has of a message of another branch: a tombstone without an id."""
+    return _tombstone(message, [name for name in _KEPT if name != "id"])
 
 
-def _tombstone(message: StoredMessage) -> StoredMessage:
+def _tombstone(message: StoredMessage, kept: Sequence[str] = _KEPT) -> StoredMessage:
     old, info = _decode(message.body), info_decoder.decode(message.info)
-    body: dict[str, Any] = {name: old[name] for name in _KEPT if name in old}
+    body: dict[str, Any] = {name: old[name] for name in kept if name in old}
     body |= {"parts": [], "metadata": {}, "erased": True, "token_count": 0}
     body["inserted_at"] = old["inserted_at"]
-    info = Info(info.role, 0, (), info.version, info.is_prompt, info.bytes_before)
+    info = Info(info.role, 0, (), info.version, info.is_prompt)
     return StoredMessage(message.seq, encode_json(body), info_encoder.encode(info))
 
 

@@ -11,17 +11,29 @@ from typing import Final
 import msgspec
 
 from context_node.contexts.api.held_files import HeldFile
+from context_node.contexts.shard.lineage import Lineage
 
 CHUNK_BYTES: Final = 128 << 10
 """Size of each chunk of a content but the last. It is part of the format of the state."""
 
 
 class Upload(msgspec.Struct, array_like=True):
-    """The contents that one request sends ahead of its messages."""
+    """What one request sends ahead: the contents for its messages, or the rows of a load."""
 
     context_id: str
+    """Empty for the restore of a backup."""
     chunks: dict[bytes, int] = {}
     """By digest, the number of chunks that have arrived."""
+    parts: int = 0
+    """The number of `LoadPart`s that have arrived."""
+    ordinal: int = 0
+    """Of the context whose rows are arriving; 0 if there is none."""
+    last_seq: int = 0
+    """The newest message among these rows."""
+    lineage: Lineage | None = None
+    """Of a fork, so that an erasure finds it."""
+    erased: tuple[int, ...] = ()
+    """The messages that this fork gets as tombstones."""
 
 
 class StoreChunk(msgspec.Struct, frozen=True, array_like=True, tag="chunk/1"):
@@ -39,7 +51,7 @@ class StoreChunk(msgspec.Struct, frozen=True, array_like=True, tag="chunk/1"):
 
 
 class EndUpload(msgspec.Struct, frozen=True, array_like=True, tag="upload-end/1"):
-    """Forget an upload. Its contents go, except those that a message has taken."""
+    """Forget an upload. Its rows go, and those of its contents that no message has taken."""
 
     at_ms: int
     upload: bytes

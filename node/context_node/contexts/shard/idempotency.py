@@ -35,11 +35,9 @@ class Found:
     opened: StoredMessage | None = None
     """The open message, for commands that build on it."""
     patched: Mapping[int, PatchedRow] = field(default_factory=dict)
-    """By seq, the rows that a patch changes or a fork copies."""
-    sharing: Sequence[Context] = ()
-    """For an erasure: all contexts that have the row of the message, by ordinal."""
+    """By seq, the row that a patch changes."""
     rows: StoredRows | None = None
-    """For an erasure."""
+    """For an erasure, and for the end of a load."""
 
 
 NOTHING_FOUND = Found()

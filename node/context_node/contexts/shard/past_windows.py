@@ -28,7 +28,7 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
     record of that version."""
 
     last_seq: int
-    """The newest message at that time; -1 in the record of a restore, see `restored_record`."""
+    """The newest message at that time; -1 if the windows up to the next record are unknown."""
     extents: list[Extent]
     forced: bool = False
     stable_seq: int = 0

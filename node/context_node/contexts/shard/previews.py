@@ -50,12 +50,8 @@ def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
         meta.preview, meta.preview_seq = text, seq if text else 0
 
 
-def inherit(meta: ContextMeta, source: ContextMeta, items: Iterable[Item]) -> None:
-    """Give a new fork the preview of its source. If that is from a message outside the fork's
-    branch, the `items` of its window give one."""
-    if not source.preview_seq or source.preview_seq in meta.branch:
-        meta.preview, meta.preview_seq = source.preview, source.preview_seq
-        return
+def find_question(meta: ContextMeta, items: Iterable[Item]) -> None:
+    """Take the preview from the first question in a window, if the context has none."""
     for item in items:
         if item.kind == LIVE and item.role == "user" and not meta.preview_seq:
             note_question(meta, item.seq, item.original)

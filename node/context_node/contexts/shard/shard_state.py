@@ -19,7 +19,6 @@ from context_node.contexts.shard.cluster_state import ClusterState
 from context_node.contexts.shard.commands import ContextCommand, KeyUse, Rules
 from context_node.contexts.shard.context import (
     ACTIVE,
-    RESTORING,
     Config,
     Context,
     ContextMeta,
@@ -28,9 +27,9 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.idempotency import Found
+from context_node.contexts.shard.loads import RestoreProgress
 from context_node.contexts.shard.past_windows import rewrite_record
 from context_node.contexts.shard.policies import Policy, policy_preamble, strategy_for
-from context_node.contexts.shard.restore_state import RestoreProgress
 from context_node.contexts.shard.retention import RetentionState, retention_ms
 from context_node.contexts.window.blocks import has_blocks, without_stale_blocks
 from context_node.contexts.window.items import timestamp
@@ -64,8 +63,6 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     """Whether a delta has replaced it."""
     metadata: bytes = b""
     """Of the kind `metadata`: all that message `first_seq` has after a patch, as JSON."""
-    others: Sequence["Event"] = ()
-    """The same command's events for other contexts."""
 
 
 class ShardState:
@@ -311,7 +308,7 @@ class ShardState:
         if not retention and (policy := self.policies.get(meta.config.policy.ref or "")):
             retention = policy.record.retention
         duration_ms = retention_ms(retention or self.retention.default)
-        if duration_ms is None or meta.status == RESTORING:
+        if duration_ms is None:
             return None
         return max(meta.updated_at_ms + duration_ms, self.retention.held_until_ms(duration_ms))
 
@@ -321,8 +318,8 @@ class ShardState:
         return expires_at_ms is not None and expires_at_ms <= now_ms
 
     def record_erasure(self, context: Context, actor: Actor, seq: int = 0) -> None:
-        """Record that a context is purged, or that it loses message `seq`. A restore repeats this
-        for the one context, so each fork that loses the message needs its own record."""
+        """Record that a context is purged, or that it loses message `seq`. A restore repeats
+        this."""
         meta = context.meta
         event = AuditEvent(
             self.clock_ms,

@@ -223,6 +223,20 @@ def restore_items(extents: Iterable[Extent], messages: Mapping[int, BodyWithInfo
     return items
 
 
+def extents_upto(extents: Iterable[Extent], last_seq: int) -> list[Extent]:
+    """The extents of a window without those after `last_seq`."""
+    kept: list[Extent] = []
+    for extent in extents:
+        if isinstance(extent, Unchanged):
+            if extent.first <= last_seq:
+                kept.append(Unchanged(extent.first, min(extent.last, last_seq)))
+        elif isinstance(extent, Identifiers):
+            kept += extent.of_messages(lambda seq: seq <= last_seq)
+        elif (extent.last if isinstance(extent, Summary) else extent.seq) <= last_seq:
+            kept.append(extent)
+    return kept
+
+
 def held_ranges(extents: Iterable[Extent]) -> list[Range]:
     """The messages of the history in these extents, as ascending ranges."""
     held: list[Range] = []

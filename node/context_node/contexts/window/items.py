@@ -206,8 +206,6 @@ class Info(msgspec.Struct, frozen=True, gc=False, array_like=True):
     version: int
     is_prompt: bool = False
     """Whether it is a system message before the first message of another role (W3)."""
-    bytes_before: int = 0
-    """`ContextMeta.history_bytes` before this message: the size of a fork that ends there."""
     files: tuple[FileRef, ...] = ()
     """The files that the body refers to, each once."""
 
@@ -227,7 +225,7 @@ info_decoder = msgspec.msgpack.Decoder(Info)
 
 recent_info = lru_cache(maxsize=512)(info_decoder.decode)
 """As `info_decoder.decode`, for messages that are read twice in a row: the leader examines them for
-a fork, and then the state machine does."""
+a switch of the branch, and then the state machine does."""
 
 
 def stored_tokens(info: bytes) -> int:

@@ -14,7 +14,6 @@ from context_node.contexts.api.requests import (
     PatchMetadata,
     PolicyChoice,
     PutContext,
-    Restore,
 )
 from context_node.contexts.api.views import CompactionView, ContextView
 from context_node.contexts.shard import retention
@@ -24,12 +23,10 @@ from context_node.http.calls import Call, valid_id
 from context_node.http.handlers.new_messages import check_metadata
 from context_node.http.handlers.preambles import instructions_json, shown, tools_json
 from context_node.http.routing import (
-    ADMIN,
     CONTEXT,
     HANDLER,
     JSON,
     MERGE_PATCH,
-    MSGPACK,
     PATH,
     READ,
     WRITE,
@@ -45,7 +42,6 @@ from context_node.http.schema.responses import (
     ForkedFrom,
     PolicyResponse,
     Recall,
-    RestoreResponse,
     UsageSum,
 )
 from context_node.security.key_format import Identity
@@ -133,7 +129,7 @@ async def create_context(call: Call, body: ContextBody, key: str | None) -> Cont
 async def fork_context(
     call: Call, context_id: str, body: ForkBody, key: str | None
 ) -> ContextResponse:
-    """Create a context with the history of this one up to a message.
+    """Create a context with a copy of the branch that ends at a message.
 
     The fork has the settings of this context, and its window of that time."""
     limits, identity = call.limits, call.identity
@@ -146,9 +142,9 @@ async def fork_context(
             raise InvalidRequest("Give either id or prefix, not both.", field="prefix")
         prefix = valid_id(body.prefix, max(0, limits.id_bytes_max - GENERATED_ID_BYTES), "prefix")
     tenants.check_context(identity, given or prefix)
-    operation = Fork(body.seq, given, body.metadata, key)
-    fork_id = call.service.forks.new_fork_id(context_id, operation, identity.key_id, prefix)
-    view = await call.service.forks.fork_context(context_id, operation, fork_id)
+    fork_id = given or call.service.writes.new_id(prefix, identity.key_id, key)
+    operation, on_progress = Fork(body.seq, body.metadata, key), call.environment.renew_deadline
+    view = await call.service.forks.fork_context(context_id, operation, fork_id, on_progress)
     call.environment.storage_limits.expire(identity.prefix)
     call.report_created(fork_id)
     return shown_context(call, view)
@@ -173,26 +169,6 @@ async def switch_branch(
         case _:
             raise InvalidRequest("Give exactly one of head, before and through.", field="head")
     return shown_context(call, await call.service.branches.switch_branch(context_id, operation))
-
-
-@routes.add(
-    "POST",
-    CONTEXT + "/restore",
-    ADMIN,
-    errors=(409, 422),
-    is_repeated=True,
-    body_types=(MSGPACK,),
-    body_bytes_max=lambda limits: limits.restore_bytes_max,
-)
-async def restore_context(call: Call, context_id: str, body: Restore) -> RestoreResponse:
-    """Restore part of an archived context (only for `contextstore restore`).
-
-    The binary format of the body changes with the command. Parts may be repeated. The context
-    accepts no other writes until it is complete."""
-    # The body is MessagePack, because it contains messages and records as the bytes of the archive.
-    # The state machine validates them.
-    result = await call.service.restores.restore_context(context_id, body, call.actor("restore"))
-    return RestoreResponse(result.last_seq, result.is_whole)
 
 
 def _put(call: Call, body: ContextBody, key: str | None) -> PutContext:

@@ -124,9 +124,7 @@ async def export_context(call: Call, context_id: str, query: ExportQuery) -> web
 @routes.add("DELETE", BY_ID, WRITE, PATH, errors=(404, 422))
 async def erase_message_by_id(call: Call, context_id: str, message_id: str) -> ErasedResponse:
     """Erase a message by the id that the client gave it."""
-    seq = await call.service.reads.find_seq(context_id, message_id)
-    result = await call.service.erasures.erase_message(context_id, seq, call.actor())
-    return ErasedResponse(seq, result.version)
+    return await _erase(call, context_id, await call.service.reads.find_seq(context_id, message_id))
 
 
 @routes.add("DELETE", BY_SEQ, WRITE, PATH, errors=(404, 422))
@@ -135,7 +133,12 @@ async def erase_message(call: Call, context_id: str, seq: int) -> ErasedResponse
 
     Its seq stays as a tombstone. Its text leaves all windows, the summaries that covered it, the
     forks that have it, its files and the archive. A retry is safe."""
-    result = await call.service.erasures.erase_message(context_id, seq, call.actor())
+    return await _erase(call, context_id, seq)
+
+
+async def _erase(call: Call, context_id: str, seq: int) -> ErasedResponse:
+    on_progress = call.environment.renew_deadline
+    result = await call.service.erasures.erase_message(context_id, seq, call.actor(), on_progress)
     return ErasedResponse(seq, result.version)
 
 

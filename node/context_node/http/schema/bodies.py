@@ -256,8 +256,7 @@ class ForkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             Meta(
                 min_length=1,
                 max_length=1024,
-                description="Not every id is possible; the error names one. The default is a "
-                "generated id.",
+                description="The default is a generated id.",
             ),
         ]
         | None

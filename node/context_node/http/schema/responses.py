@@ -155,13 +155,6 @@ class PolicyPreviewResponse(msgspec.Struct, frozen=True):
     after: PolicyTrialResponse
 
 
-class RestoreResponse(msgspec.Struct, frozen=True):
-    """The progress of a restore: the newest restored seq, and whether the context is complete."""
-
-    last_seq: Count
-    whole: bool
-
-
 class PolicyResponse(msgspec.Struct, frozen=True):
     """The policy of a context."""
 
@@ -200,7 +193,7 @@ class ContextResponse(msgspec.Struct, frozen=True):
     first user message with text. `last_message_at` is null without messages."""
 
     id: str
-    status: Literal["active", "tombstoned", "restoring"]
+    status: Literal["active", "tombstoned"]
     token_budget: int
     trigger_ratio: float
     target_ratio: float

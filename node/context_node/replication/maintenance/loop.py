@@ -204,7 +204,7 @@ class Maintenance:
         limits = self._limits
         if (
             sum(one.machine.changes.pending_bytes for one in replicas) > limits.dirty_bytes_max
-            # A fork or a rewrite has few new rows, but its window stays whole until it is stored.
+            # A rewrite has few new rows, but its window stays whole until it is stored.
             or self.cache.bytes > limits.hot_bytes_max + limits.flush_bytes
         ):
             due = list(range(len(waiting)))

@@ -47,10 +47,11 @@ from context_node.messages.parts import encode_json
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
-from context_node.service.appends.branches import find_seq, read_new_head
+from context_node.service.appends.branches import read_new_head
 from context_node.service.appends.eviction_orders import eviction_order, may_overflow
 from context_node.service.base.cut_counts import count_open_cuts
 from context_node.service.base.history import HistoryReader
+from context_node.service.base.lookups import find_seq
 from context_node.service.base.models import defaults_for
 from context_node.service.base.preambles import count_policy
 from context_node.service.base.preparation import MessagePreparer

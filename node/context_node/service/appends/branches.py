@@ -9,11 +9,10 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from context_node.contexts.api.errors import MessageNotFound, accepted
-from context_node.contexts.api.requests import ChooseBranch, MessageName
+from context_node.contexts.api.errors import accepted
+from context_node.contexts.api.requests import ChooseBranch
 from context_node.contexts.api.views import ContextView
 from context_node.contexts.apply.basis import window_basis
-from context_node.contexts.apply.checks import check_seq, check_whole
 from context_node.contexts.apply.evicted_units import with_unit
 from context_node.contexts.apply.switches import pinned_seqs, whole_messages
 from context_node.contexts.shard.commands import NewHead, Rules, StoredMessage, SwitchBranch
@@ -27,11 +26,10 @@ from context_node.contexts.window.items import (
     info_encoder,
 )
 from context_node.messages.parts import encode_json
-from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.base.cut_counts import count_open_cuts
-from context_node.service.base.lookups import find_context, find_view
+from context_node.service.base.lookups import find_context, find_seq, find_view
 from context_node.service.base.preparation import MessagePreparer
 from context_node.service.base.proposals import Proposer
 from context_node.service.base.routing import On, OperationRouter, write
@@ -59,7 +57,6 @@ class Branches:
 
     async def _switch(self, context_id: str, request: ChooseBranch) -> ContextView:
         replica, context = await find_context(self.shards, context_id)
-        check_whole(context)
         basis, seq = window_basis(context), _chosen_seq(replica, context, request)
         head = await read_new_head(self.loader, replica, context, seq)
         if head.extents is not None:
@@ -109,17 +106,6 @@ async def read_new_head(
         extents = to_extents(items)
     extents = await loader.counted_extents(context, extents, rows.values())
     return NewHead(seq, extents, _without(rows, held), prompt_seq, base_version)
-
-
-def find_seq(replica: Replica, context: Context, name: MessageName, *, lowest: int = 1) -> int:
-    """The seq of a message of any branch. Raises `MessageNotFound`."""
-    if isinstance(name, int):
-        check_seq(context.meta, name, lowest)
-        return name
-    row = id_rows(context, [name], replica.store).get(name)
-    if row is None:
-        raise MessageNotFound("No message of this context has this id.", id=name)
-    return row.seq
 
 
 def _chosen_seq(replica: Replica, context: Context, request: ChooseBranch) -> int:

@@ -75,10 +75,6 @@ class HistoryReader:
             and present is not None
             and present.ordinal == context.ordinal
         ):
-            if present.unstored_seq:
-                await replica.stored()
-                present = replica.context(context.id)
-                continue
             cold_seq = present.cold_seq
             if (last if descending else first) <= cold_seq:
                 low, high = (
@@ -119,9 +115,7 @@ class HistoryReader:
             cold_seq = min(present.meta.trimmed_seq, last)
             if first > cold_seq:
                 high = min(last, first + ROWS_PER_READ - 1)
-                rows = replica.store.messages(
-                    context.ordinal, [(first, high)], context.meta.sources
-                )
+                rows = replica.store.messages(context.ordinal, [(first, high)])
                 found += [StoredMessage(*row) for row in rows]
                 first = high + 1
                 if first <= last:
@@ -216,7 +210,7 @@ def hot_rows(replica: Replica, context: Context, first: int, last: int) -> Itera
     stored_last = min(last, tail_from - 1)
     while first <= stored_last:
         high = min(first + ROWS_PER_READ - 1, stored_last)
-        for row in replica.store.messages(context.ordinal, [(first, high)], context.meta.sources):
+        for row in replica.store.messages(context.ordinal, [(first, high)]):
             yield StoredMessage(*row)
         first = high + 1
     for seq in range(first, last + 1):
@@ -241,9 +235,7 @@ def hot_history(
     while first <= stored_last:
         count = min(ROWS_PER_READ, stored_last - first + 1)
         low = stored_last - count + 1 if descending else first
-        yield from replica.store.page(
-            context.ordinal, low, low + count - 1, count, descending, context.meta.sources
-        )
+        yield from replica.store.page(context.ordinal, low, low + count - 1, count, descending)
         if descending:
             stored_last = low - 1
         else:

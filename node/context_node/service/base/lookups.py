@@ -5,8 +5,10 @@ import asyncio
 import msgspec
 
 from context_node.admission.scheduler import take_turn
-from context_node.contexts.api.errors import Unavailable
+from context_node.contexts.api.errors import MessageNotFound, Unavailable
+from context_node.contexts.api.requests import MessageName
 from context_node.contexts.api.views import CompactionView, ContextView, PolicyView
+from context_node.contexts.apply.checks import check_seq
 from context_node.contexts.compaction.plan import resolve_ratios
 from context_node.contexts.compaction.run_state import Run
 from context_node.contexts.shard.commands import PolicySpec
@@ -20,6 +22,7 @@ from context_node.contexts.shard.context import (
 from context_node.contexts.shard.policies import Policy, strategy_for
 from context_node.contexts.shard.shard_state import ShardState, not_found
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
+from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 
@@ -29,14 +32,13 @@ interval between its checks."""
 
 
 async def find_context(
-    shards: ShardDirectory, context_id: str, local: int | None = None, *, for_view: bool = False
+    shards: ShardDirectory, context_id: str, local: int | None = None
 ) -> tuple[Replica, Context]:
     """The context with every acknowledged write (H5), and its replica on this node.
 
     `local` makes the read local instead of linearizable: it is the minimum version that this
     replica must have (0: any), regardless of other replicas. Raises `ContextNotFound`, and
-    `Unavailable` after `LOCAL_WAIT_S` without that version, or while a restore must still erase
-    some of its messages. That does not matter `for_view`.
+    `Unavailable` after `LOCAL_WAIT_S` without that version.
     """
     replica = shards.replica_for(context_id)
     if local is None:
@@ -59,9 +61,26 @@ async def find_context(
             context = replica.context(context_id)
     if context is None:
         raise not_found(context_id)
-    if context.meta.pending_erasures and not for_view:
-        raise Unavailable("This context is being restored; retry later.", retry_after_s=5)
     return replica, context
+
+
+async def stored_replica(shards: ShardDirectory, shard: int) -> Replica:
+    """This node's replica of a shard, with all acknowledged writes in its database."""
+    replica = shards.replica(shard)
+    await replica.read_barrier()
+    await replica.stored()
+    return replica
+
+
+def find_seq(replica: Replica, context: Context, name: MessageName, *, lowest: int = 1) -> int:
+    """The seq of a message of any branch. Raises `MessageNotFound`."""
+    if isinstance(name, int):
+        check_seq(context.meta, name, lowest)
+        return name
+    row = id_rows(context, [name], replica.store).get(name)
+    if row is None:
+        raise MessageNotFound("No message of this context has this id.", id=name)
+    return row.seq
 
 
 def find_view(replica: Replica, context_id: str, *, has_preamble: bool = False) -> ContextView:

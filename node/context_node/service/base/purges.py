@@ -1,8 +1,8 @@
 """Proposes many purges in one shard."""
 
-import asyncio
 from collections.abc import Sequence
 
+from context_node.admission.scheduler import gather_all
 from context_node.contexts.api.errors import ContextNotFound, VersionConflict, accepted
 from context_node.contexts.shard.commands import Purge, PurgeEverywhere
 from context_node.replication.replica import Replica
@@ -19,8 +19,5 @@ async def purge_all(replica: Replica, commands: Sequence[Purge | PurgeEverywhere
             return False
         return True
 
-    results = await asyncio.gather(*map(purge, commands), return_exceptions=True)
-    for result in results:
-        if isinstance(result, BaseException):
-            raise result
+    results = await gather_all(map(purge, commands))
     return [one.context_id for one, is_purged in zip(commands, results, strict=True) if is_purged]

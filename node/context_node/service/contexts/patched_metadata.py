@@ -10,7 +10,7 @@ from context_node import formats
 from context_node.contexts.api.errors import accepted
 from context_node.contexts.api.patched_metadata import NO_MEMBERS, PatchedRow, overlaid
 from context_node.contexts.api.requests import PatchMetadata
-from context_node.contexts.apply.patched_metadata import check_has_message
+from context_node.contexts.apply.checks import check_seq
 from context_node.contexts.shard.changes import SEQ_MASK
 from context_node.contexts.shard.commands import PatchMessageMetadata, Rules
 from context_node.contexts.shard.context import BodyRow, Context
@@ -50,7 +50,7 @@ class MetadataPatches:
         Raises `MessageNotFound`, `TooLarge`, `ContextTombstoned`, and `ArchiveUnavailable` for a
         trimmed message."""
         replica, context = await find_context(self.shards, context_id)
-        check_has_message(context, seq)
+        check_seq(context.meta, seq)
         rows = await self.histories.read(replica, context, seq, seq, bytes_max=1)
         if not rows:
             raise not_found(context_id)  # it was purged during the read

@@ -11,7 +11,6 @@ import msgspec
 from context_node.contexts.api.errors import Overloaded, accepted
 from context_node.contexts.api.requests import Compact, PreviewPolicy
 from context_node.contexts.api.views import PolicyPreview, TrialResult, WindowChange
-from context_node.contexts.apply.checks import check_whole
 from context_node.contexts.apply.machine import Machine
 from context_node.contexts.compaction.plan import Plan
 from context_node.contexts.compaction.replay import Replay
@@ -154,7 +153,6 @@ class Previews:
             context = replica.context(context_id)
             if context is None:
                 raise not_found(context_id)
-            check_whole(context)
             now = context.meta.config
             new = changed_config(now, command, state.policies)
             error, own = calibration(context.meta), context.preamble

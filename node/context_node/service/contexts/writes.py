@@ -22,7 +22,7 @@ from context_node.contexts.api.requests import Compact, PatchMetadata, PutContex
 from context_node.contexts.api.results import Put, Rewritten
 from context_node.contexts.api.views import ContextView, StoredContext
 from context_node.contexts.apply.basis import model_basis, version_basis, window_basis
-from context_node.contexts.apply.checks import check_whole, conflict
+from context_node.contexts.apply.checks import conflict
 from context_node.contexts.apply.pins import check_may_pin
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
 from context_node.contexts.shard.branches import Branch
@@ -171,11 +171,13 @@ class Writes:
         """Create a context with `prefix` and a generated id that sorts by time. With an idempotency
         key the id is derived from that key and from `owner`, the id of the API key, so a retry gets
         the same context."""
-        if request.key is None:
-            context_id = random_id(self.now_ms(), self.random_bytes(10))
-        else:
-            context_id = derived_id(owner, request.key)
-        return (await self.put_context(prefix + context_id, request)).view
+        return (await self.put_context(self.new_id(prefix, owner, request.key), request)).view
+
+    def new_id(self, prefix: str, owner: str, key: str | None) -> str:
+        """The id that `create_context` generates."""
+        if key is None:
+            return prefix + random_id(self.now_ms(), self.random_bytes(10))
+        return prefix + derived_id(owner, key)
 
     @write(On.SHARD_LEADER)
     async def patch_metadata(self, context_id: str, request: PatchMetadata) -> ContextView:
@@ -257,7 +259,6 @@ class Writes:
     ) -> tuple[Replica, RewriteWindow | RebuildWindow]:
         """The command for `compact`, and the replica that takes it."""
         replica, context = await find_context(self.shards, context_id)
-        check_whole(context)
         if request.rebuild:
             return replica, await self._rebuild_command(replica, context, request)
         messages = [
@@ -342,7 +343,6 @@ class Writes:
         context = replica.context(context_id)
         if context is None:
             raise not_found(context_id)
-        check_whole(context)
         check_may_pin(context.meta, seq)
         command = PinMessage(context_id, self.now_ms(), self.rules, seq, pinned)
         if pinned and not any(item.is_message(seq) for item in context.window.items):

@@ -24,8 +24,16 @@ from context_node.contexts.api.errors import (
     accepted,
 )
 from context_node.contexts.apply.files import INTERRUPTED
-from context_node.contexts.shard.file_state import CHUNK_BYTES, EndUpload, StoreChunk, split_chunks
+from context_node.contexts.shard.file_state import (
+    CHUNK_BYTES,
+    EndUpload,
+    StoreChunk,
+    Upload,
+    split_chunks,
+)
+from context_node.contexts.shard.lineage import Lineage
 from context_node.contexts.window.items import FileRef
+from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.base.lookups import find_context
 from context_node.service.base.routing import On, OperationRouter, read, write
@@ -169,30 +177,16 @@ class Files:
         self, context_id: str, upload: bytes, digest: bytes, size: int, start: int, data: bytes
     ) -> None:
         """Add bytes of a content of `size` bytes to an upload; see `StoreChunk`. May be
-        repeated."""
-        commands = [
-            StoreChunk(self.now_ms(), upload, context_id, digest, size, number, chunk)
-            for _, number, chunk in split_chunks(digest, start, data)
-        ]
-        await self.propose_chunks(context_id, commands, is_paced=True)
-
-    async def propose_chunks(
-        self, context_id: str, commands: Sequence[StoreChunk], *, is_paced: bool
-    ) -> None:
-        """No chunk waits for the commit of the one before, which is slow between zones."""
+        repeated. No chunk waits for the commit of the one before, which is slow between zones."""
         replica = self.shards.replica_for(context_id)
         replica.machine.check_serves()
         if replica.machine.changes.pending_bytes > UNSTORED_BYTES_MAX:
             await replica.stored()
         results = []
         try:
-            for command in commands:
-                if is_paced:
-                    now_s = asyncio.get_running_loop().time()
-                    at_s = max(now_s, self._next_chunk_at_s)
-                    rate = self.upload_bytes_per_second
-                    self._next_chunk_at_s = at_s + len(command.data) / rate
-                    await asyncio.sleep(at_s - now_s)
+            for _, number, chunk in split_chunks(digest, start, data):
+                await self.pace(len(chunk))
+                command = StoreChunk(self.now_ms(), upload, context_id, digest, size, number, chunk)
                 results.append(self.shards.replica_for(context_id).propose(command))
         finally:
             outcomes = asyncio.gather(*results, return_exceptions=True)
@@ -200,6 +194,24 @@ class Files:
             if isinstance(outcome, BaseException):
                 raise outcome
             accepted(outcome)
+
+    async def pace(self, size_bytes: int) -> None:
+        """Wait until this node may send so many more bytes of files through a log."""
+        now_s = asyncio.get_running_loop().time()
+        at_s = max(now_s, self._next_chunk_at_s)
+        self._next_chunk_at_s = at_s + size_bytes / self.upload_bytes_per_second
+        await asyncio.sleep(at_s - now_s)
+
+    async def cancel_forks(
+        self, replica: Replica, is_affected: Callable[[Lineage, Upload], bool]
+    ) -> None:
+        """End the uploads of those forks in a shard that are being copied from erased data. They
+        begin again. Afterwards the replica has each fork that was complete before."""
+        await replica.read_barrier()
+        for name, load in list(replica.machine.uploads.items()):
+            if load.lineage is not None and is_affected(load.lineage, load):
+                await self.end_upload(load.context_id, name)
+                await replica.read_barrier()
 
     @write(On.SHARD_LEADER)
     async def end_upload(self, context_id: str, upload: bytes) -> None:

@@ -50,7 +50,7 @@ class IdleUploads:
         self._shards = shards
         self._now_ms = now_ms
         self._seen: dict[bytes, int] = {}
-        """By upload, the number of its chunks at the last check."""
+        """By upload, the number of its chunks and parts at the last check."""
 
     async def run(self) -> None:
         while True:
@@ -62,8 +62,9 @@ class IdleUploads:
         before, self._seen = self._seen, {}
         for replica in [one for one in self._shards.all() if one.machine.uploads and one.leads]:
             for name, upload in list(replica.machine.uploads.items()):
-                self._seen[name] = sum(upload.chunks.values())
-                if before.get(name) == self._seen[name]:
+                self._seen[name] = sum(upload.chunks.values()) + upload.parts
+                # The restore of a backup may continue at any later time.
+                if before.get(name) == self._seen[name] and upload.context_id:
                     with suppress(ApiError):
                         await replica.propose(EndUpload(self._now_ms(), name, upload.context_id))
 

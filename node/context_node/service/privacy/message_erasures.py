@@ -1,11 +1,10 @@
 """Erases one message of a context, and all copies of it.
 
-Forks share the rows of their source, so one command erases a message in all of them. After a
-restore they may have rows of their own, also in other shards. Their lineage finds those.
+Forks have copies of the message, in any shard. Their lineage finds them, and each gets a command of
+its own. A fork that is still being copied begins again.
 """
 
-import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -14,17 +13,18 @@ from typing import cast
 import msgspec
 from msgspec.structs import replace
 
-from context_node.admission.scheduler import next_slice
+from context_node.admission.scheduler import gather_all, next_slice
 from context_node.contexts.api.errors import (
     ArchiveUnavailable,
     ContextNotFound,
+    Stale,
     Unprocessable,
     accepted,
 )
 from context_node.contexts.api.requests import ListContexts
 from context_node.contexts.api.results import Rewritten
 from context_node.contexts.apply.basis import model_basis
-from context_node.contexts.apply.checks import check_seq, check_whole
+from context_node.contexts.apply.checks import check_seq
 from context_node.contexts.apply.erased_windows import (
     Loss,
     returning_ranges,
@@ -33,23 +33,27 @@ from context_node.contexts.apply.erased_windows import (
 )
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
 from context_node.contexts.shard.branches import Branch
-from context_node.contexts.shard.commands import Basis, EraseMessage, Recount, Rules, StoredMessage
+from context_node.contexts.shard.commands import EraseMessage, Recount, Rules, StoredMessage
 from context_node.contexts.shard.context import Context, ContextMeta
 from context_node.contexts.shard.erasures import erased_seqs
-from context_node.contexts.shard.lineage import ancestor_mark, appender_mark
+from context_node.contexts.shard.file_state import Upload
+from context_node.contexts.shard.lineage import Lineage, ancestor_mark, appender_mark
 from context_node.contexts.shard.list_filter import Family, ListFilter, family_of
 from context_node.contexts.shard.shard_state import not_found
-from context_node.replication.command_needs import found_for
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.base.lookups import find_context
 from context_node.service.base.proposals import Proposer
 from context_node.service.base.routing import On, OperationRouter, read, write
+from context_node.service.files.files import Files
 from context_node.service.reads.lists import find_positions, stored_meta
 from context_node.service.windows.loader import WindowLoader
+from context_node.storage.state.applied_rows import AppliedRows
 
 FORKS_PER_SLICE = 100
 """Number of forks that are examined before other requests may run."""
+
+ERASURES_AT_ONCE = 8
 
 
 class Original(msgspec.Struct, frozen=True, array_like=True):
@@ -75,6 +79,7 @@ class Holder(msgspec.Struct, frozen=True, array_like=True):
 class MessageErasures:
     """The erasure of single messages."""
 
+    files: Files
     shards: ShardDirectory
     router: OperationRouter | None
     loader: WindowLoader
@@ -82,28 +87,40 @@ class MessageErasures:
     rules: Rules
     now_ms: Callable[[], int]
 
-    async def erase_message(self, context_id: str, seq: int, actor: Actor = NO_ACTOR) -> Rewritten:
+    async def erase_message(
+        self,
+        context_id: str,
+        seq: int,
+        actor: Actor = NO_ACTOR,
+        on_progress: Callable[[], None] = lambda: None,
+    ) -> Rewritten:
         """Make a message a tombstone, in this context and in all forks and sources that have it.
         When this returns, no read has its text; its bytes leave the files and the archive soon
-        after. A repeat changes nothing, or completes a call that failed.
+        after. A repeat changes nothing, or completes a call that failed. `on_progress` is called
+        whenever more forks have lost the message.
 
         Raises `ContextNotFound`, `MessageNotFound`, `Unavailable` while any shard is, and
         `Unprocessable` if the message comes from a context outside the prefix of the `actor`."""
         original, own = await self.find_original(context_id, seq)
         if actor.prefix and not own.is_appender:
             _check_prefix(await self._holders(original), actor.prefix, seq)
-        result = await self.erase_shared(context_id, own.incarnation, seq, actor)
-        for holder in await self._holders(original):
-            if not holder.is_erased:
-                with suppress(ContextNotFound):
-                    await self.erase_shared(holder.id, holder.incarnation, seq, actor)
+        result = await self.erase_copy(context_id, own.incarnation, seq, actor)
+
+        async def erase(holder: Holder) -> None:
+            with suppress(ContextNotFound):
+                await self.erase_copy(holder.id, holder.incarnation, seq, actor)
+
+        # Clients may fork a holder until its turn comes.
+        while left := [each for each in await self._holders(original) if not each.is_erased]:
+            for first in range(0, len(left), ERASURES_AT_ONCE):
+                await gather_all(map(erase, left[first : first + ERASURES_AT_ONCE]))
+                on_progress()
         return result
 
     @read(On.SHARD_REPLICA)
     async def find_original(self, context_id: str, seq: int) -> tuple[Original, Holder]:
         """Message `seq` of a context. Raises `MessageNotFound`."""
         _, context = await find_context(self.shards, context_id)
-        check_whole(context)
         meta = context.meta
         check_seq(meta, seq)
         mark = appender_mark(context_id, meta.created_at_ms, meta.lineage, seq)
@@ -112,20 +129,18 @@ class MessageErasures:
 
     async def _holders(self, original: Original) -> list[Holder]:
         """All contexts that have a message."""
-        shards = range(self.shards.count)
-        asked = [self.find_holders(shard, original) for shard in shards]
-        holders = []
-        for found in await asyncio.gather(*asked, return_exceptions=True):
-            if isinstance(found, BaseException):
-                raise found
-            holders += found
-        return holders
+        asked = [self.find_holders(shard, original) for shard in range(self.shards.count)]
+        return [holder for found in await gather_all(asked) for holder in found]
 
     @read(On.SHARD_REPLICA)
     async def find_holders(self, shard: int, original: Original) -> list[Holder]:
-        """The contexts of one shard that have a message."""
+        """The contexts of one shard that have a message. Cancels the forks that are getting it."""
+
+        def gets_text(fork: Lineage, load: Upload) -> bool:
+            return original.seq not in load.erased and _is_copy(fork, original)
+
         replica = self.shards.replica(shard)
-        await replica.read_barrier()
+        await self.files.cancel_forks(replica, gets_text)
         replica.machine.check_serves()
         forks = ListFilter(ListContexts(status="any"), Family(original.root_id, None))
         holders = _holders_among(replica, [original.root_id], original)
@@ -137,12 +152,11 @@ class MessageErasures:
         return holders
 
     @write(On.SHARD_LEADER)
-    async def erase_shared(
+    async def erase_copy(
         self, context_id: str, incarnation: int, seq: int, actor: Actor
     ) -> Rewritten:
-        """Erase a message in a context, and in all that share its row."""
-        replica, context = await find_context(self.shards, context_id)
-        check_whole(context)
+        """Erase a message in one context."""
+        replica, _ = await find_context(self.shards, context_id)
         attempt = partial(self._erase_message, replica, context_id, incarnation, seq, actor)
         return await self.proposer.repeat(context_id, attempt)
 
@@ -166,9 +180,16 @@ class MessageErasures:
         basis = replace(model_basis(context.meta.config), trimmed_seq=context.meta.trimmed_seq)
         archived = await self._archived_copies(replica, context, Loss.of(context, seq))
         command = EraseMessage(
-            context_id, self.now_ms(), self.rules, incarnation, seq, archived, actor, basis
+            context_id=context_id,
+            at_ms=self.now_ms(),
+            rules=self.rules,
+            incarnation=incarnation,
+            seq=seq,
+            archived=archived,
+            actor=actor,
+            basis=basis,
+            recounts=await self._recounts(replica, context, seq, archived),
         )
-        command = replace(command, recounts=await self._recounts(replica, command))
         return cast(Rewritten, accepted(await replica.propose(command)))
 
     async def _archived_copies(
@@ -190,28 +211,31 @@ class MessageErasures:
         return tuple(found[seq] for seq in sorted(found))
 
     async def _recounts(
-        self, replica: Replica, command: EraseMessage
-    ) -> dict[str, tuple[Basis, tuple[Recount, ...]]]:
+        self, replica: Replica, context: Context, seq: int, archived: Sequence[StoredMessage]
+    ) -> tuple[Recount, ...]:
         """`EraseMessage.recounts`. The state machine reads most returning messages itself, so the
-        leader makes each new window beforehand to count it."""
-        recounts = {}
-        found = found_for(command, replica.context, replica.store)
-        for name in [each.id for each in found.sharing if each.meta.recounted_seq]:
-            await replica.stored()
-            if (context := replica.context(name)) is None:
-                continue
-            if (loss := Loss.of(context, command.seq).on(context.meta.branch)) is None:
-                continue
-            assert found.rows is not None
-            plan = replica.machine.live_plan(context, self.rules.window_items_max)
-            archived = command.archived if name == command.context_id else ()
-            items = uncounted(context, window_left(context, loss, plan, found.rows, archived))
-            # The open message may grow before the command is applied.
-            sealed = [item for item in items if not item.is_message(context.meta.open_seq)]
-            basis = model_basis(context.meta.config)
-            recounts[name] = basis, await self.loader.recounts(context, sealed)
-            await next_slice()
-        return recounts
+        leader makes the new window beforehand to count it."""
+        if not context.meta.recounted_seq:
+            return ()
+        await replica.stored()
+        if replica.context(context.id) is not context:
+            raise Stale("The context has left memory, and may have changed.")
+        if (loss := Loss.of(context, seq).on(context.meta.branch)) is None:
+            return ()
+        plan = replica.machine.live_plan(context, self.rules.window_items_max)
+        rows = AppliedRows(replica.store, replica.machine.changes)
+        items = uncounted(context, window_left(context, loss, plan, rows, archived))
+        # The open message may grow before the command is applied.
+        sealed = [item for item in items if not item.is_message(context.meta.open_seq)]
+        return await self.loader.recounts(context, sealed)
+
+
+def _is_copy(fork: Lineage, original: Original) -> bool:
+    """Whether a fork has the message from one of its ancestors."""
+    seq = original.seq
+    return (
+        not fork.omits(seq) and seq <= fork.seq and appender_mark("", 0, fork, seq) == original.mark
+    )
 
 
 def _holders_among(replica: Replica, ids: list[str], original: Original) -> list[Holder]:
@@ -222,6 +246,7 @@ def _holders_among(replica: Replica, ids: list[str], original: Original) -> list
         if (
             meta is not None
             and original.seq <= meta.last_seq
+            and not meta.omits(original.seq)
             and original.mark
             == appender_mark(context_id, meta.created_at_ms, meta.lineage, original.seq)
         ):

@@ -1,20 +1,19 @@
 """Finds and erases all contexts of a user: those that match a selector, and all their forks.
 
-The matches come a page at a time, shard after shard. Forks can be in any shard after a restore, so
-each page asks all shards for them.
+The matches come a page at a time, shard after shard. Forks can be in any shard, so each page asks
+all shards for them.
 
 Invariant: a match is purged after its forks. So an erasure that is cut leaves the match, and a
 repeat finds the rest through it.
 """
 
-import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import msgspec
 
-from context_node.admission.scheduler import next_slice
+from context_node.admission.scheduler import gather_all, next_slice
 from context_node.contexts.api.errors import ApiError, OutcomeUnknown
 from context_node.contexts.api.requests import ListContexts
 from context_node.contexts.shard.audit import Actor
@@ -25,9 +24,11 @@ from context_node.contexts.shard.list_filter import ListFilter
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import shard_for
+from context_node.service.base.lookups import stored_replica
 from context_node.service.base.purges import purge_all
 from context_node.service.base.routing import On, OperationRouter, read, write
 from context_node.service.contexts.writes import Writes
+from context_node.service.files.files import Files
 from context_node.service.reads.lists import find_positions
 
 PAGE_CONTEXTS = 1_000
@@ -97,6 +98,7 @@ class Selections:
     """The operations on all contexts of a selector. They fail while any shard is unavailable."""
 
     writes: Writes
+    files: Files
     shards: ShardDirectory
     router: OperationRouter | None
 
@@ -117,7 +119,7 @@ class Selections:
 
     async def selected(self, selector: Selector) -> AsyncIterator[Selected]:
         """The contexts of all pages, for an export. So the forks of other users are left out: what
-        they share is in their source, and the rest is not this user's to read."""
+        they have from this user is in their source, and the rest is not this user's to read."""
         start: PageStart | None = FIRST_PAGE
         while start is not None:
             page = await self.select(selector, start)
@@ -163,13 +165,24 @@ class Selections:
 
     @read(On.SHARD_REPLICA)
     async def forks_in_shard(
-        self, shard: int, selector: Selector, roots: list[str], marks: list[bytes], after: int
+        self,
+        shard: int,
+        selector: Selector,
+        roots: list[str],
+        marks: list[bytes],
+        after: int,
+        is_erasing: bool,
     ) -> tuple[list[Selected], int | None]:
         """The descendants of the contexts with these marks, among the next members of their
-        families after an ordinal. If more may follow, also the ordinal after which they do."""
+        families after an ordinal. If more may follow, also the ordinal after which they do.
+        `is_erasing` cancels the descendants that are still being copied."""
+        ancestors = set(marks)
+        if is_erasing:
+            await self.files.cancel_forks(
+                self.shards.replica(shard), lambda fork, _: not ancestors.isdisjoint(fork.ancestors)
+            )
         replica = await self._stored_replica(shard)
         rows = replica.store.listings.with_terms(list(map(root_term, roots)), after, PAGE_CONTEXTS)
-        ancestors = set(marks)
         members = [_selected(row.id, read_meta(row.record), selector) for row in rows]
         found = [
             one
@@ -192,9 +205,7 @@ class Selections:
 
     async def _stored_replica(self, shard: int) -> Replica:
         """The replica, with all acknowledged writes in its database."""
-        replica = self.shards.replica(shard)
-        await replica.read_barrier()
-        await replica.stored()
+        replica = await stored_replica(self.shards, shard)
         replica.machine.check_serves()
         return replica
 
@@ -217,14 +228,17 @@ class Selections:
     async def _forks(
         self, selector: Selector, matches: Sequence[Selected], enough: int | None = None
     ) -> list[Selected]:
-        """The other contexts that descend from `matches`: all, or at least `enough`."""
+        """The other contexts that descend from `matches`: all, or for an erasure at least
+        `enough`."""
         roots, marks = sorted({one.root_id for one in matches}), [one.mark for one in matches]
         known, forks = {(one.id, one.incarnation) for one in matches}, list[Selected]()
         for shard in range(self.shards.count if matches else 0):
             after: int | None = 0
             while after is not None and (enough is None or len(forks) < enough):
                 await next_slice()
-                found, after = await self.forks_in_shard(shard, selector, roots, marks, after)
+                found, after = await self.forks_in_shard(
+                    shard, selector, roots, marks, after, enough is not None
+                )
                 forks += [one for one in found if (one.id, one.incarnation) not in known]
         return forks
 
@@ -240,9 +254,7 @@ class Selections:
                 some = by_shard[shard][first : first + PURGES_AT_ONCE]
                 purged.update(await self.purge_in_shard(shard, some, actor))
 
-        for result in await asyncio.gather(*map(purge, by_shard), return_exceptions=True):
-            if isinstance(result, BaseException):
-                raise result
+        await gather_all(map(purge, by_shard))
         return [one for one in contexts if one.id in purged]
 
 

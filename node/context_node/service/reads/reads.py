@@ -6,7 +6,7 @@ Messages are returned as the bytes in which they were stored.
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
 
-from context_node.contexts.api.errors import ContextNotFound, MessageNotFound
+from context_node.contexts.api.errors import ContextNotFound
 from context_node.contexts.api.requests import Shown
 from context_node.contexts.api.views import ContextView, Page
 from context_node.contexts.apply.checks import check_seq
@@ -17,7 +17,7 @@ from context_node.contexts.window.ranges import Range
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.base.history import HistoryReader
-from context_node.service.base.lookups import describe_context, find_context
+from context_node.service.base.lookups import describe_context, find_context, find_seq
 from context_node.service.base.routing import On, OperationRouter, read
 from context_node.service.contexts.patched_metadata import with_patches
 
@@ -41,7 +41,7 @@ class Reads:
     async def get_context(self, context_id: str, local: int | None = None) -> ContextView:
         """A context's configuration and counters."""
         return describe_context(
-            *await find_context(self.shards, context_id, local, for_view=True), has_preamble=True
+            *await find_context(self.shards, context_id, local), has_preamble=True
         )
 
     @read(On.SHARD_REPLICA)
@@ -114,20 +114,14 @@ class Reads:
             head_seq,
             oldest if older else None,
             newest if newer else None,
-            tree.siblings(sorted([seq for seq, _ in rows])),
+            tree.siblings(sorted([seq for seq, _ in rows]), meta.omits),
         )
 
     @read(On.SHARD_REPLICA)
     async def find_seq(self, context_id: str, message_id: str, local: int | None = None) -> int:
         """The seq of the message with this client id. Raises `MessageNotFound`."""
         replica, context = await find_context(self.shards, context_id, local)
-        fresh = context.fresh_ids.get(message_id)
-        if fresh is not None:
-            return fresh.seq
-        stored = replica.store.message_ids(context.ordinal, [message_id], context.meta.sources)
-        if stored:
-            return stored[message_id].seq
-        raise MessageNotFound("No message of this context has this id.", id=message_id)
+        return find_seq(replica, context, message_id)
 
     async def export(self, context_id: str, has_all: bool = True) -> AsyncIterator[bytes]:
         """The whole history as JSON Lines, in chunks, up to the newest message at the start;

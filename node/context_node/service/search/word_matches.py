@@ -14,7 +14,6 @@ from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.shard.branches import Branch, count_in
 from context_node.contexts.shard.changes import SEQ_BITS, SEQ_MASK, rowid
 from context_node.contexts.shard.context import ContextMeta, MessageRow
-from context_node.contexts.shard.sources import message_ranges, owner_of
 from context_node.contexts.window.ranges import Range
 from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
@@ -40,14 +39,13 @@ class Searched:
         self.messages = count_in(branch.ranges)
         self.seqs: dict[str, list[int]] = {}
         """By stem, the messages that have it."""
-        self._ordinal, self._sources = ordinal, meta.sources
+        self._ordinal = ordinal
         tail_from = meta.last_seq - len(tail) + 1
         self._pending = [(seq, row[1]) for seq, row in enumerate(tail, tail_from) if seq in branch]
         self._pending_sizes: dict[int, int] = {}
         self.stored: list[Range] = [
-            (rowid(owner, low), rowid(owner, high))
+            (rowid(ordinal, first), rowid(ordinal, last))
             for first, last in branch.between(1, tail_from - 1)
-            for owner, low, high in message_ranges(ordinal, meta.sources, first, last)
         ]
         """The row ids of the other messages."""
 
@@ -83,13 +81,7 @@ class Searched:
         """The number of words of these messages. An erased one has none."""
         pending, wanted = self._pending_sizes, sorted(seqs)
         found = {seq: pending[seq] for seq in wanted if seq in pending}
-        stored = [
-            rowid(
-                owner_of(self._ordinal, self._sources, seq) if self._sources else self._ordinal, seq
-            )
-            for seq in wanted
-            if seq not in pending
-        ]
+        stored = [rowid(self._ordinal, seq) for seq in wanted if seq not in pending]
         for start in range(0, len(stored), ROWS_PER_READ):
             await pause(replica)
             sizes = replica.store.search.sizes(stored[start : start + ROWS_PER_READ])

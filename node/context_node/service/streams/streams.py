@@ -7,7 +7,6 @@ from typing import Protocol
 
 from context_node.contexts.api.errors import CursorAhead
 from context_node.contexts.api.views import Frame
-from context_node.contexts.apply.checks import check_whole
 from context_node.contexts.shard.context import BodyRow, Context
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.replication.replica import Replica
@@ -87,7 +86,6 @@ class StreamReads:
 
     async def _subscribe_here(self, context_id: str, cursor: int, format: str) -> Subscription:
         replica, context = await find_context(self.shards, context_id)
-        check_whole(context)
         last_seq = context.meta.last_seq
         if cursor > last_seq:
             raise CursorAhead(

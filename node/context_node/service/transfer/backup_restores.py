@@ -1,39 +1,35 @@
 """Restores a backup into an empty cluster. `contextstore backup restore` reads the backup and sends
-each shard its parts.
-
-Everything is validated before it is proposed (S1). Every step may be repeated.
+each shard its parts, which `Loads` stores. Every step may be repeated.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
 
-from context_node.contexts.api.backup_parts import BackupPart, ClusterRestore, ShardRestore
-from context_node.contexts.api.errors import ApiError, Unavailable, Unprocessable, accepted
-from context_node.contexts.apply.backup_restores import (
+from context_node.admission.scheduler import gather_all
+from context_node.backup.row_checks import check_policy
+from context_node.contexts.api.errors import ApiError, Stale, Unavailable, Unprocessable, accepted
+from context_node.contexts.api.loads import ClusterRestore, LoadPart, ShardRestore
+from context_node.contexts.apply.loads import (
     check_takes,
     has_same_settings,
-    is_next_part,
+    is_restoring,
 )
-from context_node.contexts.apply.restore_checks import check_policy
 from context_node.contexts.shard.audit import Actor
 from context_node.contexts.shard.commands import Defaults, PolicyRecord, RestorePolicies
-from context_node.contexts.shard.restore_state import BeginRestore, EndRestore, RestoreRows
-from context_node.contexts.window.preambles import NO_PREAMBLE
+from context_node.contexts.shard.loads import BeginRestore, EndRestore
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.service.base.preambles import count_policy
+from context_node.service.base.lookups import stored_replica
 from context_node.service.base.purges import purge_all
 from context_node.service.base.routing import On, OperationRouter, read, write
 from context_node.service.contexts.writes import Writes
 from context_node.service.policies import PolicyCopier, check_numbers
 from context_node.service.privacy.message_erasures import MessageErasures
-from context_node.service.transfer.backup_checks import CheckedPart, PartChecker
-from context_node.service.transfer.restores import check_countable
+from context_node.service.transfer.loads import Loads, check_countable
 
 SHARDS_AT_ONCE = 32
 
@@ -44,6 +40,7 @@ Result = TypeVar("Result")
 class BackupRestores:
     """The operations of `/v1/cluster/restore`."""
 
+    loads: Loads
     erasures: MessageErasures
     writes: Writes
     shards: ShardDirectory
@@ -58,10 +55,7 @@ class BackupRestores:
     async def begin_restore(self, backup: str, policies: list[PolicyRecord]) -> ClusterRestore:
         """Close all shards to clients and add the backup's policies, or find that this was done.
         Raises `Unprocessable`, with nothing changed, if the cluster has other contexts."""
-        for record in policies:
-            check_policy(record)
-            check_numbers(record.token_budget, None, None, record.tokenizer)
-            await check_countable(record.preamble, self.defaults.tokenizer)
+        await self._check_policies(policies)
         found = await self.get_restore()
         check_takes(found, backup)
         if all(one.backup == backup and not one.is_running for one in found.shards):
@@ -73,7 +67,12 @@ class BackupRestores:
             with suppress(ApiError):
                 await self._on_all_shards(partial(self.reopen_shard, backup=backup))
             raise
-        merged = await self.restore_policies(backup, policies)
+        return await self.add_policies(backup, policies)
+
+    async def add_policies(self, name: str, policies: list[PolicyRecord]) -> ClusterRestore:
+        """Give all shards the policies of the backup or archive with this name, once."""
+        await self._check_policies(policies)
+        merged = await self.restore_policies(name, policies)
         await self._on_all_shards(partial(self.copy_policies, records=merged))
         kept = [
             own.name
@@ -83,28 +82,18 @@ class BackupRestores:
         return ClusterRestore((await self.get_restore()).shards, kept)
 
     @write(On.SHARD_LEADER)
-    async def restore_part(self, shard: int, part: BackupPart) -> None:
+    async def restore_part(self, shard: int, part: LoadPart) -> None:
         """Store the next part; an earlier one has no effect. Raises `Unprocessable` for invalid
         rows, a gap, or a restore that has not begun."""
-        replica = await self._stored(shard)
-        is_next = partial(_waits_for, replica, part)
-        if not is_next():
+        replica = self.shards.replica(shard)
+        await replica.read_barrier()
+        if not is_restoring(replica.machine.restore, part.name):
             return
-        if not part.pieces:
-            end = EndRestore(self.now_ms(), part.backup, part.number - 1)
-            accepted(await replica.propose(end))
-            return
-        ordinal = replica.machine.next_ordinal
-        try:
-            checked = await PartChecker(replica, self.shards.count).check(part.pieces)
-        except Unprocessable:
-            if is_next():
-                raise
-            return  # an earlier attempt was applied during the check
-        await self._count(replica, checked)
-        at_ms = max(self.now_ms(), checked.clock_ms)
-        rows = RestoreRows(at_ms, part.backup, part.number, ordinal, checked.pieces)
-        accepted(await replica.propose(rows))
+        if part.batches:
+            with suppress(Stale):  # Another run of the command has ended the restore.
+                await self.loads.load_rows(shard, part, None)
+        else:
+            accepted(await replica.propose(EndRestore(self.now_ms(), part.name, part.number - 1)))
 
     @write(On.SHARD_LEADER)
     async def repeat_erasures(
@@ -113,9 +102,9 @@ class BackupRestores:
         """Erase restored data while the shard is still closed to clients: (id, seq) of messages, or
         with seq 0 of contexts. All shards must have their rows. Raises `Unprocessable` if the
         restore has not begun."""
-        replica = await self._stored(shard)
+        replica = await stored_replica(self.shards, shard)
         progress = replica.machine.restore
-        is_next_part(progress, backup, 0)
+        is_restoring(progress, backup)
         restored = progress.incarnation_base
         purges = [
             self.writes.purge_command(replica, name, actor, restored)
@@ -130,12 +119,12 @@ class BackupRestores:
     @read(On.SHARD_REPLICA)
     async def shard_restore(self, shard: int) -> ShardRestore:
         """The newest restore of one shard."""
-        return _describe(await self._stored(shard))
+        return _describe(await stored_replica(self.shards, shard))
 
     @write(On.SHARD_LEADER)
     async def close_shard(self, shard: int, backup: str) -> None:
         """Begin the restore of one shard. Raises `Unprocessable` as `begin_restore`."""
-        replica = await self._stored(shard)
+        replica = await stored_replica(self.shards, shard)
         check_takes(ClusterRestore([_describe(replica)]), backup)
         if replica.machine.restore.backup != backup:
             begin = BeginRestore(self.now_ms(), backup, replica.machine.next_ordinal)
@@ -165,43 +154,25 @@ class BackupRestores:
         if not await copier.copy_all(replica, records):
             raise Unavailable("The shard has a new leader; try again shortly.", retry_after_s=1)
 
-    async def _stored(self, shard: int) -> Replica:
-        """The replica, with all acknowledged writes in its database."""
-        replica = self.shards.replica(shard)
-        await replica.read_barrier()
-        await replica.stored()
-        return replica
-
-    async def _count(self, replica: Replica, checked: CheckedPart) -> None:
-        """Raises `Unprocessable` unless the shard can follow the settings of these contexts."""
-        for preamble, tokenizer in checked.preambles:
-            await check_countable(preamble, tokenizer)
-        for ref, tokenizer in {(one.policy.ref, one.tokenizer) for one in checked.configs}:
-            await check_countable(NO_PREAMBLE, tokenizer)
-            if ref is not None and ref not in replica.machine.policies:
-                raise Unprocessable(
-                    f"The backup lacks the policy {ref!r}. Create it, and run the command again.",
-                    name=ref,
-                )
-            await count_policy(replica, ref, tokenizer, self.now_ms())
+    async def _check_policies(self, policies: list[PolicyRecord]) -> None:
+        for record in policies:
+            check_policy(record)
+            check_numbers(record.token_budget, None, None, record.tokenizer)
+            await check_countable(record.preamble, self.defaults.tokenizer)
 
     async def _on_all_shards(self, call: Callable[[int], Awaitable[Result]]) -> list[Result]:
         """The results by shard. Raises the first error after the calls of its round have ended."""
         results: list[Result] = []
         for first in range(0, self.shards.count, SHARDS_AT_ONCE):
             shards = range(first, min(first + SHARDS_AT_ONCE, self.shards.count))
-            for result in await asyncio.gather(*map(call, shards), return_exceptions=True):
-                if isinstance(result, BaseException):
-                    raise result
-                results.append(result)
+            results += await gather_all(map(call, shards))
         return results
-
-
-def _waits_for(replica: Replica, part: BackupPart) -> bool:
-    return is_next_part(replica.machine.restore, part.backup, part.number)
 
 
 def _describe(replica: Replica) -> ShardRestore:
     progress = replica.machine.restore
     has_contexts = bool(replica.store.list_contexts(limit=1))
-    return ShardRestore(progress.backup, progress.parts, progress.is_running, has_contexts)
+    load = replica.machine.uploads.get(progress.backup.encode())
+    return ShardRestore(
+        progress.backup, load.parts if load else 0, progress.is_running, has_contexts
+    )

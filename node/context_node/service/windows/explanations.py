@@ -21,7 +21,7 @@ async def explain_window(
     unknown_to = 0
     rewrite: RewriteRecord | None = None
     for count in range(REWRITES_MAX + 1):
-        found = replica.store.last_rewrite(context.ordinal, version, context.meta.sources)
+        found = replica.store.last_rewrite(context.ordinal, version)
         if found is None or explanation.is_complete:
             break
         former, rewrite = rewrite, read_rewrite(found.record)

@@ -65,17 +65,16 @@ async def read_past_window(
             last_seq=meta.last_seq,
         )
     await replica.stored()
-    store, ordinal, sources = replica.store, context.ordinal, meta.sources
-    found = store.last_rewrite(ordinal, version, sources)
+    found = replica.store.last_rewrite(context.ordinal, version)
     rewrite: RewriteRecord | None = None
     extents = []
     if found is not None:
         rewrite = read_rewrite(found.record)
         if rewrite.last_seq < 0:
-            (oldest, _), *_ = store.rewrites(ordinal, 1, meta.version, sources)
+            oldest = next_known_version(replica, context, version)
             raise VersionGone(
-                f"The context was restored from an archive, which has no windows before version"
-                f" {oldest}.",
+                f"The window at version {version} is not stored: it is from before a restore from"
+                f" the archive, or of a branch that this fork lacks. The next one has {oldest}.",
                 oldest_version=oldest,
             )
         extents = _extents(replica, context, rewrite)
@@ -108,12 +107,21 @@ async def read_past_window(
     return await in_thread(build)
 
 
+def next_known_version(replica: Replica, context: Context, version: int) -> int:
+    """The first version from this one on whose last rewrite is stored."""
+    store, found = replica.store, replica.store.last_rewrite(context.ordinal, version)
+    while found is not None and read_rewrite(found.record).last_seq < 0:
+        (found,) = store.rewrites(context.ordinal, found.version + 1, context.meta.version, 1)
+        version = found.version
+    return version
+
+
 def _extents(replica: Replica, context: Context, rewrite: RewriteRecord) -> list[Extent]:
     """The extents of a rewrite's window, with the summaries that earlier rewrites have."""
     others = [
         read_rewrite(record)
         for at in (0, *needed_versions(rewrite))
-        for _, record in replica.store.rewrites(context.ordinal, at, at, context.meta.sources)
+        for _, record in replica.store.rewrites(context.ordinal, at, at)
     ]
     return whole_extents(rewrite, others)
 
@@ -186,14 +194,13 @@ async def read_version_at_message(
         await replica.stored()
     rows = await _read(histories, replica, context, [(seq, seq + 1)])
     own, following = (info_decoder.decode(row.info).version for row in rows)
-    store, ordinal, sources = replica.store, context.ordinal, context.meta.sources
-    found = store.last_rewrite(ordinal, following, sources)
+    store, ordinal = replica.store, context.ordinal
+    found = store.last_rewrite(ordinal, following)
     while found is not None and read_rewrite(found.record).last_seq > seq:
-        found = store.last_rewrite(ordinal, found.version - 1, sources)
+        found = store.last_rewrite(ordinal, found.version - 1)
     # A batch has one version, so a fork within it begins before that.
     is_within = own == following or any(
-        read_rewrite(record).last_seq > seq
-        for _, record in store.rewrites(ordinal, own, own, sources)
+        read_rewrite(record).last_seq > seq for _, record in store.rewrites(ordinal, own, own)
     )
     return max(0 if found is None else found.version, own - is_within)
 
@@ -231,12 +238,12 @@ async def _last_rewrite_on(
     """The last rewrite up to `version` whose window is for a beginning of the branch, or that of a
     restore, with its version."""
     for number in count(1):
-        found = replica.store.last_rewrite(context.ordinal, version, context.meta.sources)
+        found = replica.store.last_rewrite(context.ordinal, version)
         if found is None:
             break
         rewrite = read_rewrite(found.record)
         head = rewrite.head_seq
-        is_usable = head <= 0 or head in branch
+        is_usable = not head or not found.version or head in branch
         if is_usable and 0 < head == rewrite.last_seq <= context.meta.grown_seq:
             # It may have an earlier form of its head, whose last one came in a batch.
             (row,) = await _read(histories, replica, context, [(head, head)])
@@ -269,14 +276,8 @@ async def _newest_ranges(
 def _is_stored(replica: Replica, context: Context, seq: int) -> bool:
     """Whether the database has everything that windows up to message `seq` need. A flush takes
     longer than to read them."""
-    changes = replica.machine.changes
-    owners = {context.ordinal, *(source.ordinal for source in context.meta.sources)}
-    return (
-        seq < context.tail_from
-        and not context.unstored_seq
-        and owners.isdisjoint(changes.kept)
-        and owners.isdisjoint([ordinal for ordinal, _, _ in changes.rewrites])
-    )
+    pending = replica.machine.changes.rewrites
+    return seq < context.tail_from and all(row[0] != context.ordinal for row in pending)
 
 
 def _with_later(
@@ -291,7 +292,7 @@ def _with_later(
     is_plain = not returning and all(type(extent) is Unchanged for extent in extents)
     if is_plain and are_alone(infos.values()):
         # The window has these messages and nothing else. To build it would double the time of a
-        # fork.
+        # switch.
         return [*extents, *[Unchanged(*each) for each in later]], infos
     window = Window()
     messages = {seq: (row.body, infos[seq]) for seq, row in rows.items()}

@@ -2,7 +2,7 @@
 
 Only the last form of a message that grew is stored. So the versions from its first save to the one
 before its last are gone: most versions of a streamed chat. Those before a restore from the archive
-are gone too.
+are gone too, and in a fork those of other branches.
 """
 
 from typing import Literal
@@ -14,6 +14,7 @@ from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.items import info_decoder
 from context_node.replication.replica import Replica
 from context_node.service.base.history import HistoryReader
+from context_node.service.windows.past_windows import next_known_version
 
 
 class Versions:
@@ -30,12 +31,10 @@ class Versions:
         has messages. Raises `ContextNotFound` and `ArchiveUnavailable`."""
         if side == "earlier" and (earlier := await self._at_most(version)):
             return earlier
-        store, ordinal = self._replica.store, self._context.ordinal
-        sources = self._context.meta.sources
-        first = store.last_rewrite(ordinal, version, sources)
-        if first is not None and read_rewrite(first.record).last_seq < 0:
-            version = store.rewrites(ordinal, 1, self._present, sources)[0].version
         while version < self._present and await self._at_most(version) != version:
+            if (known := next_known_version(self._replica, self._context, version)) > version:
+                version = known
+                continue
             seq = await self._count_upto(version) + 1
             version = await self._version_of(seq) if seq <= self._last_seq else self._present
         return version
@@ -45,9 +44,7 @@ class Versions:
         store, context = self._replica.store, self._context
         seq = await self._count_upto(version)
         saved = await self._version_of(seq) if seq else 0
-        while (
-            found := store.last_rewrite(context.ordinal, version, context.meta.sources)
-        ) is not None:
+        while (found := store.last_rewrite(context.ordinal, version)) is not None:
             newest_seq = read_rewrite(found.record).last_seq
             if newest_seq < 0:
                 return 0

@@ -18,7 +18,6 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.api.requests import ReadWindow
 from context_node.contexts.api.views import RenderedWindow
-from context_node.contexts.apply.checks import check_whole
 from context_node.contexts.compaction.explanations import Explanation
 from context_node.contexts.compaction.fitting import fit
 from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_compaction
@@ -202,7 +201,6 @@ def _checked_context(replica: Replica, context_id: str, if_version: int | None) 
     context = replica.context(context_id)
     if context is None:
         raise not_found(context_id)
-    check_whole(context)
     meta = context.meta
     if if_version is not None and if_version != meta.version:
         raise VersionConflict(

@@ -99,10 +99,8 @@ def write(connection: apsw.Connection, changes: FileChanges, purged: Sequence[in
 
 def sweep(connection: apsw.Connection, rows_max: int) -> Swept:
     """Delete about `rows_max` rows of contents without a holder, and of chunks that an object has
-    replaced. Contents of uploads stay, and all during a restore, whose holders come last."""
+    replaced. Contents of uploads stay."""
     machine = machine_record(read_applied(connection).machine)
-    if machine.restore.is_running:
-        return Swept(False, [])
     uploaded = {digest for upload in machine.uploads.values() for digest in upload.chunks}
     execute, left, objects = connection.execute, rows_max, []
     graves = execute("SELECT digest FROM file_graves LIMIT ?", (rows_max + len(uploaded),))

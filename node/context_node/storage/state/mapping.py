@@ -10,10 +10,9 @@ import msgspec
 
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.apply.machine import Machine
-from context_node.contexts.shard.changes import RestoredPiece, rowid
+from context_node.contexts.shard.changes import LoadedBatch, rowid
 from context_node.contexts.shard.cluster_state import ClusterState
 from context_node.contexts.shard.context import (
-    RESTORING,
     ContextMeta,
     KeyRow,
     context_size_bytes,
@@ -22,13 +21,13 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.index_terms import index_terms
+from context_node.contexts.shard.loads import RestoreProgress
 from context_node.contexts.shard.policies import (
     StoredPolicy,
     parse_policy,
     policy_decoder,
     policy_encoder,
 )
-from context_node.contexts.shard.restore_state import RestoreProgress
 from context_node.contexts.shard.retention import RetentionState, retention_ms
 from context_node.contexts.window.preambles import (
     NO_PREAMBLE,
@@ -111,12 +110,10 @@ def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) ->
             for ordinal, message_id, row in changes.message_ids
         ],
         rewrites=[*changes.rewrites],
-        shares=[*changes.shares],
         patched=[(at, *row) for at, rows in changes.patched.items() for row in rows.values()],
         expired_keys=changes.expired_keys,
         erased_ids=changes.erased_ids,
         erased_keys=changes.erased_keys,
-        erased_graves=[(index, ordinal) for ordinal in changes.erased_owners],
         audit=[event for event, _ in changes.audit],
         keys_below=[(ordinal, number, at) for ordinal, (number, at) in changes.keys_below.items()],
     )
@@ -137,8 +134,8 @@ def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) ->
         policy = machine.policies[name]
         record = policy_encoder.encode(StoredPolicy(policy.record, policy.users, policy.sizes))
         rows.policies.append((name, policy.record.generation, int(policy.record.deleted), record))
-    for restored in changes.restored:
-        _add_restored(rows, restored)
+    for loaded in changes.loaded:
+        _add_loaded(rows, loaded)
     return rows
 
 
@@ -160,7 +157,7 @@ def context_row(
         int(is_over_budget(meta)),
     )
     listed = meta.last_message_at_ms, msgspec.json.encode(sorted(terms)).decode()
-    own_ms = None if meta.status == RESTORING else retention_ms(meta.config.retention)
+    own_ms = retention_ms(meta.config.retention)
     expires_at = None if own_ms is None else meta.updated_at_ms + own_ms
     return ContextRow(
         ordinal,
@@ -175,22 +172,18 @@ def context_row(
     )
 
 
-def _add_restored(rows: StateChanges, restored: RestoredPiece) -> None:
-    ordinal, piece, meta = restored
-    rows.restored.messages += enumerate(piece.messages, rowid(ordinal, piece.first_seq))
-    rows.restored.message_ids += [(ordinal, *row) for row in piece.ids]
-    rows.restored.keys += [(ordinal, *row) for row in piece.keys]
-    rows.rewrites += [(ordinal, *row) for row in piece.rewrites]
-    rows.patched += [(ordinal, *row) for row in piece.patched]
-    if (end := piece.end) is None:
-        return
-    if meta is None:
-        rows.restored.graves.append((ordinal,))
+def _add_loaded(rows: StateChanges, loaded: LoadedBatch) -> None:
+    ordinal, batch, meta = loaded
+    rows.loaded.messages += enumerate(batch.messages, rowid(ordinal, batch.first_seq))
+    rows.loaded.message_ids += [(ordinal, *row) for row in batch.ids]
+    rows.loaded.keys += [(ordinal, *row) for row in batch.keys]
+    rows.rewrites += [(ordinal, *row) for row in batch.rewrites]
+    rows.patched += [(ordinal, *row) for row in batch.patched]
+    if (end := batch.end) is None or meta is None:
         return
     own = decode_preamble(end.preamble) if end.preamble else NO_PREAMBLE
     terms = index_terms(end.id, meta.metadata, meta.lineage)
     rows.contexts.append(context_row(ordinal, end.id, meta, end.record, own, terms))
-    rows.shares += [(one.ordinal, ordinal, one.last_seq, one.last_version) for one in meta.sources]
     if end.preamble:
         rows.preambles.append((ordinal, end.preamble))
 

@@ -101,14 +101,12 @@ class PolicyRow(NamedTuple):
 
 
 @dataclass(slots=True)
-class RestoredRows:
-    """Rows of a backup. They are as in `StateChanges`, but packed and hashed already."""
+class LoadedRows:
+    """Rows of loads. They are as in `StateChanges`, but packed and hashed already."""
 
     messages: list[tuple[int, bytes]] = field(default_factory=list)
     message_ids: list[tuple[int, bytes, int, int, int, bytes]] = field(default_factory=list)
     keys: list[tuple[int, bytes, int, int, bytes, bytes]] = field(default_factory=list)
-    graves: list[tuple[int]] = field(default_factory=list)
-    """Ordinals without a context, whose rows stay until their last fork is purged."""
 
 
 @dataclass(slots=True)
@@ -142,12 +140,8 @@ class StateChanges:
     """(ordinal, seq) of message ids that lose their digest."""
     erased_keys: list[tuple[int, bytes]] = field(default_factory=list)
     """(ordinal, hash) of keys that lose their digest."""
-    erased_graves: list[tuple[int, int]] = field(default_factory=list)
-    """(log index, ordinal): an erasure has changed the rows, which may be those of a grave."""
     rewrites: list[tuple[int, int, bytes]] = field(default_factory=list)
     """(ordinal, version, record)."""
-    shares: list[tuple[int, int, int, int]] = field(default_factory=list)
-    """(source, fork, seq, version): the fork needs the source's rows up to this seq and version."""
     policies: list[tuple[str, int, int, bytes]] = field(default_factory=list)
     """As `PolicyRow`."""
     preambles: list[tuple[int, bytes]] = field(default_factory=list)
@@ -157,7 +151,7 @@ class StateChanges:
     audit: list[AuditEvent] = field(default_factory=list)
     patched: list[tuple[int, int, int, bytes]] = field(default_factory=list)
     """(ordinal, and a `PatchedRow`)."""
-    restored: RestoredRows = field(default_factory=RestoredRows)
+    loaded: LoadedRows = field(default_factory=LoadedRows)
     files: FileChanges = field(default_factory=FileChanges)
 
 

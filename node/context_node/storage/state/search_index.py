@@ -1,8 +1,8 @@
 """The index of the words of a shard's messages: an FTS5 table without their text.
 
-A message has the same row id as in `messages`, so a context is one range, and a fork reads the
-ranges of its sources. The row stays when the message is trimmed. `search_docsize` is FTS5's own
-table with the number of words of each row. `search_state` has one row:
+A message has the same row id as in `messages`, so a context is one range. The row stays when the
+message is trimmed. `search_docsize` is FTS5's own table with the number of words of each row.
+`search_state` has one row:
 
 - `has_deleted`: FTS5 only marks a deleted row. Its words stay in the file until `optimize`.
 - `missing_from`: messages from this row id on may be missing, because the index was off.
@@ -70,10 +70,10 @@ class SearchIndex:
 def write(connection: apsw.Connection, changes: StateChanges, *, is_on: bool) -> None:
     """Index the messages of a flush. Erased ones leave also if the index is off."""
     if is_on:
-        restored = ((at, unpack(packed)[0]) for at, packed in changes.restored.messages)
+        loaded = ((at, unpack(packed)[0]) for at, packed in changes.loaded.messages)
         new = ((row[0], row[1]) for row in chain(changes.never_stored, changes.messages))
-        _put(connection, dict(chain(new, restored)).items())
-    elif changes.messages or changes.never_stored or changes.restored.messages:
+        _put(connection, dict(chain(new, loaded)).items())
+    elif changes.messages or changes.never_stored or changes.loaded.messages:
         connection.execute(_NOTE_MISSING)
     _delete(connection, changes.erased_messages)
 

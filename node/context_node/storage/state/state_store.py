@@ -34,12 +34,6 @@ import zstandard
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.context import BodyInfoRow, BodyRow, IdRow
-from context_node.contexts.shard.sources import (
-    Source,
-    message_ranges,
-    rewrite_ranges,
-    rewrites_before,
-)
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, decode_preamble
 from context_node.contexts.window.ranges import Range
 from context_node.storage.disk import REAL_DISK, DiskAccess
@@ -91,6 +85,10 @@ _VACUUM_CHUNKS: Final = 512
 _DROPPED_OBJECTS_MAX: Final = 10_000
 _MESSAGES: Final = (
     "SELECT row_id & 4294967295, packed FROM messages WHERE row_id BETWEEN ? AND ? ORDER BY row_id"
+)
+_REWRITES: Final = (
+    "SELECT version, record FROM rewrites WHERE ordinal=? AND version BETWEEN ? AND ?"
+    " ORDER BY version"
 )
 
 
@@ -188,62 +186,30 @@ class StateStore:
         row = self._one("SELECT record FROM preambles WHERE ordinal=?", (ordinal,))
         return NO_PREAMBLE if row is None else decode_preamble(row[0])
 
-    def messages(
-        self, ordinal: int, ranges: Iterable[Range], sources: Sequence[Source] = ()
-    ) -> list[BodyInfoRow]:
+    def messages(self, ordinal: int, ranges: Iterable[Range]) -> list[BodyInfoRow]:
         """Return (seq, body, info) of the messages in `ranges`, which include both ends, in the
-        order of the ranges. Here and below `sources` are those of a fork."""
+        order of the ranges."""
         found: list[BodyInfoRow] = []
         for first, last in ranges:
-            for span in message_ranges(ordinal, sources, first, last):
-                found += self._unpacked(_MESSAGES, _rowids(*span))
+            found += self._unpacked(_MESSAGES, _rowids(ordinal, first, last))
         return found
 
     def page(
-        self,
-        ordinal: int,
-        first: int,
-        last: int,
-        limit: int,
-        reverse: bool = False,
-        sources: Sequence[Source] = (),
+        self, ordinal: int, first: int, last: int, limit: int, reverse: bool = False
     ) -> list[BodyRow]:
         """Return (seq, body) of at most `limit` messages with seq in [first, last], descending if
         `reverse`."""
-        spans = list(message_ranges(ordinal, sources, first, last))
-        found: list[BodyInfoRow] = []
-        for span in reversed(spans) if reverse else spans:
-            found += self._unpacked(
-                _MESSAGES + (" DESC LIMIT ?" if reverse else " LIMIT ?"),
-                (*_rowids(*span), limit - len(found)),
-            )
+        statement = _MESSAGES + (" DESC LIMIT ?" if reverse else " LIMIT ?")
+        found = self._unpacked(statement, (*_rowids(ordinal, first, last), limit))
         return [(seq, body) for seq, body, _ in found]
 
-    def own_seqs(self, ordinal: int) -> tuple[int, int] | None:
-        """The first and the last message that is stored under this ordinal; None without any."""
-        ends = "SELECT row_id FROM messages WHERE row_id BETWEEN ?1 AND ?2 ORDER BY row_id"
-        first, last = self._one(
-            f"SELECT ({ends} LIMIT 1), ({ends} DESC LIMIT 1)", _rowids(ordinal, 0, SEQ_MASK)
-        )
-        return None if first is None else (first & SEQ_MASK, last & SEQ_MASK)
-
-    def message_ids(
-        self, ordinal: int, ids: Iterable[str], sources: Sequence[Source] = ()
-    ) -> dict[str, IdRow]:
+    def message_ids(self, ordinal: int, ids: Iterable[str]) -> dict[str, IdRow]:
         """Return the rows of the known ones among these message ids."""
-        owners = [(ordinal, SEQ_MASK), *((source.ordinal, source.last_seq) for source in sources)]
-        found = {}
-        for message_id in ids:
-            for owner, last_seq in owners:
-                row = self._one(
-                    "SELECT seq, version, estimate, digest FROM message_ids WHERE ordinal=? AND"
-                    " id=? AND seq<=?",
-                    (owner, name_hash(message_id), last_seq),
-                )
-                if row is not None:
-                    found[message_id] = IdRow(*row)
-                    break
-        return found
+        statement = (
+            "SELECT seq, version, estimate, digest FROM message_ids WHERE ordinal=? AND id=?"
+        )
+        rows = ((name, self._one(statement, (ordinal, name_hash(name)))) for name in ids)
+        return {name: IdRow(*row) for name, row in rows if row is not None}
 
     def patched_rows(
         self, ordinal: int, first: int, last: int, after_revision: int = 0
@@ -260,32 +226,15 @@ class StateStore:
         )
         return IdempotencyRow(*row) if row is not None else None
 
-    def rewrites(
-        self, ordinal: int, first: int, last: int, sources: Sequence[Source] = ()
-    ) -> list[RewriteRow]:
-        """Return the rewrites with version in [first, last], ascending."""
-        found: list[Any] = []
-        for span in rewrite_ranges(ordinal, sources, first, last):
-            found += self._all(
-                "SELECT version, record FROM rewrites WHERE ordinal=? AND version BETWEEN ? AND ?"
-                " ORDER BY version",
-                span,
-            )
-        return [RewriteRow(*row) for row in found]
+    def rewrites(self, ordinal: int, first: int, last: int, limit: int = -1) -> list[RewriteRow]:
+        """Return the rewrites with version in [first, last], ascending: all, or `limit`."""
+        rows = self._all(_REWRITES + " LIMIT ?", (ordinal, first, last, limit))
+        return [RewriteRow(*row) for row in rows]
 
-    def last_rewrite(
-        self, ordinal: int, version: int, sources: Sequence[Source] = ()
-    ) -> RewriteRow | None:
+    def last_rewrite(self, ordinal: int, version: int) -> RewriteRow | None:
         """The newest rewrite up to this version; None if there was none."""
-        for owner, first, last in rewrites_before(ordinal, sources, version):
-            row = self._one(
-                "SELECT version, record FROM rewrites WHERE ordinal=? AND version BETWEEN ? AND ?"
-                " ORDER BY version DESC LIMIT 1",
-                (owner, first, last),
-            )
-            if row is not None:
-                return RewriteRow(*row)
-        return None
+        row = self._one(_REWRITES + " DESC LIMIT 1", (ordinal, 0, version))
+        return RewriteRow(*row) if row is not None else None
 
     def query(self, statement: str, values: Sequence[Any] = ()) -> list[Any]:
         """The rows of a query that another module of this package has built."""
@@ -543,8 +492,6 @@ class StateStore:
             ordinals = [(ordinal,) for ordinal in changes.deleted_contexts]
             many(sql.DELETE_CONTEXT, ordinals)
             many(sql.DELETE_PREAMBLE, ordinals)
-            many(sql.WAKE_GRAVES, ordinals)
-            many(sql.DELETE_SHARES, ordinals)
             many(sql.ADD_GRAVE, ordinals)
         for statement, rows in (
             (sql.PUT_CONTEXT, changes.contexts),
@@ -556,16 +503,13 @@ class StateStore:
             (sql.DELETE_EXPIRED_KEYS, changes.expired_keys),
             (sql.ERASE_ID, changes.erased_ids),
             (sql.ERASE_KEY, changes.erased_keys),
-            (sql.ERASE_IN_GRAVE, changes.erased_graves),
             (sql.PUT_REWRITE, changes.rewrites),
             (sql.PUT_PATCHED, changes.patched),
-            (sql.PUT_SHARE, changes.shares),
             (sql.PUT_POLICY, changes.policies),
             (sql.PUT_PREAMBLE, changes.preambles),
-            (sql.PUT_MESSAGE, changes.restored.messages),
-            (sql.PUT_MESSAGE_ID, changes.restored.message_ids),
-            (sql.PUT_KEY, changes.restored.keys),
-            (sql.ADD_WAITING_GRAVE, changes.restored.graves),
+            (sql.PUT_MESSAGE, changes.loaded.messages),
+            (sql.PUT_MESSAGE_ID, changes.loaded.message_ids),
+            (sql.PUT_KEY, changes.loaded.keys),
         ):
             if rows:
                 many(statement, rows)

@@ -3,13 +3,11 @@
 Messages are clustered by context in one rowid table, so that a window is one range read. Keys and
 message ids are found by their hash, under the ordinal of the context (`packing`). `graves` has the
 ordinals of deleted contexts that still have rows: deleting a long history takes several
-transactions, and ordinals are never reused. `shares` has the ordinals of forks, and up to which seq
-and version they share the rows of another context. Such rows stay when that one is deleted; its
-grave `waits` for the forks. `preambles` has the instructions and tools of contexts, because the
-row in `contexts` is written at each append. `totals` has one row with the sums over `contexts`.
-`listings` is the index of lists, with an entry for each term of each context. Triggers update both
-at every write of the rows, so they need no scan after a start. `files.py` describes the tables of
-files, and `search_index.py` those of the search.
+transactions, and ordinals are never reused. `preambles` has the instructions and tools of contexts,
+because the row in `contexts` is written at each append. `totals` has one row with the sums over
+`contexts`. `listings` is the index of lists, with an entry for each term of each context. Triggers
+update both at every write of the rows, so they need no scan after a start. `files.py` describes the
+tables of files, and `search_index.py` those of the search.
 """
 
 from typing import Any, Final
@@ -81,13 +79,7 @@ CREATE TABLE audit(
 CREATE TABLE patched_metadata(
     ordinal INTEGER NOT NULL, seq INTEGER NOT NULL, revision INTEGER NOT NULL,
     members BLOB NOT NULL, PRIMARY KEY(ordinal, seq)) WITHOUT ROWID;
-CREATE TABLE graves(
-    ordinal INTEGER PRIMARY KEY, waits INTEGER NOT NULL DEFAULT 0,
-    erased_index INTEGER NOT NULL DEFAULT 0);
-CREATE TABLE shares(
-    source INTEGER NOT NULL, fork INTEGER NOT NULL, seq INTEGER NOT NULL, version INTEGER NOT NULL,
-    PRIMARY KEY(source, fork)) WITHOUT ROWID;
-CREATE INDEX shares_by_fork ON shares(fork);
+CREATE TABLE graves(ordinal INTEGER PRIMARY KEY);
 CREATE TABLE file_holders(
     ordinal INTEGER NOT NULL, digest BLOB NOT NULL, record BLOB NOT NULL,
     PRIMARY KEY(ordinal, digest)) WITHOUT ROWID;
@@ -110,12 +102,6 @@ PUT_META: Final = "INSERT OR REPLACE INTO meta VALUES(?,?)"
 DELETE_CONTEXT: Final = "DELETE FROM contexts WHERE ordinal=?"
 DELETE_PREAMBLE: Final = "DELETE FROM preambles WHERE ordinal=?"
 ADD_GRAVE: Final = "INSERT OR IGNORE INTO graves(ordinal) VALUES(?)"
-ADD_WAITING_GRAVE: Final = "INSERT OR IGNORE INTO graves(ordinal, waits) VALUES(?,1)"
-PUT_SHARE: Final = "INSERT OR REPLACE INTO shares VALUES(?,?,?,?)"
-WAKE_GRAVES: Final = (
-    "UPDATE graves SET waits=0 WHERE ordinal IN (SELECT source FROM shares WHERE fork=?)"
-)
-DELETE_SHARES: Final = "DELETE FROM shares WHERE fork=?"
 PUT_CONTEXT: Final = (
     f"INSERT INTO contexts({CONTEXT_COLUMNS}) VALUES({','.join('?' * len(ContextRow._fields))})"
     " ON CONFLICT(ordinal)"
@@ -135,8 +121,6 @@ DELETE_EXPIRED_KEYS: Final = "DELETE FROM keys WHERE ordinal BETWEEN ? AND ? AND
 _NO_DIGEST: Final = f"digest=x'{ERASED_DIGEST.hex()}'"
 ERASE_ID: Final = f"UPDATE message_ids SET {_NO_DIGEST} WHERE ordinal=? AND seq=?"
 ERASE_KEY: Final = f"UPDATE keys SET {_NO_DIGEST} WHERE ordinal=? AND key=?"
-# A grave has no record that would tell a backup of the change.
-ERASE_IN_GRAVE: Final = "UPDATE graves SET erased_index=? WHERE ordinal=?"
 PUT_REWRITE: Final = "INSERT OR REPLACE INTO rewrites VALUES(?,?,?)"
 PUT_PREAMBLE: Final = "INSERT OR REPLACE INTO preambles VALUES(?,?)"
 PATCHED: Final = (
@@ -146,20 +130,16 @@ PATCHED: Final = (
 PUT_PATCHED: Final = "INSERT OR REPLACE INTO patched_metadata VALUES(?,?,?,?)"
 PUT_POLICY: Final = "INSERT OR REPLACE INTO policies VALUES(?,?,?,?)"
 
-FIRST_GRAVE: Final = "SELECT ordinal FROM graves WHERE NOT waits ORDER BY ordinal LIMIT 1"
-SHARED: Final = (
-    "SELECT coalesce(max(seq), -1), coalesce(max(version), -1) FROM shares WHERE source=?"
-)
-SUSPEND_GRAVE: Final = "UPDATE graves SET waits=1 WHERE ordinal=?"
+FIRST_GRAVE: Final = "SELECT ordinal FROM graves ORDER BY ordinal LIMIT 1"
 DELETE_GRAVE: Final = "DELETE FROM graves WHERE ordinal=?"
 SWEEPS: Final = (
     (
         "DELETE FROM messages WHERE row_id IN (SELECT row_id FROM messages WHERE row_id BETWEEN"
-        " (:ordinal<<32)+:seq+1 AND (:ordinal<<32)|4294967295 LIMIT :limit)"
+        " (:ordinal<<32) AND (:ordinal<<32)|4294967295 LIMIT :limit)"
     ),
     (
         "DELETE FROM message_ids WHERE ordinal=:ordinal AND id IN (SELECT id FROM message_ids WHERE"
-        " ordinal=:ordinal AND seq>:seq LIMIT :limit)"
+        " ordinal=:ordinal LIMIT :limit)"
     ),
     (
         "DELETE FROM keys WHERE ordinal=:ordinal AND key IN (SELECT key FROM keys WHERE"
@@ -171,11 +151,10 @@ SWEEPS: Final = (
     ),
     (
         "DELETE FROM rewrites WHERE ordinal=:ordinal AND version IN (SELECT version FROM rewrites"
-        " WHERE ordinal=:ordinal AND version>:version LIMIT :limit)"
+        " WHERE ordinal=:ordinal LIMIT :limit)"
     ),
 )
-"""Each deletes at most `limit` rows of a context: messages after `seq`, rewrites after
-`version`."""
+"""Each deletes at most `limit` rows of a context."""
 
 _GONE: Final = "(SELECT ordinal FROM graves)"
 _HELD: Final = "(SELECT digest FROM file_holders)"
@@ -192,7 +171,6 @@ DIGESTED: Final = (
     "SELECT * FROM policies ORDER BY name",
     "SELECT number, event FROM audit ORDER BY number",
     "SELECT * FROM preambles ORDER BY ordinal",
-    "SELECT * FROM shares ORDER BY source, fork",
     "SELECT * FROM file_holders ORDER BY ordinal, digest",
     f"SELECT * FROM file_objects WHERE digest IN {_HELD} ORDER BY digest",
     (  # A scrub checks the bytes. To hash them would hold the database for seconds.
@@ -223,24 +201,20 @@ def read_applied(connection: apsw.Connection) -> Applied:
 
 
 def sweep(connection: apsw.Connection, rows_max: int) -> bool:
-    """Delete at most `rows_max` rows of deleted contexts, except those that forks share. Returns
-    whether any are left."""
+    """Delete at most `rows_max` rows of deleted contexts. Returns whether any are left."""
     left = rows_max
     while (ordinal := connection.execute(FIRST_GRAVE).get) is not None:
-        ((seq, version),) = connection.execute(SHARED, (ordinal,))
         for statement in SWEEPS:
-            connection.execute(
-                statement, {"ordinal": ordinal, "limit": left, "seq": seq, "version": version}
-            )
+            connection.execute(statement, {"ordinal": ordinal, "limit": left})
             left -= connection.changes()
             if left <= 0:
                 return True
-        first, last = rowid(ordinal, seq + 1), rowid(ordinal, SEQ_MASK)
+        first, last = rowid(ordinal, 0), rowid(ordinal, SEQ_MASK)
         cost = search_index.SWEEP_COST
         left -= cost * search_index.sweep(connection, first, last, -(-left // cost))
         if left <= 0:
             return True
-        connection.execute(SUSPEND_GRAVE if version >= 0 else DELETE_GRAVE, (ordinal,))
+        connection.execute(DELETE_GRAVE, (ordinal,))
         left -= 1
         if left <= 0:
             return True

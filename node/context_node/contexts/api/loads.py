@@ -1,7 +1,7 @@
-"""What `contextstore backup restore` sends to a shard, and what a shard says about its restore.
+"""What a shard gets to load contexts: from a backup, from the archive, or as a fork.
 
-A shard gets numbered parts, and applies each once. The parts have the rows of one context after
-the other, in the form in which a state database stores them.
+A load is a series of numbered parts, and a shard applies each once. The parts have rows in the form
+in which a state database stores them. Clients see nothing of a context until it is complete.
 """
 
 import msgspec
@@ -19,22 +19,19 @@ KeyRow = tuple[bytes, int, int, bytes, bytes]
 """(hash of an idempotency key, number, time, digest, result)."""
 
 
-class PieceEnd(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Completes a context. Without an `id` the rows belong only to the forks that share them."""
+class ContextEnd(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """Turns the rows that were loaded into a context."""
 
-    id: str = ""
-    record: bytes = b""
+    id: str
+    record: bytes
     preamble: bytes = b""
-    sources: tuple[int, ...] = ()
-    """For each source in the record: its position among the ends that the shard got, from 0."""
-    shared_seq: int = 0
-    """Forks in this shard share its messages up to here."""
+    """Its own instructions and tools as they are stored, if it has any."""
     files: list[tuple[bytes, HeldFile]] = []
-    """With their digests. The pieces up to here have all their chunks."""
+    """With their digests. The batches up to here have all their chunks."""
 
 
-class Piece(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Rows of one context. The next piece belongs to the same context, unless this has an `end`."""
+class RowBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """Rows of one context. The next batch belongs to the same context, unless this has an `end`."""
 
     first_seq: int = 0
     messages: list[bytes] = []
@@ -43,7 +40,8 @@ class Piece(msgspec.Struct, frozen=True, gc=False, array_like=True):
     keys: list[KeyRow] = []
     rewrites: list[tuple[int, bytes]] = []
     """(version, record)."""
-    end: PieceEnd | None = None
+    end: ContextEnd | None = None
+    """Only in a backup, whose records are final. Other loads end with a `Completion`."""
     patched: list[PatchedRow] = []
     """A later row replaces an earlier one with the same seq."""
     chunks: list[tuple[bytes, int, bytes]] = []
@@ -58,12 +56,25 @@ class Piece(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return size if self.end is None else size + len(self.end.record) + len(self.end.preamble)
 
 
-class BackupPart(msgspec.Struct, frozen=True, array_like=True):
-    """Part `number`, from 1. A part without pieces is the last: it opens the shard to clients."""
+class LoadPart(msgspec.Struct, frozen=True, array_like=True):
+    """Part `number` of the load with this name, counted from 1. In the restore of a backup, a part
+    without batches is the last: it opens the shard to clients."""
 
-    backup: str
+    name: str
     number: int
-    pieces: list[Piece]
+    batches: list[RowBatch]
+
+
+class Completion(msgspec.Struct, frozen=True, array_like=True):
+    """Ends the load of one context, and says what its window still needs."""
+
+    end: ContextEnd
+    patched: tuple[PatchedRow, ...] = ()
+    """The patched metadata of its messages."""
+    is_rebuilt: bool = False
+    """Whether the window is built again from the newest messages, because some were lost."""
+    erasures: tuple[int, ...] = ()
+    """Messages that were erased after the archive got them."""
 
 
 class ShardRestore(msgspec.Struct, frozen=True):
@@ -72,7 +83,7 @@ class ShardRestore(msgspec.Struct, frozen=True):
     backup: str
     """Identifies the backup. Empty if there was no restore."""
     parts: int
-    """Number of parts that the shard has applied."""
+    """Number of parts that the shard has applied, while the restore runs."""
     is_running: bool
     """Whether the shard waits for more parts. It serves no client until then."""
     has_contexts: bool

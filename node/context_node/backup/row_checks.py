@@ -1,4 +1,4 @@
-"""Validates messages and records from an archive or a backup before a restore uses them.
+"""Validates messages and records from an archive or a backup before a shard loads them.
 
 People can change both, so their contents are not trusted (S1). Data that passes these checks can be
 stored, read back and rendered by every replica.
@@ -12,7 +12,7 @@ import msgspec
 
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.api.patched_metadata import PatchedRow
-from context_node.contexts.api.requests import TOKEN_BUDGET_MAX, RestoredMessage
+from context_node.contexts.api.requests import TOKEN_BUDGET_MAX
 from context_node.contexts.api.usage import MODELS_MAX
 from context_node.contexts.compaction.run_state import Run
 from context_node.contexts.shard.changes import SEQ_MASK
@@ -26,7 +26,6 @@ from context_node.contexts.shard.context import (
     WindowRecord,
     read_record,
 )
-from context_node.contexts.shard.idempotency import is_id_digest
 from context_node.contexts.shard.past_windows import read_rewrite
 from context_node.contexts.window.extents import (
     BodyWithInfo,
@@ -97,23 +96,6 @@ _bodies = msgspec.json.Decoder(_Body)
 _objects = msgspec.json.Decoder(dict[str, Any])
 
 
-def check_messages(first_seq: int, messages: Sequence[RestoredMessage]) -> None:
-    """Check that a history can continue with `messages` from `first_seq` on. The leader calls this
-    before it proposes. Raises `Unprocessable`."""
-    if not 1 <= first_seq <= SEQ_MASK - len(messages):
-        raise Unprocessable(f"first_seq {first_seq} is out of range.", field="first_seq")
-    for seq, message in enumerate(messages, first_seq):
-        try:
-            is_sound = _has_id(message, read_message(seq, message.body, message.info))
-        except MALFORMED:
-            is_sound = False
-        if not is_sound:
-            raise Unprocessable(
-                f"Archived message {seq} is invalid; it is damaged or from another version.",
-                seq=seq,
-            )
-
-
 def read_message(seq: int, body_json: bytes, packed_info: bytes) -> str | None:
     """Validate message `seq`. Returns its id. Raises one of `MALFORMED`."""
     body, info = _bodies.decode(body_json), info_decoder.decode(packed_info)
@@ -124,7 +106,6 @@ def read_message(seq: int, body_json: bytes, packed_info: bytes) -> str | None:
         and len(body.parts) == len(info.marks)
         and 0 <= body.token_count == info.tokens <= MESSAGE_TOKENS_MAX
         and 0 <= info.version <= NUMBER_MAX
-        and 0 <= info.bytes_before <= NUMBER_MAX
     )
     for mark in info.marks:
         is_sound &= (
@@ -142,13 +123,6 @@ def read_message(seq: int, body_json: bytes, packed_info: bytes) -> str | None:
 def message_id(body: bytes) -> str | None:
     """The id of a valid message."""
     return _bodies.decode(body).id
-
-
-def _has_id(message: RestoredMessage, name: str | None) -> bool:
-    if message.id is None:
-        return True
-    given, version, estimate, digest = message.id
-    return given == name and is_id_digest(digest) and _are_numbers(version, estimate)
 
 
 def checked_items(extents: Sequence[Extent], messages: Mapping[int, BodyWithInfo]) -> list[Item]:
@@ -220,7 +194,7 @@ def parse_record(record: bytes) -> DecodedRecord:
 
 
 def parse_preamble(data: bytes) -> Preamble:
-    """Read and validate `RestoreEnd.preamble`. Raises `Unprocessable`."""
+    """Read and validate `ContextEnd.preamble`. Raises `Unprocessable`."""
     try:
         preamble = decode_preamble(data) if data else NO_PREAMBLE
         for setting in filter(None, (preamble.instructions, preamble.tools)):
@@ -244,8 +218,8 @@ def _are_numbers(*numbers: int) -> bool:
 
 
 def _meta_problem(meta: ContextMeta) -> str:
-    if meta.status not in (ACTIVE, TOMBSTONED) or meta.pending_erasures:
-        return "it was archived during a restore"
+    if meta.status not in (ACTIVE, TOMBSTONED):
+        return "its status is unknown"
     times = meta.created_at_ms, meta.updated_at_ms, meta.last_message_at_ms
     if not all(0 <= at_ms <= TIME_MAX_MS for at_ms in (*times, meta.tombstoned_at_ms or 0)):
         return "a time is out of range"

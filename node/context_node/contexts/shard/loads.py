@@ -1,18 +1,29 @@
-"""The commands that restore a backup into an empty shard, and the progress that a shard keeps."""
+"""The commands that load rows into a shard, and those around the restore of a backup.
+
+A load is an `Upload` with rows, so it ends as one does if its request dies.
+"""
 
 import msgspec
 
-from context_node.contexts.api.backup_parts import Piece
+from context_node.contexts.api.loads import LoadPart
+from context_node.contexts.shard.file_state import Upload
+
+
+class LoadRows(msgspec.Struct, frozen=True, array_like=True, tag="load/1"):
+    """Store the next part of a load. The leader has validated the rows, and changed the records for
+    this shard."""
+
+    at_ms: int
+    part: LoadPart
+    start: Upload | None = None
+    """Begins the load of one context with part 1. `BeginRestore` begins that of a backup."""
 
 
 class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
     """The newest restore of a group. The system group has only `backup`."""
 
     backup: str = ""
-    parts: int = 0
     is_running: bool = False
-    first_ordinal: int = 1
-    """The ordinal of the first restored context."""
     incarnation_base: int = 0
     """The incarnation of the restored contexts: the time of the restore. Later contexts add their
     log index to it. So no context has the incarnation that a client knows from another cluster."""
@@ -24,17 +35,6 @@ class BeginRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-beg
     at_ms: int
     backup: str
     next_ordinal: int
-
-
-class RestoreRows(msgspec.Struct, frozen=True, array_like=True, tag="backup-rows/1"):
-    """Store part `number`, whose first piece belongs to the context `ordinal`. The leader has
-    validated the rows, and changed the records for this shard."""
-
-    at_ms: int
-    backup: str
-    number: int
-    ordinal: int
-    pieces: list[Piece]
 
 
 class EndRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-end/1"):
@@ -49,4 +49,4 @@ class EndRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-end/1
     is_cancelled: bool = False
 
 
-RestoreCommand = BeginRestore | RestoreRows | EndRestore
+LoadCommand = LoadRows | BeginRestore | EndRestore

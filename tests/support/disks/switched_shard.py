@@ -1,16 +1,13 @@
-"""Forks contexts of a `StoredShard` and switches their branches, with the windows that the service
-reads for that."""
+"""Switches the branches of a `StoredShard`, with the windows that the service reads for that."""
 
 from collections.abc import Coroutine
 from typing import Any, TypeVar, cast
 
 from context_node.contexts.api.results import CommandResult
-from context_node.contexts.shard.commands import ForkContext, NewHead, StoredMessage, SwitchBranch
+from context_node.contexts.shard.commands import NewHead, StoredMessage, SwitchBranch
 from context_node.contexts.shard.context import Context
-from context_node.contexts.shard.sources import Source, rewrite_ranges
 from context_node.service.appends.branches import read_new_head
 from context_node.service.base.history import HistoryReader
-from context_node.service.contexts.forks import with_window
 from context_node.service.windows.loader import WindowLoader
 from context_node.storage.state.rows import RewriteRow
 from support.contexts.window_messages import RULES
@@ -36,25 +33,13 @@ class _Leader(HistoryReader):
     ) -> list[StoredMessage]:
         return [StoredMessage(*row) for row in self._shard.history_rows(context, first, last)]
 
-    def messages(
-        self, ordinal: int, ranges: list[tuple[int, int]], sources: tuple[Source, ...]
-    ) -> list[tuple[int, bytes, bytes]]:
-        return self._shard.rows(ordinal, ranges, sources)
+    def rewrites(self, ordinal: int, first: int, last: int) -> list[RewriteRow]:
+        rows = self._shard.rewrites
+        versions = range(first, last + 1)
+        return [RewriteRow(at, rows[ordinal, at]) for at in versions if (ordinal, at) in rows]
 
-    def rewrites(
-        self, ordinal: int, first: int, last: int, sources: tuple[Source, ...]
-    ) -> list[RewriteRow]:
-        return [
-            RewriteRow(version, self._shard.rewrites[owner, version])
-            for owner, low, high in rewrite_ranges(ordinal, sources, first, last)
-            for version in range(low, high + 1)
-            if (owner, version) in self._shard.rewrites
-        ]
-
-    def last_rewrite(
-        self, ordinal: int, version: int, sources: tuple[Source, ...]
-    ) -> RewriteRow | None:
-        return next(reversed(self.rewrites(ordinal, 0, version, sources)), None)
+    def last_rewrite(self, ordinal: int, version: int) -> RewriteRow | None:
+        return next(reversed(self.rewrites(ordinal, 0, version)), None)
 
 
 async def _keep_counts(*_: object) -> tuple[()]:
@@ -68,17 +53,6 @@ def _run(coroutine: Coroutine[Any, Any, T]) -> T:
     except StopIteration as end:
         return cast(T, end.value)
     raise AssertionError("the coroutine waits")
-
-
-def fork(shard: StoredShard, source_id: str, fork_id: str, seq: int) -> CommandResult:
-    """Fork a context at a message."""
-    source = shard.context(source_id)
-    assert source is not None
-    leader: Any = _Leader(shard)
-    if seq < source.meta.last_seq:
-        shard.flush()
-    command = ForkContext(fork_id, shard.at_ms, RULES, source_id, source.meta.incarnation, seq)
-    return shard.apply(_run(with_window(leader.loader, leader, source, command)))[0]
 
 
 def new_head(shard: StoredShard, context_id: str, seq: int) -> NewHead:

@@ -1,0 +1,135 @@
+"""Turns the messages of one context into the rows of a load, for the archive, forks and repairs.
+
+copy = ContextCopy()
+for page in pages:
+    send(copy.messages(page))
+    for file in copy.take_new_files(): ...    # send its `chunks`
+end = copy.end(context_id, meta, window, preamble)
+"""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from context_node.backup.row_checks import message_id
+from context_node.contexts.api.held_files import HeldFile
+from context_node.contexts.api.loads import ContextEnd, RowBatch
+from context_node.contexts.shard.branches import Branch
+from context_node.contexts.shard.context import (
+    ContextMeta,
+    IdRow,
+    WindowRecord,
+    encode_record,
+    read_record,
+)
+from context_node.contexts.shard.file_state import split_chunks
+from context_node.contexts.window.extents import Extent, extents_upto
+from context_node.contexts.window.folds import Totals
+from context_node.contexts.window.items import FileRef, info_decoder
+from context_node.storage.state.packing import name_hash, pack
+
+
+class CopiedMessage(NamedTuple):
+    """A message with its JSON body, its encoded `Info`, and the row of its id if it has one."""
+
+    body: bytes
+    info: bytes
+    id_row: IdRow | None
+
+
+class ContextCopy:
+    """Collects what the end of a load needs to know about the messages that were sent."""
+
+    def __init__(self) -> None:
+        self.last_seq = 0
+        self.history_bytes = 0
+        """The size of the messages as JSON."""
+        self.files: dict[bytes, HeldFile] = {}
+        self._new_files: list[FileRef] = []
+
+    def messages(self, messages: Iterable[CopiedMessage]) -> RowBatch:
+        """The batch with the next messages. Raises one of `MALFORMED`."""
+        batch = RowBatch(self.last_seq + 1, [], [])
+        for body, info, row in messages:
+            self.last_seq = seq = self.last_seq + 1
+            self.history_bytes += len(body)
+            batch.messages.append(pack(body, info))
+            if row is not None:
+                name = name_hash(message_id(body) or "")
+                batch.ids.append((name, seq, row.version, row.estimate, row.digest))
+            for file in info_decoder.decode(info).files:
+                if (held := self.files.get(file.digest)) is None:
+                    held = HeldFile(file.size_bytes, file.media_type, ())
+                    self._new_files.append(file)
+                self.files[file.digest] = replace(held, seqs=(*held.seqs, seq))
+        return batch
+
+    def take_new_files(self) -> list[FileRef]:
+        """The files that messages have had for the first time since the last call."""
+        files, self._new_files = self._new_files, []
+        return files
+
+    def end(
+        self, context_id: str, meta: ContextMeta, window: WindowRecord, preamble: bytes
+    ) -> ContextEnd:
+        """The end of the load, with the files of all messages."""
+        return ContextEnd(context_id, encode_record(meta, window), preamble, [*self.files.items()])
+
+    def archived_end(
+        self, context_id: str, meta: ContextMeta, window: WindowRecord, preamble: bytes
+    ) -> ContextEnd:
+        """As `end`, for a record of the archive. That has no idempotency keys, and may be ahead of
+        the messages: the active branch then ends before those that are missing."""
+        if meta.last_seq > (last_seq := self.last_seq):
+            meta = meta_upto(meta, last_seq, Branch(meta.branch.between(1, last_seq)).head)
+            window = new_window(extents_upto(window.extents, last_seq), meta.version)
+        meta = replace(meta, key_number=0, keys_from=1, keys_since_ms=0)
+        return self.end(context_id, meta, window, preamble)
+
+
+def chunks(digest: bytes, start: int, data: bytes) -> RowBatch:
+    """The batch with the bytes of a file from `start` on, where a chunk begins."""
+    return RowBatch(chunks=split_chunks(digest, start, data))
+
+
+def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
+    """The end with the record that a shard stores: without what belongs to another cluster."""
+    meta, window = read_record(end.record)
+    meta.incarnation = incarnation
+    meta.file_bytes = sum(file.size_bytes for file in dict(end.files).values())
+    meta.file_changes = max(meta.file_changes, len(end.files))
+    # No archive of this cluster has the context yet.
+    meta.archived_seq = meta.archived_revision = meta.archive_epoch = meta.trimmed_seq = 0
+    # The first load then computes the totals from the messages.
+    window.closed = Totals()
+    return replace(end, record=encode_record(meta, window))
+
+
+def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
+    """The record of a context without its messages after `last_seq`, and with this head."""
+    has_preview = meta.preview_seq in meta.tree.branch(head)
+    return replace(
+        meta,
+        last_seq=last_seq,
+        tree=meta.tree.up_to(last_seq, head, meta.version),
+        lineage=meta.lineage and meta.lineage.up_to(last_seq),
+        prompt_seq=min(meta.prompt_seq, head),
+        recounted_seq=min(meta.recounted_seq, last_seq),
+        grown_seq=min(meta.grown_seq, last_seq),
+        erasures=tuple(each for each in meta.erasures if each.seq <= last_seq),
+        provider_summaries=tuple(seq for seq in meta.provider_summaries if seq <= last_seq),
+        preview=meta.preview if has_preview else "",
+        preview_seq=meta.preview_seq if has_preview else 0,
+        open_revision=None,
+        has_recorded_open=False,
+        has_cut_bounds=False,
+        newest_bytes=0,
+        newest_usage=None,
+    )
+
+
+def new_window(extents: list[Extent], version: int) -> WindowRecord:
+    """The record of a window that the end of its load will rewrite. The versions up to `version`
+    are not compared with it."""
+    return WindowRecord(extents, 0, 0, 0, False, [], version, Totals(), b"")

@@ -1,0 +1,351 @@
+"""Creates forks: contexts that begin with a copy of one branch of another context.
+
+The node that is asked reads the source in slices, and loads them into the shard of the fork. The
+fork becomes visible with its last slice.
+
+Invariant: a fork has no text that an erasure has removed (H8). Its load names its lineage from the
+first slice on, so that an erasure finds and cancels it. After the last slice the source is asked
+whether it has had an erasure before that.
+"""
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+import msgspec
+from msgspec.structs import replace
+
+from context_node.admission.scheduler import room_bytes
+from context_node.backup.copies import ContextCopy, CopiedMessage, chunks, meta_upto, new_window
+from context_node.backup.row_checks import message_id
+from context_node.contexts.api.errors import (
+    ApiError,
+    ContextExists,
+    ContextNotFound,
+    FileNotFound,
+    OutcomeUnknown,
+    Stale,
+    StorageLimitExceeded,
+    Unprocessable,
+)
+from context_node.contexts.api.loads import Completion, LoadPart, RowBatch
+from context_node.contexts.api.patched_metadata import PatchedRow
+from context_node.contexts.api.requests import Fork
+from context_node.contexts.api.views import ContextView
+from context_node.contexts.apply.basis import check_basis, model_basis
+from context_node.contexts.apply.checks import check_seq
+from context_node.contexts.apply.loads import INTERRUPTED, exists
+from context_node.contexts.shard.audit import NO_ACTOR
+from context_node.contexts.shard.commands import KeyUse, Rules, StoredMessage
+from context_node.contexts.shard.context import ACTIVE, Context, ContextMeta, context_size_bytes
+from context_node.contexts.shard.erasures import erased_seqs, omitted
+from context_node.contexts.shard.file_state import Upload
+from context_node.contexts.shard.idempotency import Found, key_use
+from context_node.contexts.shard.lineage import fork_lineage
+from context_node.contexts.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
+from context_node.contexts.shard.shard_state import not_found
+from context_node.contexts.window.extents import Extent, WithBody
+from context_node.contexts.window.preambles import Preamble, encode_preamble
+from context_node.messages.parts import encode_json
+from context_node.replication.command_needs import id_rows
+from context_node.replication.replica import Replica
+from context_node.replication.shard_directory import ShardDirectory
+from context_node.replication.shards import shard_for
+from context_node.service.base.lookups import describe_context, find_context
+from context_node.service.base.proposals import Proposer
+from context_node.service.base.routing import On, OperationRouter, read
+from context_node.service.contexts.patched_metadata import patched_rows
+from context_node.service.files.files import Files
+from context_node.service.transfer.loads import Loads
+from context_node.service.windows.loader import WindowLoader
+from context_node.service.windows.past_windows import (
+    next_known_version,
+    read_prompt_seq,
+    read_version_at_message,
+    read_window_at_message,
+)
+from context_node.storage.state.mapping import key_row
+
+SLICE_BYTES = 512 << 10
+SLICE_ROWS = 500
+"""A slice ends at this size, or with this many messages or past windows."""
+
+ROWS_PER_READ = 20
+
+
+class ForkPoint(msgspec.Struct, frozen=True, array_like=True):
+    """Where a fork leaves its source."""
+
+    incarnation: int
+    erasures: int
+    """Both of the source. If they change, the slices that were read are void."""
+    seq: int
+    version: int
+    """The fork has the source's windows up to here."""
+
+
+class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
+    """All that a fork has besides its messages, files and past windows."""
+
+    point: ForkPoint
+    meta: ContextMeta
+    extents: list[Extent]
+    base_version: int
+    """As in `NewHead`."""
+    preamble: Preamble
+    patched: tuple[PatchedRow, ...]
+
+
+@dataclass(kw_only=True, eq=False)
+class Forks:
+    """The operations on forks."""
+
+    loads: Loads
+    files: Files
+    shards: ShardDirectory
+    router: OperationRouter | None
+    loader: WindowLoader
+    proposer: Proposer
+    rules: Rules
+    random_bytes: Callable[[int], bytes]
+
+    async def fork_context(
+        self,
+        source_id: str,
+        request: Fork,
+        fork_id: str,
+        on_progress: Callable[[], None] = lambda: None,
+    ) -> ContextView:
+        """Create the context `fork_id` from the branch of another one that ends at `request.seq`.
+        `on_progress` is called after each slice. Raises `ContextNotFound`, `MessageNotFound`,
+        `ContextExists`, `ArchiveUnavailable` and `StorageLimitExceeded`."""
+        key = key_use(request.key, encode_json([source_id, request.seq, request.metadata]))
+
+        async def attempt() -> ContextView:
+            if (made := await self.find_fork(fork_id, key)) is not None:
+                return made
+            plan, name = await self.plan_fork(source_id, request), self.random_bytes(12).hex()
+            try:
+                parts, completion = await self._copy(source_id, plan, fork_id, name, on_progress)
+                return await self.loads.finish_load(
+                    fork_id, name, parts, completion, NO_ACTOR, plan.base_version, key
+                )
+            except ApiError as error:
+                with suppress(ApiError):  # The leader also ends an idle load by itself.
+                    await self.files.end_upload(fork_id, name.encode())
+                if isinstance(error, ContextExists) and (
+                    made := await self.find_fork(fork_id, key)
+                ):
+                    return made  # A retry of the client was faster.
+                raise
+
+        return await self.proposer.repeat(fork_id, attempt)
+
+    async def _copy(
+        self,
+        source_id: str,
+        plan: ForkPlan,
+        fork_id: str,
+        name: str,
+        on_progress: Callable[[], None],
+    ) -> tuple[int, Completion]:
+        """Load all rows. Returns the number of parts, and what completes the fork."""
+        meta, copy, parts = plan.meta, ContextCopy(), 0
+        start = Upload(fork_id, lineage=meta.lineage, erased=tuple(erased_seqs(meta.erasures)))
+        try:
+            async for batch in self._batches(source_id, plan.point, copy):
+                meta.history_bytes = copy.history_bytes
+                meta.file_bytes = sum(file.size_bytes for file in copy.files.values())
+                room = room_bytes()
+                if room is not None and context_size_bytes(meta, plan.preamble) > room:
+                    raise StorageLimitExceeded("This write does not fit into the storage limit.")
+                parts += 1
+                shard, part = shard_for(fork_id, self.shards.count), LoadPart(name, parts, [batch])
+                await self.loads.load_rows(shard, part, start if parts == 1 else None)
+                on_progress()
+        except (OutcomeUnknown, FileNotFound):
+            raise Stale(INTERRUPTED) from None
+        await self.fork_messages(source_id, plan.point, plan.point.seq + 1)  # checks the source
+        preamble = encode_preamble(plan.preamble) if plan.preamble else b""
+        end = copy.end(fork_id, meta, new_window(plan.extents, meta.version), preamble)
+        return parts, Completion(end, plan.patched)
+
+    async def _batches(
+        self, source_id: str, point: ForkPoint, copy: ContextCopy
+    ) -> AsyncIterator[RowBatch]:
+        """The rows of a fork, in at least one batch."""
+        version = 0
+        while version <= point.version or copy.last_seq < point.seq:
+            messages = await self.fork_messages(source_id, point, copy.last_seq + 1)
+            rewrites = await self.fork_rewrites(source_id, point, version)
+            version = rewrites[-1][0] + 1 if rewrites else point.version + 1
+            copy.history_bytes += sum(len(record) for _, record in rewrites)
+            yield replace(copy.messages(messages), rewrites=rewrites)
+            for file in copy.take_new_files():
+                start = 0
+                async for data in self.files.file_pieces(
+                    source_id, file.digest, 0, file.size_bytes
+                ):
+                    await self.files.pace(len(data))
+                    yield chunks(file.digest, start, data)
+                    start += len(data)
+
+    @read(On.SHARD_REPLICA)
+    async def find_fork(self, fork_id: str, key: KeyUse | None) -> ContextView | None:
+        """The fork that an earlier request with this key has made; None if the id is free. Raises
+        `ContextExists` and `IdempotencyConflict`."""
+        try:
+            replica, context = await find_context(self.shards, fork_id)
+        except ContextNotFound:
+            return None
+        row = None if key is None else key_row(replica.store.key(context.ordinal, key.key))
+        if replica.machine.known_key(context, key, self.rules, Found(row)) is None:
+            raise exists(fork_id)
+        return describe_context(replica, context)
+
+    @read(On.SHARD_REPLICA)
+    async def plan_fork(self, source_id: str, request: Fork) -> ForkPlan:
+        """The record of a fork, with the window that the source had at the fork's message."""
+        replica, source = await find_context(self.shards, source_id)
+        old = replace(replica.machine.live_meta(source))
+        seq, histories = _checked_seq(old, request.seq), self.loader.histories
+        preamble, version = source.preamble, old.version
+        if seq == old.last_seq == old.head_seq:
+            extents = [replace(extent) for extent in source.window_extents()]
+            base_version, prompt_seq = version, old.prompt_seq
+        else:
+            if seq < old.last_seq:
+                version = await read_version_at_message(histories, replica, source, seq)
+            window = await read_window_at_message(histories, replica, source, seq)
+            extents = await self.loader.counted_extents(source, window.extents, window.messages)
+            base_version = min(version, window.base_version)
+            prompt_seq = await read_prompt_seq(histories, replica, source, seq)
+        await replica.stored()
+        point = ForkPoint(old.incarnation, len(old.erasures), seq, version)
+        check_basis(_unchanged(replica, source_id, point), model_basis(old.config))
+        meta = _fork_meta(source_id, old, point, prompt_seq)
+        meta.preamble_revision = int(bool(preamble))
+        if request.metadata is not None:
+            meta.metadata = encode_json(request.metadata)
+        # The fork lacks the rewrites after `version`, and all if the source was restored later.
+        lacks_from = version + 1 if next_known_version(replica, source, 0) <= version else 0
+        return ForkPlan(
+            point=point,
+            meta=meta,
+            extents=_with_own_summaries(extents, lacks_from, meta.version),
+            base_version=base_version,
+            preamble=preamble,
+            patched=tuple(patched_rows(replica, source, 1, seq).values()),
+        )
+
+    @read(On.SHARD_REPLICA)
+    async def fork_messages(
+        self, source_id: str, point: ForkPoint, first: int
+    ) -> list[CopiedMessage]:
+        """The next slice of a fork's messages. Raises `Stale` if the source has had an erasure."""
+        replica, source = await find_context(self.shards, source_id)
+        branch, last = source.meta.tree.branch(point.seq), min(point.seq, first + SLICE_ROWS - 1)
+        rows, size = list[StoredMessage](), 0
+        while first <= last and size < SLICE_BYTES:
+            await replica.stored()
+            high = min(last, first + ROWS_PER_READ - 1)
+            for row in await self.loader.histories.stored_messages(replica, source, first, high):
+                if size < SLICE_BYTES:
+                    rows.append(row if row.seq in branch else omitted(row))
+                    size += len(rows[-1].body)
+            first = high + 1
+        names = [message_id(row.body) for row in rows]
+        ids = id_rows(_unchanged(replica, source_id, point), [*filter(None, names)], replica.store)
+        return [
+            CopiedMessage(row.body, row.info, ids.get(name or ""))
+            for row, name in zip(rows, names, strict=True)
+        ]
+
+    @read(On.SHARD_REPLICA)
+    async def fork_rewrites(
+        self, source_id: str, point: ForkPoint, first: int
+    ) -> list[tuple[int, bytes]]:
+        """The next slice of a fork's past windows, as (version, record). Those of other branches
+        become unknown, because their summaries have text that the fork must not get."""
+        replica, _ = await find_context(self.shards, source_id)
+        await replica.stored()
+        source = _unchanged(replica, source_id, point)
+        branch, found, size = source.meta.tree.branch(point.seq), list[tuple[int, bytes]](), 0
+        while size < SLICE_BYTES and len(found) < SLICE_ROWS:
+            if not (rows := replica.store.rewrites(source.ordinal, first, point.version, 2)):
+                break
+            (version, record), first = rows[0], rows[0].version + 1
+            # The record of a restore is for the same branch as the next.
+            rewrites = (read_rewrite(row.record) for row in rows)
+            head = next((each.head_seq for each in rewrites if each.last_seq >= 0), -1)
+            found.append((version, record if not head or head in branch else _UNKNOWN))
+            size += len(record)
+        return found
+
+
+_UNKNOWN = encode_rewrite(RewriteRecord(-1, []))
+
+
+def _unchanged(replica: Replica, source_id: str, point: ForkPoint) -> Context:
+    """The source. Raises `ContextNotFound` after a purge, and `Stale` after an erasure."""
+    source = replica.context(source_id)
+    if source is None or source.meta.incarnation != point.incarnation:
+        raise not_found(source_id)
+    if len(source.meta.erasures) != point.erasures:
+        raise Stale("A message of the source was just erased.")
+    return source
+
+
+def _checked_seq(meta: ContextMeta, seq: int | None) -> int:
+    """The last message of a fork; by default the newest of the active branch that is complete."""
+    if seq is None:
+        return meta.tree.parent(meta.open_seq) if meta.open_seq else meta.head_seq
+    check_seq(meta, seq, 0)
+    if seq > meta.sealed_seq:
+        parent = meta.tree.parent(seq)
+        raise Unprocessable(
+            f"Message {seq} may still grow; fork at {parent}, or when it is complete.",
+            field="seq",
+            nearest=parent,
+        )
+    return seq
+
+
+def _fork_meta(source_id: str, old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMeta:
+    """The record of a fork. The end of its load gives it its times and its first window."""
+    branch, version = old.tree.branch(point.seq), point.version + 1
+    kept = meta_upto(replace(old, version=point.version), point.seq, point.seq)
+    mark = old.preamble
+    is_copied = mark.version is not None and mark.version < version
+    return replace(
+        kept,
+        status=ACTIVE,
+        tombstoned_at_ms=None,
+        version=version,
+        revision=1,
+        tree=replace(kept.tree, pins=()),
+        lineage=fork_lineage(source_id, old.created_at_ms, old.lineage, branch),
+        prompt_seq=prompt_seq,
+        # No archive has had the text of its copies.
+        erasures=tuple(replace(each, revision=0) for each in old.erasures if each.seq in branch),
+        provider_summaries=tuple(seq for seq in old.provider_summaries if seq in branch),
+        preamble=mark if is_copied else replace(mark, version=version),
+        key_number=0,
+        keys_from=1,
+        keys_since_ms=0,
+        patched_revision=0,
+        file_changes=0,
+        run=None,
+        usage=(),
+    )
+
+
+def _with_own_summaries(extents: list[Extent], lacks_from: int, version: int) -> list[Extent]:
+    """The extents for a fork's first `version`. The fork lacks the rewrites from `lacks_from` on,
+    so its own record stores the summaries that they made."""
+    return [
+        replace(extent, origin=(version, position))
+        if isinstance(extent, WithBody) and extent.origin[0] >= lacks_from
+        else extent
+        for position, extent in enumerate(extents)
+    ]
