@@ -1,13 +1,14 @@
 """Files and tools that only some providers take, as the AI SDK's packages show (ai 7.1.5)."""
 
 import json
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from typing import Any
 
 import pytest
 
 from context_node.formats import FORMATS, ProviderWindow, write_window
 from context_node.messages.file_stubs import BEGINNING_CHARS, KEY_CHARS, Measures, Spelling, Stub
+from context_node.messages.media import parse_media, text_in
 from support.formats.stored_messages import stored
 
 TABLE = b64encode(b"city,degrees\nOslo,4").decode()
@@ -129,3 +130,14 @@ def test_old_generated_images_give_way_at_the_limit_of_a_request() -> None:
 
     assert [item["result"] for item in items] == [None, None, stub]
     assert [drawn in each["parts"] for each in contents["contents"][1::2]] == [False, False, True]
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [("QUJD====", "QUJD"), ("QUI=====", "QUI="), ("QQ======", "QQ=="), ("QU=JD===", "QUJD")],
+)
+def test_surplus_padding_is_removed_before_a_decoder_sees_it(given: str, expected: str) -> None:
+    media = parse_media(file("text/csv", given)["parts"][0])
+
+    assert media is not None and media.data == expected
+    assert text_in(media) == f"a.csv:\n{b64decode(expected).decode()}"

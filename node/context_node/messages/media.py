@@ -71,7 +71,9 @@ def _standard_base64(data: str) -> str:
     SDK writes the alphabet for URLs, and mail programs write lines."""
     if stub := parse_stub(data):
         return stub.spelled(Spelling())
-    if len(data) % 4 == 0 and not data.encode().translate(None, _ALPHABET):
+    # Releases of Python decode surplus or inner padding differently, so none may pass.
+    padding = data.encode().translate(None, _ALPHABET).decode()
+    if len(data) % 4 == 0 and padding in ("", "=", "==") and data.endswith(padding):
         return data  # Ten times faster than decoding it.
     plain = re.sub(r"[\s=]", "", data)
     try:
@@ -80,7 +82,7 @@ def _standard_base64(data: str) -> str:
         return ""
 
 
-_ALPHABET = f"{ascii_letters}{digits}+/=".encode()
+_ALPHABET = f"{ascii_letters}{digits}+/".encode()
 
 PDF = "application/pdf"
 
