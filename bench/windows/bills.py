@@ -19,7 +19,8 @@ from context_node.contexts.shard.commands import AppendMessages, Defaults
 from context_node.contexts.window.preambles import Preamble
 from context_node.formats.acceptance import model_named
 from context_node.formats.usage import input_tokens, is_summed
-from context_node.messages.pieces import CALL, OTHER, REASONING, RESULT, Piece, contents, to_pieces
+from context_node.messages.outputs import contents
+from context_node.messages.parts import CALL, OTHER, REASONING, RESULT, Piece, to_pieces
 from context_node.service.base.preambles import preamble_sizes
 from context_node.service.base.preparation import prepare_all
 from recordings import Exchange, Json

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from context_node.formats import FORMATS, write_window
+from context_node.messages.parts import mark_part, to_pieces
 from support.formats.stored_messages import stored
 
 Message = dict[str, Any]
@@ -279,3 +280,20 @@ def test_reasoning_that_openai_keeps_stays_with_its_call(format: str) -> None:
 
     for model, is_kept in (("gpt-5.5", True), (None, True), ("claude-opus-5-5", False)):
         assert ("rs_1" in json.dumps(window(messages, format, model))) == is_kept
+
+
+@pytest.mark.parametrize(
+    "failure",
+    [
+        {"is_error": True},
+        {"isError": True},
+        {"status": "error"},
+        {"type": "tool-result", "toolCallId": "c", "output": {"type": "execution-denied"}},
+    ],
+)
+def test_windows_and_writers_agree_that_a_result_is_an_error(failure: dict[str, Any]) -> None:
+    part = {"type": "tool_result", "tool_call_id": "c", "output": "no", **failure}
+
+    (piece,) = to_pieces({"parts": [part]})
+
+    assert piece.is_error and mark_part(part, 9).fixed

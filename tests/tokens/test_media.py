@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from context_node.formats.acceptance import model_named
+from context_node.messages.media import MEDIA_TYPES
 from context_node.tokens import (
     count_json,
     count_outputs,
@@ -17,7 +18,7 @@ from context_node.tokens import (
     find_rates,
 )
 from context_node.tokens.files import image_size
-from context_node.tokens.media import MEDIA_TOKENS_MAX, MEDIA_TYPES
+from context_node.tokens.media import MEDIA_TOKENS_MAX
 from support.media import b64, mp3, pdf, png, wav
 
 O200K = "o200k_base"

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from context_node.messages.file_stubs import with_notes
-from context_node.messages.pieces import CALL, MEDIA, REASONING, RESULT, TEXT, Piece, to_pieces
+from context_node.messages.parts import CALL, MEDIA, REASONING, RESULT, TEXT, Piece, to_pieces
 
 _encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder(list[dict[str, Any]]).decode

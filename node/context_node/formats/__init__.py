@@ -5,7 +5,7 @@
     client.chat.completions.create(model="gpt-5.2", messages=window.body["messages"])
 
 `read` gives what the store keeps, `write_history` gives back what came in, and `write_window` what
-a provider accepts, in four steps: `intake` replaces what the model does not take, `messages.pieces`
+a provider accepts, in four steps: `intake` replaces what the model does not take, `messages.parts`
 reads the parts of all dialects into one shape, `arrangement` puts them into turns by the rules of
 `acceptance`, and `dialects` writes them. `begin` gives the same writer for a window that grows.
 

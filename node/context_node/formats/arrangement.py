@@ -27,26 +27,28 @@ from context_node.formats.turns import (
     Arrangement,
     Omissions,
     Turn,
-    is_hosted,
 )
-from context_node.messages.pieces import (
+from context_node.messages.cuts import CUT_TEXT
+from context_node.messages.outputs import contents
+from context_node.messages.parts import (
+    APPROVAL_REQUEST,
+    APPROVAL_RESPONSE,
     CALL,
-    CUT_TEXT,
     MARKER_TEXT,
-    NO_OUTPUT_TEXT,
+    NO_OUTPUT,
     OTHER,
     REASONING,
     RESULT,
     TEXT,
     Piece,
     Signature,
-    contents,
+    is_hosted,
+    text_piece,
     to_pieces,
 )
 from context_node.messages.shapes import Message, Part, compact, string_or_empty
 
 _SPEAKERS = {"system": SYSTEM, "developer": SYSTEM, "assistant": ASSISTANT, "model": ASSISTANT}
-_APPROVALS = ("tool-approval-request", "tool-approval-response")
 
 MAKERS: dict[str, tuple[str, ...]] = {
     "anthropic": ("claude",),
@@ -159,7 +161,7 @@ def arrange(
                     turns.append(_late(piece, target, omitted))
                     turn = None
                 continue
-            if kind == OTHER and piece.part["type"] in _APPROVALS:
+            if kind == OTHER and piece.part["type"] in (APPROVAL_REQUEST, APPROVAL_RESPONSE):
                 calls.approve(piece)
                 continue
             if kind == CALL and is_hosted(piece) and not target.shares_tools_with(message):
@@ -234,12 +236,12 @@ def _is_ui(message: Message) -> bool:
     return bool((message.get("source") or {}).get("format", "ai-sdk") == "ai-sdk")
 
 
-_STAND_IN = f"an empty result sent as {NO_OUTPUT_TEXT}"
+_STAND_IN = f"an empty result sent as {NO_OUTPUT}"
 
 
 def _report_stand_in(result: Piece, omitted: Omissions) -> None:
     value, why = result.value, _STAND_IN
-    if value == NO_OUTPUT_TEXT:  # The window has it so already.
+    if value == NO_OUTPUT:  # The window has it so already.
         omitted.add_message(result.message, why, result.position)
     elif "state" not in result.part and (
         value is None or (isinstance(value, str) and (not value or value.isspace()))
@@ -262,13 +264,12 @@ def _late(result: Piece, target: Target, omitted: Omissions) -> Turn:
 
 
 def _late_text(result: Piece) -> list[Piece]:
-    text = f"[later result of {result.name or result.call_id}]"
-    label = Piece(TEXT, {"type": "text", "text": text}, result.message, result.position, text)
+    message, position = result.message, result.position
+    label = text_piece(f"[later result of {result.name or result.call_id}]", message, position)
     value = contents(result)
-    if isinstance(value, str):
-        part = {"type": "text", "text": value}
-        return [label, Piece(TEXT, part, result.message, result.position, value)]
-    return [label, *value]
+    return (
+        [label, text_piece(value, message, position)] if isinstance(value, str) else [label, *value]
+    )
 
 
 def _continued(last: Turn, piece: Piece) -> Turn | None:

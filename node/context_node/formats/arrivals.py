@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from context_node.formats.seams import CrossesSeam, Seam
 from context_node.formats.turns import ASSISTANT, SYSTEM, USER, Omissions, Turn
-from context_node.messages.pieces import TEXT, Piece
+from context_node.messages.parts import TEXT, Piece
 from context_node.messages.shapes import Message
 
 

@@ -3,7 +3,14 @@
 from context_node.formats.acceptance import ANY_ID, OWN_ID, ModelRules, request_id, tool_name
 from context_node.formats.seams import CrossesSeam, Seam
 from context_node.formats.turns import ASSISTANT, Omissions, Turn
-from context_node.messages.pieces import CALL, DENIED_TEXT, MARKER_TEXT, RESULT, Piece
+from context_node.messages.parts import (
+    APPROVAL_REQUEST,
+    CALL,
+    DENIED_TEXT,
+    MARKER_TEXT,
+    RESULT,
+    Piece,
+)
 from context_node.messages.shapes import NO_ID, Message, string_or_empty
 
 MARKER_ADDED = "a marker for a missing result added"
@@ -97,7 +104,7 @@ class Calls:
         call's result."""
         part = approval.part
         approval_id = string_or_empty(part.get("approvalId"))
-        if part["type"] == "tool-approval-request":
+        if part["type"] == APPROVAL_REQUEST:
             given = string_or_empty(part.get("toolCallId"))
             if calls := self._by_id.get(given):
                 self._by_approval[approval_id] = calls[-1]

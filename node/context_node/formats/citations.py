@@ -12,7 +12,7 @@ import msgspec
 
 from context_node.formats.seams import Counts
 from context_node.messages.media import parse_media
-from context_node.messages.pieces import TEXT, Piece
+from context_node.messages.parts import TEXT, Piece
 from context_node.messages.shapes import Message, Part, object_or_empty, string_or_empty
 
 NOTE = " [citation left out]"

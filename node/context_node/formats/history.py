@@ -19,7 +19,7 @@ from context_node.formats.registry import (
 from context_node.formats.seams import Seam
 from context_node.formats.source import rebuild_original
 from context_node.formats.turns import Arrangement, Omissions, Turn
-from context_node.messages.pieces import CALL, RESULT, Piece, to_pieces
+from context_node.messages.parts import CALL, RESULT, Piece, to_pieces
 from context_node.messages.shapes import FormatError, Message
 
 

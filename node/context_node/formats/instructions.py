@@ -6,7 +6,7 @@ It is arranged like a stored message, so the model's rules for system text apply
 from typing import Any
 
 from context_node.formats.turns import SYSTEM, Arrangement
-from context_node.messages.pieces import TEXT
+from context_node.messages.parts import TEXT
 from context_node.messages.shapes import FormatError, Message
 
 

@@ -23,17 +23,25 @@ from context_node.formats.citations import Citations
 from context_node.formats.dialects.anthropic import input_object
 from context_node.formats.media_rules import Load, MediaRules
 from context_node.formats.seams import ChangesWindow
-from context_node.formats.turns import Omissions, is_hosted, left_out
+from context_node.formats.turns import Omissions, left_out
 from context_node.messages.file_stubs import base64_chars
-from context_node.messages.media import Media, is_media, relabelled, text_in
-from context_node.messages.outputs import may_hold_media
-from context_node.messages.pieces import CALL, OTHER, RESULT, Piece, contents, to_pieces
-from context_node.messages.shapes import Message, Part, object_or_empty, string_or_empty
+from context_node.messages.media import GENERATED_IMAGE, Media, document_text, relabelled, text_in
+from context_node.messages.outputs import contents, may_hold_media
+from context_node.messages.parts import (
+    CALL,
+    MEDIA,
+    OTHER,
+    RESULT,
+    Piece,
+    is_hosted,
+    output_field,
+    part_kind,
+    to_pieces,
+)
+from context_node.messages.shapes import Message, Part, string_or_empty
 
 Measure = Callable[[Media], int]
 """The longer side of an inline image in pixels, or the pages of an inline PDF; 0 if unknown."""
-
-_GENERATED = "image_generation_call"
 
 
 class _Place(NamedTuple):
@@ -129,9 +137,9 @@ class Intake:
             self._add_file(place, piece, media)
         elif piece.kind == OTHER and (text := self._document_text(piece)):
             self._send_as_text(place, text)
-        elif piece.kind == OTHER and is_media(part["type"]) and self._rules.is_lost(piece):
+        elif piece.kind == OTHER and part_kind(part) == MEDIA and self._rules.is_lost(piece):
             self._leave_out(place, piece, "a file that the model's provider cannot load")
-        elif part["type"] == _GENERATED and self._format == "openai-responses":
+        elif part["type"] == GENERATED_IMAGE and self._format == "openai-responses":
             self._count(place, Load(file_bytes=base64_chars(string_or_empty(part.get("result")))))
         else:
             self._check_citations(place)
@@ -147,14 +155,10 @@ class Intake:
 
     def _document_text(self, piece: Piece) -> str:
         """What a document of text says, if the format has no such block."""
-        source = object_or_empty(piece.part.get("source"))
         if piece.part["type"] != "document" or self._rules.has_documents(piece):
             return ""
-        text = source.get("data") if source.get("type") == "text" else source.get("content")
-        if isinstance(text, list):
-            text = "\n".join(str(object_or_empty(each).get("text", "")) for each in text)
-        title = piece.part.get("title")
-        if not isinstance(text, str) or not text.strip():
+        text, title = document_text(piece.part), piece.part.get("title")
+        if not text.strip():
             return ""
         return f"{title}:\n{text}" if title else text
 
@@ -218,7 +222,7 @@ class Intake:
         self._replace(place, _text(text), why)
 
     def _leave_out(self, place: _Place, piece: Piece, why: str) -> None:
-        if piece.part["type"] == _GENERATED:
+        if piece.part["type"] == GENERATED_IMAGE:
             # The item stays, as OpenAI refuses reasoning without the item that it led to.
             self._replace(place, {**piece.part, "result": None}, why)
             return
@@ -247,8 +251,7 @@ class Intake:
             return {**made, "state": "output-error", "errorText": output}
         if "state" not in made and made["type"] == "tool-result":
             return {**made, "output": {"type": "text" if is_text else "content", "value": output}}
-        name = next((name for name in ("output", "content", "result") if name in made), "output")
-        return {**made, name: output}
+        return {**made, output_field(made): output}
 
 
 def _are_plain(parts: list[Part]) -> bool:

@@ -18,7 +18,7 @@ from context_node.formats.arrangement import MAKERS, Target
 from context_node.formats.turns import ASSISTANT
 from context_node.messages.file_stubs import base64_chars
 from context_node.messages.media import BEDROCK_FORMATS, IMAGE_TYPES, PDF, Media
-from context_node.messages.pieces import Piece
+from context_node.messages.parts import Piece
 from context_node.messages.shapes import object_or_empty
 
 MB = 2**20

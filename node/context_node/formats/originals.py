@@ -10,7 +10,8 @@ from typing import Any
 
 from context_node.formats.source import added_members
 from context_node.formats.turns import Omissions
-from context_node.messages.pieces import CALL, MEDIA, RESULT, TEXT, Piece, contents
+from context_node.messages.outputs import contents
+from context_node.messages.parts import CALL, MEDIA, RESULT, TEXT, Piece
 from context_node.messages.shapes import Message, Part
 
 STORE_MEMBERS = frozenset(

@@ -10,7 +10,7 @@ from context_node.formats.acceptance import model_named
 from context_node.formats.arrangement import MAKERS, Target
 from context_node.formats.seams import ChangesWindow, Seam
 from context_node.formats.turns import Omissions
-from context_node.messages.parts import SUMMARY_TYPES, summary_provider
+from context_node.messages.parts import PROVIDER_SUMMARY, part_kind, summary_provider
 from context_node.messages.shapes import Message
 
 _FORMATS = {"anthropic": "anthropic", "openai": "openai-responses"}
@@ -58,13 +58,8 @@ def as_model_reads(
 def _newest_summary(messages: Sequence[Message]) -> tuple[int, int] | None:
     """The positions of its message and of its part."""
     for index in reversed(range(len(messages))):
-        found = None
-        for position, part in enumerate(messages[index]["parts"]):
-            kind = part["type"]
-            if (len(part) > 2 if kind == "text" else kind in SUMMARY_TYPES) and summary_provider(
-                part
-            ):
-                found = index, position
-        if found:
-            return found
+        parts = messages[index]["parts"]
+        for position in reversed(range(len(parts))):
+            if part_kind(parts[position]) == PROVIDER_SUMMARY:
+                return index, position
     return None

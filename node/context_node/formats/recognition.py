@@ -6,6 +6,7 @@ A shape that several formats share means the same in all of them, and gets the f
 from collections.abc import Iterator
 from typing import Any
 
+from context_node.messages.parts import CALL_AND_RESULT, UNSEEN, part_kind
 from context_node.messages.shapes import FormatError
 
 _LANGCHAIN_TYPES = frozenset({"ai", "human", "system", "tool", "function", "chat"})
@@ -100,9 +101,7 @@ def _by_parts(parts: list[Any], has_id: bool) -> str:
             return "gemini"
         if not isinstance(kind, str):
             break
-        if kind == "step-start" or kind == "dynamic-tool" or kind.startswith(("data-", "source-")):
-            return "ai-sdk"
-        if kind.startswith("tool-") and "state" in part:
+        if part_kind(part) in (UNSEEN, CALL_AND_RESULT):
             return "ai-sdk"
         is_ui_message = is_ui_message and kind in ("text", "file", "reasoning")
     return "ai-sdk" if is_ui_message else "parts"

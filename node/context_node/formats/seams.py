@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from context_node.messages.parts import RESULT, part_kind
 from context_node.messages.shapes import Message
 
 
@@ -132,6 +133,4 @@ _MODEL = ("assistant", "model")
 
 def _is_result(message: Message) -> bool:
     parts = message["parts"]
-    return message["role"] == "tool" or (
-        bool(parts) and parts[0]["type"] in ("tool_result", "tool-result")
-    )
+    return message["role"] == "tool" or (bool(parts) and part_kind(parts[0]) == RESULT)

@@ -15,14 +15,8 @@ from context_node.formats.acceptance import ModelRules
 from context_node.formats.originals import report_lost_members
 from context_node.formats.seams import CrossesSeam, LastTurn, Seam
 from context_node.formats.turns import ASSISTANT, SYSTEM, USER, Omissions, Turn, left_out
-from context_node.messages.pieces import (
-    CALL,
-    MEDIA_TEXT,
-    REASONING,
-    TEXT,
-    Piece,
-    text_and_media,
-)
+from context_node.messages.outputs import MEDIA_TEXT, text_and_media
+from context_node.messages.parts import CALL, REASONING, TEXT, Piece, text_piece
 from context_node.messages.shapes import Message, compact
 
 RECEIVED_TEXT = "[results received]"
@@ -220,7 +214,7 @@ def _is_step_of(earlier: Turn, turn: Turn) -> bool:
 
 def _text(text: str, place: Piece) -> Piece:
     """A text that is reported at the position of another piece."""
-    return Piece(TEXT, {"type": "text", "text": text}, place.message, place.position, text)
+    return text_piece(text, place.message, place.position)
 
 
 def _with_text(result: Piece, text: str) -> Piece:

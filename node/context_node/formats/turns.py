@@ -7,7 +7,7 @@ import msgspec
 
 from context_node.formats.cache_marks import Marked
 from context_node.formats.seams import CrossesSeam, Seam
-from context_node.messages.pieces import RESULT, Piece
+from context_node.messages.parts import RESULT, Piece
 from context_node.messages.shapes import Message
 
 SYSTEM, USER, ASSISTANT = "system", "user", "assistant"
@@ -41,11 +41,6 @@ class Arrangement(msgspec.Struct):
     """Calls at the end without a result."""
     marked: list[Marked] = []
     """The dialect adds its blocks that have cache marks, in their order."""
-
-
-def is_hosted(call: Piece) -> bool:
-    """Whether the provider ran the call itself, so that its result stands in the model's words."""
-    return call.part.get("providerExecuted") is True or call.part["type"] == "mcp_call"
 
 
 Entry = tuple[int | None, int | None, str, str]

@@ -37,7 +37,7 @@ from context_node.formats.registry import DIALECTS, LISTS, PARTS, find_dialect, 
 from context_node.formats.seams import ChangesWindow, CrossesSeam, Seam, find_seams
 from context_node.formats.tools import count_marks, write_tools
 from context_node.formats.turns import Arrangement, Entry, Omissions
-from context_node.messages.pieces import CALL, Piece, to_pieces
+from context_node.messages.parts import CALL, Piece, to_pieces
 from context_node.messages.shapes import (
     Message,
     ProviderWindow,

@@ -16,17 +16,21 @@ from dataclasses import dataclass
 from typing import Any
 
 from context_node.messages.file_stubs import SIGN, with_notes
+from context_node.messages.media import DATA_FIELDS, IMAGE_STARTS, MIME_FIELDS
 from context_node.messages.parts import (
     CALL,
     CALL_AND_RESULT,
     COSTLY_SEQ,
     OUTPUT_FIELDS,
     REASONING,
+    REASONING_TEXT_FIELDS,
     RESULT,
     TEXT,
     encode_json,
     part_kind,
+    reasoning_text,
 )
+from context_node.messages.shapes import as_text
 
 WHOLE_TOKENS_MAX = 128
 """A part of at most this cost is never shortened: its marker would take much of the gain."""
@@ -43,6 +47,9 @@ NESTING_MAX = 12
 TOKENS_PER_CHAR_MAX = 4
 """A character has at most four bytes, and a token at least one."""
 
+CUT_TEXT = " omitted ...]"
+"""The end of the marker in a part that the window has shortened."""
+
 _FILE_NOTE = "[... a file omitted ...]"
 
 _CONTENT_FIELDS = {
@@ -52,7 +59,7 @@ _CONTENT_FIELDS = {
     CALL_AND_RESULT: ("input", "rawInput", "output", "errorText"),
 }
 _TEXT_FIELDS = ("text", "input", "rawInput")
-_REASONING_FIELDS = ("text", "thinking", "reasoning", "summary", "content", "data")
+_REASONING_FIELDS = (*REASONING_TEXT_FIELDS, "data")
 _PROVIDER_FIELDS = frozenset(
     {"providerMetadata", "callProviderMetadata", "providerOptions", "extras"}
 )
@@ -68,17 +75,14 @@ take its own copy of an item with an id."""
 
 _DATA_URL = re.compile(r"data:[^,\s]{0,200};base64,")
 _ENCODED = re.compile(r"[\w+/=-]{60}[\w+/=\r\n-]{0,200}$|(?:https?|gs|s3)://\S*$", re.ASCII)
-_IMAGE_STARTS = ("iVBORw0KGg", "/9j/", "R0lGOD", "UklGR")
 _IMAGE = re.compile(
-    rf"(?<![\w+/])(?:data:image/\w{{1,16}};base64,)?(?={'|'.join(_IMAGE_STARTS)})"
+    rf"(?<![\w+/])(?:data:image/\w{{1,16}};base64,)?(?={'|'.join(IMAGE_STARTS)})"
     r"([\w+/]{1000,}+=*+)(?!\.\.|…|\[)",
     re.ASCII,
 )
 """An image inside a text. The writers send it as one (`messages.outputs`), but only if it is
 whole."""
 _MEDIA_TYPES = ("image", "audio", "video", "input_image", "input_audio", "computer_screenshot")
-_MIME_FIELDS = frozenset({"mediaType", "media_type", "mimeType", "mime_type"})
-_DATA_FIELDS = frozenset({"data", "blob", "base64"})
 
 
 def all_cuts(part: Mapping[str, Any]) -> Iterator[Mapping[str, Any]]:
@@ -144,22 +148,10 @@ def _content(part: Mapping[str, Any]) -> dict[str, Any]:
     """The members of a part that can be cut."""
     kind = part_kind(part)
     if kind == REASONING:
-        return {"text": _reasoning_text(part)}
+        return {"text": reasoning_text(part)}
     if part.get("providerExecuted") is True:
         return {}
     return {name: part[name] for name in _CONTENT_FIELDS.get(kind, ()) if name in part}
-
-
-def _reasoning_text(part: Mapping[str, Any]) -> str:
-    """The readable text of reasoning; "" if it is all encrypted."""
-    for name in _REASONING_FIELDS[:-1]:
-        value = part.get(name)
-        if type(value) is list:
-            lines = [line.get("text") for line in value if type(line) is dict]
-            value = "\n\n".join([line for line in lines if type(line) is str])
-        if value and type(value) is str:
-            return value
-    return ""
 
 
 def _kept_chars(content: Mapping[str, Any]) -> list[int]:
@@ -186,7 +178,7 @@ def _with_content(
     if part_kind(part) == REASONING:
         rest = {name: value for name, value in rest.items() if name not in _REASONING_FIELDS}
         rest["type"] = "reasoning"
-        cut["text"] = cut["text"] or f"[... the reasoning of message seq {seq} omitted ...]"
+        cut["text"] = cut["text"] or f"[... the reasoning of message seq {seq}{CUT_TEXT}"
     return {**rest, **cut}
 
 
@@ -232,9 +224,7 @@ class _Cutter:
         if self._size(value) <= chars:
             return value
         if type(value) is str or nesting >= NESTING_MAX:
-            return self._cut_text(
-                value if type(value) is str else encode_json(value).decode(), chars
-            )
+            return self._cut_text(as_text(value), chars)
         if type(value) is list:
             return self._cut_list(value, chars, nesting + 1)
         if type(value) is not dict:
@@ -286,11 +276,11 @@ class _Cutter:
         return [*values[:first], *cuts, *values[end:]]
 
     def _marker(self, count: int, what: str) -> str:
-        return f"[... {count} {what} of message seq {self.seq} omitted ...]"
+        return f"[... {count} {what} of message seq {self.seq}{CUT_TEXT}"
 
 
 def _image_spans(text: str) -> list[tuple[int, int]]:
-    if not any(start in text for start in _IMAGE_STARTS):
+    if not any(start in text for start in IMAGE_STARTS):
         return []
     return [match.span() for match in _IMAGE.finditer(text) if len(match[1]) % 4 == 0]
 
@@ -325,7 +315,7 @@ def _is_labelled(value: Mapping[str, Any]) -> bool:
     kind = value.get("type")
     if type(kind) is str and kind.startswith(_MEDIA_TYPES):
         return True
-    return not (_MIME_FIELDS.isdisjoint(value) or _DATA_FIELDS.isdisjoint(value))
+    return not (value.keys().isdisjoint(MIME_FIELDS) or value.keys().isdisjoint(DATA_FIELDS))
 
 
 def _is_block(value: Any) -> bool:

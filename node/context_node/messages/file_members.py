@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from context_node.messages.binary import INPUT_FIELDS, SIGNATURE_FIELDS
 from context_node.messages.file_stubs import (
     Spelling,
     Stub,
@@ -23,19 +24,17 @@ from context_node.messages.file_stubs import (
     parse_stub,
     without_keys,
 )
-from context_node.messages.media import detect_mime, is_media, text_in
-from context_node.messages.pieces import (
-    CALL,
-    MEDIA,
-    OTHER,
-    RESULT,
-    Piece,
-    contents,
-    to_pieces,
+from context_node.messages.media import (
+    MEDIA_TYPES,
+    MIME_FIELDS,
+    UNKNOWN_TYPE,
+    detect_mime,
+    stated_mime,
+    text_in,
 )
+from context_node.messages.outputs import contents
+from context_node.messages.parts import CALL, MEDIA, OTHER, RESULT, Piece, encode_json, to_pieces
 from context_node.messages.shapes import FormatError, Message
-
-UNKNOWN_TYPE = "application/octet-stream"
 
 _REFERENCE = re.compile(r"/v1/contexts/[^/\s]{1,768}/files/([0-9a-f]{64})")
 _MEDIA_TYPE = re.compile(r"[\w.+-]{1,64}/[\w.+-]{1,128}", re.ASCII)
@@ -46,17 +45,15 @@ _URLS = frozenset(
 _DATA = frozenset({"data", "base64", "bytes", "blob", "image", "result"})
 _LINKS = frozenset({"file_url", "fileUri", "file_uri"})
 """Members for an address that the provider loads. They take no content."""
-_SIGNATURES = frozenset({"thoughtSignature", "thought_signature", "signature", "encrypted_content"})
-_MIME_FIELDS = ("mediaType", "media_type", "mimeType", "mime_type")
+_SIGNATURES = SIGNATURE_FIELDS | {"encrypted_content"}
 _HOLDERS = frozenset(
     {"image_url", "audio_url", "video_url", "input_audio", "audio", "file", "source"}
 )
-_TYPES = ("image", "file-data", "media", "data")
+_TYPES = ("image", "data")
 """Beginnings of further types of objects that have a file."""
-_OF_THE_APP = frozenset({"metadata", "input", "args", "arguments"})
+_OF_THE_APP = INPUT_FIELDS | {"metadata"}
 _OUTPUTS = frozenset({"output", "response", "result", "json"})
 
-_encode = msgspec.json.Encoder().encode
 
 Member = tuple[dict[str, Any], str]
 """An object, and the name of one of its strings."""
@@ -84,9 +81,9 @@ def _is_file(holder: dict[str, Any], name: str) -> bool:
     kind = holder.get("type")
     if kind == "text":
         return False
-    if isinstance(kind, str) and (is_media(kind) or kind.startswith(_TYPES)):
+    if isinstance(kind, str) and (kind in MEDIA_TYPES or kind.startswith(_TYPES)):
         return True
-    return name in _HOLDERS or any(field in holder for field in _MIME_FIELDS)
+    return name in _HOLDERS or any(field in holder for field in MIME_FIELDS)
 
 
 def _stub_in(value: str) -> Stub | None:
@@ -104,7 +101,7 @@ def for_clients(json: bytes, keys: Container[str], references_to: str | None = N
         stub = _stub_in(holder[name])
         if stub is not None and stub.key in keys and not _is_link(holder, name):
             holder[name] = f"/v1/contexts/{references_to}/files/{stub.digest.hex()}"
-    return _encode(messages)
+    return encode_json(messages)
 
 
 def find_references(messages: Any) -> list[tuple[Member, bytes]]:
@@ -136,14 +133,14 @@ def typed_files(json: bytes, key: str) -> list[tuple[Stub, str]]:
     """The files of a message, each once, with its media type: the stated one, unless the content
     shows another."""
     stated = {
-        stub.digest: next((holder[field] for field in _MIME_FIELDS if field in holder), "")
+        stub.digest: stated_mime(holder)
         for holder, name in file_members(msgspec.json.decode(json))
         if name not in _SIGNATURES and (stub := _stub_in(holder[name]))
     }
     files: dict[bytes, tuple[Stub, str]] = {}
     for start, stub in find_stubs(json, {key}):
         header = data_url_header(json, start)
-        said = header[1].decode(errors="replace") if header else str(stated.get(stub.digest))
+        said = header[1].decode(errors="replace") if header else stated.get(stub.digest, "")
         files.setdefault(stub.digest, (stub, media_type(stub, said)))
     return list(files.values())
 
@@ -180,4 +177,4 @@ def _contents(piece: Piece) -> list[Piece]:
 
 
 def _digests(values: list[Any]) -> set[bytes]:
-    return {stub.digest for _, stub in find_stubs(_encode(values))}
+    return {stub.digest for _, stub in find_stubs(encode_json(values))}

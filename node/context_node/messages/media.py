@@ -2,11 +2,31 @@
 
 import re
 from base64 import b64decode, b64encode
+from collections.abc import Callable, Mapping
 from string import ascii_letters, digits
 from typing import Any, NamedTuple
+from urllib.parse import unquote
 
 from context_node.messages.file_stubs import Spelling, parse_stub
-from context_node.messages.shapes import Part
+from context_node.messages.shapes import Part, object_or_empty, provider_options, string_or_empty
+
+PDF = "application/pdf"
+UNKNOWN_TYPE = "application/octet-stream"
+BINARY_TYPES = ("image/", "audio/", "video/", PDF)
+"""The beginnings of the media types that a model does not read as text."""
+
+MIME_FIELDS = ("mediaType", "media_type", "mimeType", "mime_type")
+"""The members in which an object may state its media type."""
+
+DATA_FIELDS = ("data", "blob", "base64")
+"""The members of an object that may be base64."""
+
+IMAGE_STARTS = ("iVBORw0KGg", "/9j/", "R0lGOD", "UklGR")
+"""How the base64 of a PNG, a JPEG, a GIF and a WebP begins."""
+PDF_START = "JVBERi0"
+
+GENERATED_IMAGE = "image_generation_call"
+"""The type of OpenAI's item that has an image in its `result`."""
 
 
 class Media(NamedTuple):
@@ -31,15 +51,85 @@ class Media(NamedTuple):
         return f"data:{self.mime};base64,{self.data}" if self.data else self.url
 
 
+class Claims(NamedTuple):
+    """What a part states about its file. 0 or "" stands for what it does not state."""
+
+    width: float
+    height: float
+    pages: float
+    duration_s: float
+    detail: str
+    """OpenAI's setting for the resolution of an image."""
+    providers: list[str]
+    """Those that the part names. Anthropic's parts have a `source`, and the AI SDK's have options
+    by provider."""
+
+
 def parse_media(part: Part) -> Media | None:
     """The media that a part carries in any SDK's shape, None if it is no media or has no
     content."""
-    reader = _READERS.get(part["type"])
-    return reader(part) if reader else None
+    row = MEDIA_TYPES.get(part["type"])
+    return row.read(part) if row else None
 
 
-def is_media(part_type: str) -> bool:
-    return part_type in _READERS
+def file_part(mime: str, data: str) -> Part:
+    """The part for base64 or a data URL."""
+    return {"type": "file", "mediaType": mime, "data": data}
+
+
+def stated_mime(holder: Mapping[str, Any]) -> str:
+    """The media type that an object states, "" if it states none."""
+    return next((holder[name] for name in MIME_FIELDS if type(holder.get(name)) is str), "")
+
+
+def media_kind(part: Mapping[str, Any]) -> str:
+    """The `Media.kind` of a file by its labels, also if it has no content."""
+    row = MEDIA_TYPES.get(str(part.get("type")))
+    return _kind(row.kind if row else "file", stated_mime(part))
+
+
+def is_media_block(value: Mapping[str, Any]) -> bool:
+    """Whether an object in a tool's output has the type of a media part, and is no ordinary JSON.
+    That has such types too, as in a list of files."""
+    row = MEDIA_TYPES.get(str(value.get("type")))
+    return row is not None and (row.kind != "file" or any(name in value for name in _FILE_FIELDS))
+
+
+_FILE_FIELDS = (*DATA_FIELDS, *MIME_FIELDS, "source", "file", "file_data", "file_id")
+
+
+def read_claims(part: Part, number_max: int) -> Claims:
+    """The claims of a media part. A number counts only if it is in `(0, number_max]`."""
+    nested = (part.get(name) for name in _NESTED)
+    holders = [part, *(each for each in nested if isinstance(each, dict))]
+
+    def number(*names: str) -> float:
+        given: list[Any] = [holder.get(name) for holder in holders for name in names]
+        return next((n for n in given if type(n) in (int, float) and 0 < n <= number_max), 0)
+
+    return Claims(
+        width=number("width"),
+        height=number("height"),
+        pages=number("pages", "page_count", "pageCount"),
+        duration_s=number("duration_s", "duration", "seconds"),
+        detail=next((each["detail"] for each in holders if type(each.get("detail")) is str), ""),
+        providers=[*provider_options(part), *["anthropic"] * isinstance(part.get("source"), dict)],
+    )
+
+
+_NESTED = ("image_url", "image", "file", "input_audio", "audio", "video", "source")
+"""The members of a part in which an object may describe its file."""
+
+
+def document_text(part: Part) -> str:
+    """The text of a file that is not in base64: Anthropic's documents, and a `data:` URL."""
+    source, url = object_or_empty(part.get("source")), string_or_empty(part.get("url"))
+    if source.get("type") not in ("text", "content"):
+        return unquote(url.partition(",")[2]) if url.startswith("data:text/") else ""
+    content = source.get("data") or source.get("content")
+    if isinstance(content, list):
+        return "\n".join(str(each.get("text", "")) for each in content if type(each) is dict)
+    return string_or_empty(content)
 
 
 def _made(kind: str, mime: Any, where: Any, name: Any = None, file_id: Any = None) -> Media | None:
@@ -84,8 +174,6 @@ def _standard_base64(data: str) -> str:
 
 _ALPHABET = f"{ascii_letters}{digits}+/".encode()
 
-PDF = "application/pdf"
-
 # fmt: off
 _BEGINNINGS = [
     (re.compile(pattern, re.DOTALL).match, mimes.split())
@@ -115,14 +203,13 @@ _BEGINNINGS = [
 ]
 """What a file begins with, and the types that it may have then, the usual one first."""
 # fmt: on
-_BINARY = ("image/", "audio/", "video/", PDF, "application/octet-stream")
 
 
 def detect_mime(data: str, said: str) -> str:
     """Clients name a type by a file's ending, or say `image/*`. Providers refuse a wrong one."""
     if said.startswith(("audio/pcm", "audio/L16", "audio/l16")):
         return said  # Raw samples may begin with anything.
-    if "/" in said and "*" not in said and not said.startswith(_BINARY):
+    if "/" in said and "*" not in said and not said.startswith((*BINARY_TYPES, UNKNOWN_TYPE)):
         return said
     try:
         beginning = b64decode(data[:512])
@@ -139,7 +226,7 @@ def relabelled(part: Part, media: Media) -> Part:
     """A file's part in its own shape, with the type that its bytes have."""
     made = {}
     for name, value in part.items():
-        if name in ("mediaType", "media_type", "mimeType", "mime_type"):
+        if name in MIME_FIELDS:
             value = media.mime
         elif name == "format":
             value = BEDROCK_FORMATS.get(media.mime, value)
@@ -206,7 +293,7 @@ def _input_file(part: Part) -> Media | None:  # openai-responses, and `file` of 
 
 
 def _mime_of_name(name: Any) -> str:
-    return "application/pdf" if isinstance(name, str) and name.lower().endswith(".pdf") else ""
+    return PDF if isinstance(name, str) and name.lower().endswith(".pdf") else ""
 
 
 def _file(part: Part) -> Media | None:  # openai nests it, ai-sdk and langchain do not
@@ -242,7 +329,7 @@ def _source(part: Part, kind: str) -> Media | None:
     source = part.get("source")
     if not isinstance(source, dict) or source.get("type") not in ("base64", "url", "file"):
         return None
-    mime = source.get("media_type") or ("application/pdf" if kind == "file" else "image/*")
+    mime = source.get("media_type") or (PDF if kind == "file" else "image/*")
     where = source.get("data") or source.get("url")
     return _made(kind, mime, where, part.get("title"), source.get("file_id"))
 
@@ -253,18 +340,24 @@ def _plain(part: Part) -> Media | None:  # langchain, and `audio` of an openai a
     return _made(kind, mime, _where(part), None, part.get("file_id"))
 
 
-_READERS = {
-    "audio": _plain,
-    "computer_screenshot": _input_image,
-    "document": _document,
-    "file": _file,
-    "image": _image,
-    **dict.fromkeys(("audio_url", "document_url", "image_url", "video_url"), _by_url),
-    "input_audio": _input_audio,
-    "input_file": _input_file,
-    "input_image": _input_image,
-    "video": _plain,
+class _MediaType(NamedTuple):
+    kind: str
+    read: Callable[[Part], Media | None]
+
+
+MEDIA_TYPES = {
+    **dict.fromkeys(("image", "image-data", "image-url"), _MediaType("image", _image)),
+    **dict.fromkeys(("input_image", "computer_screenshot"), _MediaType("image", _input_image)),
+    **dict.fromkeys(("file", "file-data", "file-url", "media"), _MediaType("file", _file)),
+    **{f"{kind}_url": _MediaType(kind, _by_url) for kind in ("image", "audio", "video")},
+    "audio": _MediaType("audio", _plain),
+    "video": _MediaType("video", _plain),
+    "document": _MediaType("file", _document),
+    "document_url": _MediaType("file", _by_url),
+    "input_audio": _MediaType("audio", _input_audio),
+    "input_file": _MediaType("file", _input_file),
 }
+"""The values of `type` for media parts, in this product and in the common SDKs."""
 
 _OFFICE = "application/vnd.openxmlformats-officedocument"
 # fmt: off

@@ -12,31 +12,31 @@ from collections.abc import Mapping
 from typing import Any
 
 from context_node.messages.file_stubs import with_notes
+from context_node.messages.media import (
+    BINARY_TYPES,
+    DATA_FIELDS,
+    GENERATED_IMAGE,
+    IMAGE_STARTS,
+    PDF_START,
+    is_media_block,
+    media_kind,
+    stated_mime,
+)
+from context_node.messages.outputs import may_hold_media
 from context_node.messages.parts import (
     CALL_AND_RESULT,
     COSTLY_SEQ,
-    OTHER,
-    OUTPUT_FIELDS,
+    MEDIA,
     PLACEHOLDER_TEXT,
     RESULT,
+    output_field,
     part_kind,
 )
 
 NAME_CHARS_MAX = 80
 
 _FILE_NOTE = "[old file cleared]"
-_KINDS = {
-    **dict.fromkeys(("image", "image_url", "input_image", "image-data", "image-url"), "image"),
-    **dict.fromkeys(("computer_screenshot", "image_generation_call"), "image"),
-    **dict.fromkeys(("audio", "audio_url", "input_audio"), "audio"),
-    **dict.fromkeys(("video", "video_url"), "video"),
-    **dict.fromkeys(("file", "file-data", "file-url", "input_file", "media"), "file"),
-    **dict.fromkeys(("document", "document_url"), "file"),
-}
-_MIME_FIELDS = ("mediaType", "media_type", "mimeType", "mime_type")
-_DATA_FIELDS = ("data", "blob", "base64")
-_CONTENT_FIELDS = (*_DATA_FIELDS, *_MIME_FIELDS, "source", "file", "file_data", "file_id")
-_HINTS = (";base64,", "iVBORw0KGg", "/9j/", "R0lGOD", "UklGR", "JVBERi0")
+_HINTS = (";base64,", *IMAGE_STARTS, PDF_START)
 _IN_TEXT = re.compile(
     r"(?<![\w+/])(?:data:[^,\s\"]{0,200};base64,[\w+/-]{32,}+"
     rf"|(?={'|'.join(_HINTS[1:])})[\w+/]{{1000,}}+)=*+",
@@ -47,10 +47,12 @@ _IN_TEXT = re.compile(
 def without_media(part: Mapping[str, Any], seq: int = COSTLY_SEQ) -> Mapping[str, Any]:
     """The part of message `seq` with notes in place of its media; itself if it has none."""
     kind = part_kind(part)
-    if kind == OTHER:
-        return _note(part) if part["type"] in _KINDS and "transcript" not in part else part
-    name = next((field for field in OUTPUT_FIELDS if field in part), None)
-    if kind not in (RESULT, CALL_AND_RESULT) or name is None:
+    if kind == MEDIA or part["type"] == GENERATED_IMAGE:
+        return part if "transcript" in part else _note(part)
+    name = output_field(part)
+    if kind not in (RESULT, CALL_AND_RESULT) or name not in part:
+        return part
+    if type(part[name]) is str and not may_hold_media(part[name]):
         return part
     output = _without(part[name])
     if output == part[name]:
@@ -79,24 +81,18 @@ def _without(value: Any) -> Any:
 
 
 def _is_file(value: Mapping[str, Any]) -> bool:
-    """Ordinary JSON has such types too, as in a list of files."""
-    if type(kind := value.get("type")) is str and kind in _KINDS:
-        return _KINDS[kind] != "file" or any(name in value for name in _CONTENT_FIELDS)
-    has_data = any(type(value.get(name)) is str for name in _DATA_FIELDS)
-    return has_data and _mime(value).startswith(("image/", "audio/", "video/", "application/pdf"))
-
-
-def _mime(file: Mapping[str, Any]) -> str:
-    return next((file[name] for name in _MIME_FIELDS if type(file.get(name)) is str), "")
+    if value.get("type") == GENERATED_IMAGE or is_media_block(value):
+        return True
+    has_data = any(type(value.get(name)) is str for name in DATA_FIELDS)
+    return has_data and stated_mime(value).startswith(BINARY_TYPES)
 
 
 def _note(file: Mapping[str, Any]) -> dict[str, Any]:
-    family = _mime(file).partition("/")[0]
-    kind = family if family in ("image", "audio", "video") else _KINDS.get(str(file.get("type")))
+    kind = "image" if file.get("type") == GENERATED_IMAGE else media_kind(file)
     named = file["file"] if type(file.get("file")) is dict else file
     name = named.get("filename") or named.get("title")
     suffix = f": {name[:NAME_CHARS_MAX]}" if name and type(name) is str else ""
-    return {"type": "text", "text": f"[old {kind or 'file'} cleared{suffix}]"}
+    return {"type": "text", "text": f"[old {kind} cleared{suffix}]"}
 
 
 def _joined(output: Any) -> str | None:

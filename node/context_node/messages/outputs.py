@@ -1,5 +1,5 @@
-"""Finds the media in a tool's output. Writers and the counter both use this, so that base64 is
-either sent and counted as media, or sent and counted as text.
+"""Divides a tool's output into text and media. Writers and the counter both use this, so that
+base64 is either sent and counted as media, or sent and counted as text.
 
     rest, media = split_media({"title": "Home", "image": "data:image/png;base64,iVBORw0KGgo…"})
     rest    # {"title": "Home", "image": "[image 1]"}
@@ -15,8 +15,21 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from context_node.messages.media import parse_media
-from context_node.messages.shapes import Part, compact
+from context_node.messages.media import (
+    BINARY_TYPES,
+    DATA_FIELDS,
+    IMAGE_STARTS,
+    MIME_FIELDS,
+    PDF_START,
+    file_part,
+    parse_media,
+    stated_mime,
+)
+from context_node.messages.parts import MEDIA, NO_OUTPUT, TEXT, Piece, read_part, text_piece
+from context_node.messages.shapes import Part, as_text, compact
+
+MEDIA_TEXT = "[media of the tool results above]"
+"""Stands with media that results cannot hold, and in a result that was nothing else."""
 
 IN_TEXT_CHARS_MIN: Final = 1000
 """Shorter base64 inside a longer text stays text, such as an icon in a style sheet that a model
@@ -28,14 +41,10 @@ DATA_CHARS_MIN: Final = 32
 DEPTH_MAX: Final = 64
 """Deeper values stay text. JSON in a string has no other limit."""
 
-DATA_FIELDS: Final = ("data", "blob", "base64")
-"""The members of an object that may be base64."""
 
-_MIME_FIELDS = ("mimeType", "mediaType", "mime_type", "media_type")
-_BINARY_TYPES = ("image/", "audio/", "video/", "application/pdf")
-_BEGINNINGS = ("iVBORw0KGg", "/9j/", "R0lGOD", "UklGR", "JVBERi0")
+_BEGINNINGS = (*IMAGE_STARTS, PDF_START)
 _HINTS = [
-    (letter, [hint for hint in (";base64,", *_MIME_FIELDS, *_BEGINNINGS) if letter in hint])
+    (letter, [hint for hint in (";base64,", *MIME_FIELDS, *_BEGINNINGS) if letter in hint])
     for letter in ";T_R/"
 ]
 """Each has one of these letters. A search for one letter is many times faster."""
@@ -55,6 +64,34 @@ class Split(NamedTuple):
     """The files as parts, each once. Empty if `rest` is the output itself."""
 
 
+def contents(result: Piece) -> str | list[Piece]:
+    """A result's output as text, or as text and media if media is in it. Never blank. The counter
+    counts what this returns."""
+    value = result.value
+    if isinstance(value, str) and not may_hold_media(value):
+        return value if value and not value.isspace() else NO_OUTPUT
+    if value is None or value in ([], {}):
+        return NO_OUTPUT
+    if _is_content(value):
+        value = [value]  # as OpenAI has the screenshot of a computer
+    if isinstance(value, list) and all(map(_is_content, value)):
+        pieces = [made for part in value for made in _content(part, result)]
+    else:
+        pieces = _output_pieces(value, result)
+    if not any(piece.kind == MEDIA for piece in pieces):
+        return "\n".join(piece.text for piece in pieces) or NO_OUTPUT
+    return pieces
+
+
+def text_and_media(result: Piece) -> tuple[str, list[Piece]]:
+    """A result's output for providers whose results hold text only."""
+    found = contents(result)
+    if isinstance(found, str):
+        return found, []
+    text = "\n".join(piece.text for piece in found if piece.kind == TEXT)
+    return text or MEDIA_TEXT, [piece for piece in found if piece.kind != TEXT]
+
+
 def may_hold_media(text: str) -> bool:
     """Whether a text or JSON may contain media. A quick check; false positives are possible."""
     if len(text) >= DATA_CHARS_MIN:
@@ -68,11 +105,53 @@ def may_hold_media(text: str) -> bool:
 
 def split_media(output: Any) -> Split:
     """Take the media out of a tool's output."""
-    if not may_hold_media(output if isinstance(output, str) else compact(output)):
+    if not may_hold_media(as_text(output)):
         return Split(output, [])
     found = _Found()
     rest = found.without_media(output, 0)
     return Split(rest if found.media else output, found.media)
+
+
+def _is_content(part: Any) -> bool:
+    """Whether a value is a text or a file in the shape of an SDK. Ordinary JSON has such types too,
+    as in a list of files."""
+    if not isinstance(part, dict) or not isinstance(part.get("type"), str):
+        return False
+    if isinstance(part.get("text"), str):
+        return True
+    media = parse_media(_typed(part))
+    return media is not None and not (part["type"] == "file" and media.url and not media.mime)
+
+
+def _content(part: Part, result: Piece) -> list[Piece]:
+    text = part.get("text")
+    if not isinstance(text, str):
+        return read_part(_typed(part), result.message, result.position)
+    pieces = _output_pieces(text, result)
+    if len(pieces) == 1 and part["type"] == "text" and pieces[0].text == text:
+        pieces[0].part = part
+    return pieces
+
+
+def _output_pieces(output: Any, result: Piece) -> list[Piece]:
+    """An output of any shape as its text, and the media that was inside it."""
+    rest, files = split_media(output)
+    text = as_text(rest)
+    message, position = result.message, result.position
+    pieces = [text_piece(text, message, position)] if text and not text.isspace() else []
+    for file in files:
+        pieces += read_part(file, message, position)
+    return pieces
+
+
+def _typed(part: Part) -> Part:
+    """Media of a tool's output under the names that media of a message has. In an AI SDK output it
+    has names of its own: `image-data`, `file-url` …"""
+    kind = part["type"]
+    if kind.endswith(("-data", "-url", "-id", "-reference")):
+        kind = kind.partition("-")[0]
+    typed = {**part, "type": "file" if kind == "media" else kind}
+    return {**typed, "mediaType": part["mimeType"]} if "mimeType" in part else typed
 
 
 class _Found:
@@ -100,11 +179,11 @@ class _Found:
 
     def _described(self, value: dict[str, Any]) -> dict[str, str]:
         """The labels for the members that are base64 of the object's media type."""
-        mime = next((value[name] for name in _MIME_FIELDS if isinstance(value.get(name), str)), "")
+        mime = stated_mime(value)
         return {
             name: label
             for name in DATA_FIELDS
-            if (mime.startswith(_BINARY_TYPES) or (mime and name == "blob"))
+            if (mime.startswith(BINARY_TYPES) or (mime and name == "blob"))
             and isinstance(data := value.get(name), str)
             and len(data) >= DATA_CHARS_MIN
             and " " not in data
@@ -131,10 +210,10 @@ class _Found:
 
     def _take(self, where: str, mime: str = "") -> str:
         """Note a file and return its label. "" if it is no inline file."""
-        media = parse_media({"type": "file", "mediaType": mime, "data": where})
+        media = parse_media(file_part(mime, where))
         if media is None or not media.data:
             return ""
         if media.data not in self._labels:
-            self.media.append({"type": "file", "mediaType": media.mime, "data": media.data})
+            self.media.append(file_part(media.mime, media.data))
             self._labels[media.data] = f"[{media.kind} {len(self.media)}]"
         return self._labels[media.data]

@@ -1,64 +1,111 @@
-"""Classifies parts: calls, results, reasoning, text, summaries of providers, and opaque parts.
+"""The one classifier of parts, and the two readings that build on it.
+
+    part = {"type": "tool_use", "id": "a", "name": "search", "input": {}}
+    part_kind(part)                 # CALL
+    mark_part(part, tokens=9)       # what the window rules need of it
+    to_pieces({"parts": [part]})    # what the writers of all formats need of it
 
 A `Mark` contains everything that the window rules need from a part, so applying a command normally
 parses no message bodies. A mark depends on its part alone.
+
+A `Piece` has the content of a part in one neutral shape that all formats are written from.
+`to_pieces` is the first of the three steps from stored messages to a provider's request.
 """
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
 
 import msgspec
 
-from context_node.messages.shapes import FormatError, object_or_empty
+from context_node.messages.media import MEDIA_TYPES, Media, parse_media
+from context_node.messages.shapes import (
+    FormatError,
+    Message,
+    Part,
+    object_or_empty,
+    provider_options,
+    require_text,
+    string_or_empty,
+)
 
 encode_json = msgspec.json.Encoder().encode
 """Encodes compact JSON, the form in which message bodies, metadata and configurations are
 stored."""
 
-TEXT, REASONING, CALL, RESULT, CALL_AND_RESULT, OTHER, PROVIDER_SUMMARY = range(7)
+TEXT, REASONING, CALL, RESULT, CALL_AND_RESULT, OTHER = range(6)
 """The kinds of part. `CALL_AND_RESULT` is a UI part such as `tool-search {toolCallId, state}`,
-which contains the call and, once it has ended, the result. `PROVIDER_SUMMARY` is what a provider's
-own compaction has made of all before it."""
+which contains the call and, once it has ended, the result. `OTHER` is opaque."""
+PROVIDER_SUMMARY, MEDIA, HOSTED, UNSEEN = range(6, 10)
+"""Further kinds. `PROVIDER_SUMMARY` is what a provider's own compaction has made of all before it.
+`HOSTED` is a call or a result of a tool that the provider ran, in the provider's own shape.
+`UNSEEN` is only for the screen: no SDK sends it to a model."""
 
-REASONING_TYPES = frozenset({"reasoning", "thinking", "redacted_thinking"})
-SUMMARY_TYPES = frozenset({"compaction", "custom"})
-"""The types, other than text, that may be a provider's summary."""
-UNSEEN_TYPES = ("step-start", "source-", "data-")
-"""Prefixes of the types that no SDK sends to a model."""
+STEP_START = "step-start"
+APPROVAL_REQUEST, APPROVAL_RESPONSE = "tool-approval-request", "tool-approval-response"
+"""In model messages of the AI SDK, the question whether a call may run is a call of its own. The
+person's response is its result."""
 
-_REASONING_TEXT_FIELDS = frozenset({"type", "text", "thinking", "state"})
+
+class PartType(NamedTuple):
+    """What the parts with one `type` are."""
+
+    kind: int
+    id_fields: tuple[str, ...] = ()
+    """The first of these members that a part has is the id of its call."""
+    name_field: str = ""
+    """The member with the name of a call's tool."""
+
+
+PART_TYPES = {
+    "text": PartType(TEXT),
+    **dict.fromkeys(("reasoning", "thinking", "redacted_thinking"), PartType(REASONING)),
+    "tool_call": PartType(CALL, ("tool_call_id",), "name"),
+    "tool-call": PartType(CALL, ("toolCallId",), "toolName"),
+    "tool_use": PartType(CALL, ("id",), "name"),
+    APPROVAL_REQUEST: PartType(CALL, ("approvalId",), "toolCallId"),
+    "tool_result": PartType(RESULT, ("tool_call_id", "tool_use_id")),
+    "tool-result": PartType(RESULT, ("toolCallId",)),
+    APPROVAL_RESPONSE: PartType(RESULT, ("approvalId",)),
+    "dynamic-tool": PartType(CALL_AND_RESULT, ("toolCallId",), "toolName"),
+    "mcp_call": PartType(HOSTED, ("id",), "name"),
+    **dict.fromkeys(("compaction", "custom"), PartType(PROVIDER_SUMMARY)),
+    **dict.fromkeys(MEDIA_TYPES, PartType(MEDIA)),
+    STEP_START: PartType(UNSEEN),
+}
+"""The types with a fixed name. `_type_of` knows the others by their beginning or their end."""
+
+_UI_TOOL = PartType(CALL_AND_RESULT, ("toolCallId",))
+
+OUTPUT_FIELDS = ("output", "content", "result")
+"""The fields of a result that may hold its output. A placeholder replaces the first one present."""
+
+REASONING_TEXT_FIELDS = ("text", "thinking", "reasoning", "summary", "content")
+"""The fields of reasoning that may hold its text, as a string or in a list of blocks."""
+
+_PLAIN_REASONING_FIELDS = frozenset({"type", "text", "thinking", "state"})
 """Fields of reasoning without anything that a provider needs back, such as a signature."""
 
 NO_OUTPUT = "(no output)"
+"""What a blank result reads: providers refuse blank text."""
+
+MARKER_TEXT = "[no result was received for this call]"
+"""The text that the store puts in place of a missing result."""
+
+DENIED_TEXT = "Tool call execution denied."
+"""The AI SDK's own text for a call that a person refused."""
 
 PLACEHOLDER_TEXT = "[old tool result of message seq {} cleared]"
 SHORTENED_TEXT = "[old tool input of message seq {} cleared]"
 """Both name their message, so that a model with a tool for it can read it."""
+_PLACEHOLDER = re.compile(r"\[old tool result of message seq \d+ cleared\]")
 
 COSTLY_SEQ = 7_390_581_746
 """Stands for the seq while an edit is counted. No real one has more tokens."""
 
+
 ARGUMENT_CHARS_MAX = 200
 """Longer strings in the arguments of a call are replaced if its arguments are shortened."""
-
-ENDED_STATES = frozenset({"output-available", "output-error", "output-denied"})
-ERROR_STATES = frozenset({"output-error", "output-denied"})
-ERROR_OUTPUTS = frozenset({"error-text", "error-json"})
-
-_CALL_FIELDS = {
-    "tool_call": ("tool_call_id", "name"),
-    "tool-call": ("toolCallId", "toolName"),
-    "tool_use": ("id", "name"),
-    # In model messages of the AI SDK, the question whether a call may run is a call of its own. The
-    # person's response is its result.
-    "tool-approval-request": ("approvalId", "toolCallId"),
-}
-_APPROVAL_RESPONSE = "tool-approval-response"
-_RESULT_FIELDS = {
-    "tool_result": ("tool_call_id", "tool_use_id"),
-    "tool-result": ("toolCallId",),
-    _APPROVAL_RESPONSE: ("approvalId",),
-}
 
 
 class Compressed(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -105,24 +152,77 @@ class Mark(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return self.blank and self.kind != RESULT
 
 
+class Signature(NamedTuple):
+    """What a provider needs to recognise its model's reasoning."""
+
+    provider: str
+    """anthropic, openai or google."""
+    value: str
+    """Empty if OpenAI keeps the reasoning and only gave its id."""
+    id: str = ""
+    """OpenAI's id of the reasoning item."""
+    is_redacted: bool = False
+    """Anthropic's `redacted_thinking`: the value is the reasoning itself, encrypted."""
+
+
+class Piece(msgspec.Struct, gc=False):
+    """A part, or one half of a part that holds a call and its result."""
+
+    kind: int
+    """How it is written. That is the kind of its part, but for these cases: a call and its result
+    are two pieces, the transcript of sound and a summary in a text part are `TEXT`, and all that
+    only one provider or SDK can read is `OTHER`."""
+    part: Part
+    message: Message
+    """The one that has the part."""
+    position: int
+    """Position of the part in its message."""
+    text: str = ""
+    """Of text and reasoning."""
+    call_id: str = ""
+    name: str = ""
+    """Of a call."""
+    value: Any = None
+    """A call's input, a result's output (see `contents`)."""
+    media: Media | None = None
+    signature: Signature | None = None
+    is_error: bool = False
+    results: tuple["Piece", ...] = ()
+    """Of a call; filled by the arrangement."""
+    after_step: bool = False
+    """Whether a `step-start` of the AI SDK stands before it."""
+    is_refused: bool = False
+    """Whether the model would refuse its signature, or its provider a tool that another one ran."""
+    approvals: tuple[Part, ...] = ()
+    """Of a call: the AI SDK's request for a person's approval, and the response."""
+    original: dict[str, Any] | None = None
+    """Its message as it came, if that was in the format of the request: see `originals`."""
+    by_other_model: bool = False
+    """Whether its message names another model as its writer than the one that gets it."""
+
+
+# --- what a part is -----------------------------------------------------------------------------
+
+
 def part_kind(part: Mapping[str, Any]) -> int:
-    """The kind of a part. A UI part `tool-NAME` has a `state`, also if the tool is named `call`."""
-    part_type: str = part["type"]
-    if part_type == "text":
-        return PROVIDER_SUMMARY if len(part) > 2 and summary_provider(part) else TEXT
-    if part_type in SUMMARY_TYPES:
-        return PROVIDER_SUMMARY if summary_provider(part) else OTHER
-    if part_type.startswith("tool-") and "state" in part:
-        return CALL_AND_RESULT
-    if part_type in _CALL_FIELDS:
-        return CALL
-    if part_type in _RESULT_FIELDS:
-        return RESULT
-    if part_type in REASONING_TYPES:
-        return REASONING
-    if part_type == "dynamic-tool" or part_type.startswith("tool-"):
-        return CALL_AND_RESULT
-    return OTHER
+    """The kind of a part."""
+    return _type_of(part).kind
+
+
+def _type_of(part: Mapping[str, Any]) -> PartType:
+    name: str = part["type"]
+    known = PART_TYPES.get(name)
+    if name == "text" and len(part) > 2 and summary_provider(part):
+        return PartType(PROVIDER_SUMMARY)
+    # A UI part `tool-NAME` has a `state`, also if the tool is named `call` or `result`.
+    if (known is None or "state" in part) and name.startswith("tool-"):
+        return _UI_TOOL
+    if known is not None:
+        is_other = known.kind == PROVIDER_SUMMARY and not summary_provider(part)
+        return PartType(OTHER) if is_other else known
+    if name.startswith(("source-", "data-")):
+        return PartType(UNSEEN)
+    return PartType(HOSTED if name.endswith(("_call", "_tool_use", "_tool_result")) else OTHER)
 
 
 def summary_provider(part: Mapping[str, Any]) -> str:
@@ -135,10 +235,9 @@ def summary_provider(part: Mapping[str, Any]) -> str:
             return "openai"
         case "custom":  # This and the next are the AI SDK's.
             return "openai" if part.get("kind") == "openai.compaction" else ""
-        case "text" if len(part) > 2 and part["text"]:
-            options = object_or_empty(part.get("providerMetadata") or part.get("providerOptions"))
-            is_block = object_or_empty(options.get("anthropic")).get("type") == "compaction"
-            return "anthropic" if is_block else ""
+        case "text" if part.get("text"):
+            options = object_or_empty(provider_options(part).get("anthropic"))
+            return "anthropic" if options.get("type") == "compaction" else ""
     return ""
 
 
@@ -148,37 +247,96 @@ def check_part(part: Mapping[str, Any], field: str = "part") -> None:
     Checks `type`, the text of a text part, and the ids and names of calls and results; all other
     content is free. Raises `FormatError` that names `field`.
     """
-    part_type = part.get("type")
-    if not isinstance(part_type, str) or not part_type:
-        raise FormatError(f"{field}.type must be a non-empty string.", f"{field}.type")
-    if part_type == "text":
+    if require_text(part.get("type"), f"{field}.type") == "text":
         if not isinstance(part.get("text"), str):
             raise FormatError(f"{field}.text must be a string.", f"{field}.text")
         return
-    kind = part_kind(part)
-    if kind == CALL:
-        id_field, name_field = _CALL_FIELDS[part_type]
-        _need_string(part, id_field, field)
-        _need_string(part, name_field, field)
-    elif kind == RESULT:
-        fields = _RESULT_FIELDS[part_type]
-        present = next((name for name in fields if name in part), fields[0])
-        _need_string(part, present, field)
-    elif kind == CALL_AND_RESULT:
-        _need_string(part, "toolCallId", field)
-        if "state" in part:
-            _need_string(part, "state", field)
-        if part_type == "dynamic-tool":
-            _need_string(part, "toolName", field)
+    row = _type_of(part)
+    if row.kind not in (CALL, RESULT, CALL_AND_RESULT):
+        return
+    state = "state" if row.kind == CALL_AND_RESULT and "state" in part else ""
+    for name in (_id_field(part, row), state, row.name_field):
+        if name and not string_or_empty(part.get(name)):
+            raise FormatError(
+                f"{field}.{name} must be a non-empty string in a part of type {part['type']!r}.",
+                f"{field}.{name}",
+            )
 
 
-def _need_string(part: Mapping[str, Any], name: str, field: str) -> None:
-    value = part.get(name)
-    if not isinstance(value, str) or not value:
-        raise FormatError(
-            f"{field}.{name} must be a non-empty string in a part of type {part['type']!r}.",
-            f"{field}.{name}",
-        )
+def _id_field(part: Mapping[str, Any], row: PartType) -> str:
+    for name in row.id_fields:
+        if name in part:
+            return name
+    return row.id_fields[0]
+
+
+def _tool_name(part: Mapping[str, Any], row: PartType) -> str:
+    """The name of the tool that a part calls; "" for a result."""
+    name = part["type"].removeprefix("tool-") if row is _UI_TOOL else part.get(row.name_field)
+    return name if isinstance(name, str) and row.kind != RESULT else ""
+
+
+def _outcome(part: Mapping[str, Any], kind: int) -> tuple[Any, bool] | None:
+    """The output of a part and whether it is an error. None if the part has no result, or waits for
+    it."""
+    if kind == RESULT:
+        output = part.get(output_field(part))
+        if isinstance(output, dict) and part["type"] == "tool-result":
+            return _typed_output(output)
+        is_error = part.get("is_error") is True or part.get("isError") is True
+        return output, is_error or part.get("status") in ("failed", "error")
+    if kind == HOSTED:
+        error = part.get("error")
+        return (part.get("output"), False) if error is None else (error, True)
+    state = part.get("state") if kind == CALL_AND_RESULT else None
+    if state == "output-available" and part.get("preliminary") is not True:
+        return part.get("output"), False
+    if state == "output-error":
+        return part.get("errorText"), True
+    if state == "output-denied" or is_refused(part):
+        return object_or_empty(part.get("approval")).get("reason") or DENIED_TEXT, True
+    return None
+
+
+def _typed_output(output: dict[str, Any]) -> tuple[Any, bool]:
+    """The output of an AI SDK `tool-result`, and whether it is an error."""
+    kind = output.get("type")
+    if kind == "execution-denied":
+        return output.get("reason") or DENIED_TEXT, True
+    if isinstance(kind, str) and "value" in output:
+        return output["value"], kind.startswith("error-")
+    return output, False
+
+
+def is_refused(part: Mapping[str, Any]) -> bool:
+    """Whether a person has refused the call of a UI part, and the model has not answered yet."""
+    is_answered = part.get("state") == "approval-responded"
+    return is_answered and object_or_empty(part.get("approval")).get("approved") is False
+
+
+def waits_for_approval(part: Mapping[str, Any]) -> bool:
+    """Whether a person must still approve the call of a UI part."""
+    return part.get("state") == "approval-requested"
+
+
+def is_hosted(piece: Piece) -> bool:
+    """Whether the provider ran the call itself, so that its result stands in the model's words."""
+    return piece.part.get("providerExecuted") is True or piece.part["type"] == "mcp_call"
+
+
+def reasoning_text(part: Mapping[str, Any]) -> str:
+    """The readable text of reasoning; "" if it is all encrypted."""
+    for name in REASONING_TEXT_FIELDS:
+        value = part.get(name)
+        if type(value) is list:
+            lines = [line.get("text") for line in value if type(line) is dict]
+            value = "\n\n".join([line for line in lines if type(line) is str])
+        if value and type(value) is str:
+            return value
+    return ""
+
+
+# --- marks --------------------------------------------------------------------------------------
 
 
 def mark_part(
@@ -192,68 +350,182 @@ def mark_part(
         text = part["text"]
         kind = TEXT if len(part) == 2 else part_kind(part)
         return Mark(kind, "text", tokens, blank=not text or text.isspace())
-    kind = part_kind(part)
-    if kind == CALL:
-        id_field, name_field = _CALL_FIELDS[part_type]
-        return Mark(
-            CALL,
-            part_type,
-            tokens,
-            part[id_field],
-            part[name_field],
-            argument_tokens=min(argument_tokens, tokens),
-        )
-    if kind == RESULT:
-        call_id = next(part[name] for name in _RESULT_FIELDS[part_type] if name in part)
-        ended = part.get("status") != "running"
-        return Mark(
-            RESULT,
-            part_type,
-            tokens,
-            call_id,
-            ended=ended,
-            fixed=_is_fixed(part),
-            blank=shown_part(part) is not part,
-        )
-    if kind == CALL_AND_RESULT:
-        state = part.get("state")
-        name = part["toolName"] if part_type == "dynamic-tool" else part_type[len("tool-") :]
-        is_denied = is_refused(part)
-        ended = is_denied or (state in ENDED_STATES and part.get("preliminary") is not True)
-        return Mark(
-            kind,
-            part_type,
-            tokens,
-            part["toolCallId"],
-            name,
-            ended,
-            is_denied or state in ERROR_STATES or part.get("providerExecuted") is True,
-            min(output_tokens, tokens),
-            argument_tokens=min(argument_tokens, tokens - min(output_tokens, tokens)),
-        )
+    row = _type_of(part)
+    kind = row.kind
     if kind == REASONING:
-        has_text_alone = part.keys() <= _REASONING_TEXT_FIELDS
-        text = part.get("text", part.get("thinking", ""))
-        return Mark(kind, part_type, tokens, blank=has_text_alone and _is_blank_text(text))
-    return Mark(kind, part_type, tokens, blank=part_type.startswith(UNSEEN_TYPES))
+        is_blank = part.keys() <= _PLAIN_REASONING_FIELDS and _is_blank_text(reasoning_text(part))
+        return Mark(kind, part_type, tokens, blank=is_blank)
+    if kind not in (CALL, RESULT, CALL_AND_RESULT):
+        return Mark(kind, part_type, tokens, blank=kind == UNSEEN)
+    call_id, name = part[_id_field(part, row)], _tool_name(part, row)
+    if kind == CALL:
+        saved = min(argument_tokens, tokens)
+        return Mark(kind, part_type, tokens, call_id, name, argument_tokens=saved)
+    outcome = _outcome(part, kind)
+    is_error = outcome is not None and outcome[1]
+    fixed = is_error or part.get("providerExecuted") is True or part_type == APPROVAL_RESPONSE
+    if kind == RESULT:
+        ended, is_blank = part.get("status") != "running", shown_part(part) is not part
+        return Mark(kind, part_type, tokens, call_id, ended=ended, fixed=fixed, blank=is_blank)
+    output_tokens = min(output_tokens, tokens)
+    return Mark(
+        kind,
+        part_type,
+        tokens,
+        call_id,
+        name,
+        ended=outcome is not None,
+        fixed=fixed,
+        output_tokens=output_tokens,
+        argument_tokens=min(argument_tokens, tokens - output_tokens),
+    )
 
 
-def is_refused(part: Mapping[str, Any]) -> bool:
-    """Whether a person has refused the call of a UI part, and the model has not answered yet."""
-    if part.get("state") != "approval-responded":
+def with_compressed(message: dict[str, Any], marks: Sequence[Mark]) -> dict[str, Any]:
+    """A decoded message, changed to have the compressed outputs of its `marks`."""
+    for part, mark in zip(message["parts"], marks, strict=True):
+        if mark.compressed is not None:
+            part[output_field(part)] = msgspec.json.decode(mark.compressed.output)
+    return message
+
+
+def saved_tokens(marks: Sequence[Mark]) -> int:
+    """What compression has saved in a message."""
+    return sum([mark.compressed.saved_tokens for mark in marks if mark.compressed is not None])
+
+
+# --- pieces -------------------------------------------------------------------------------------
+
+
+def to_pieces(message: Message, blanks: Callable[[Piece], bool] | None = None) -> list[Piece]:
+    """The pieces of a message for a model, in order. What is only for the screen (`data-*`,
+    `source-*`, `step-start`) is left out. So is blank text, unless `blanks` is true for it."""
+    pieces: list[Piece] = []
+    after_step = False
+    for position, part in enumerate(message["parts"]):
+        made = read_part(part, message, position)
+        first = made[0]
+        if first.kind == UNSEEN:
+            after_step = after_step or part["type"] == STEP_START
+        elif not _is_blank(first) or (blanks and blanks(first)):
+            first.after_step, after_step = after_step, False
+            pieces += made
+    return pieces
+
+
+def read_part(part: Part, message: Message, position: int) -> list[Piece]:
+    """The piece of the part at a position of a message; two for a call with its result."""
+    if part["type"] == "text":
+        signature = _signature(part) if len(part) > 2 else None
+        return [Piece(TEXT, part, message, position, part["text"], signature=signature)]
+    row = _type_of(part)
+    if row.id_fields and part["type"] not in (APPROVAL_REQUEST, APPROVAL_RESPONSE):
+        return _tool_pieces(part, row, message, position)
+    piece = Piece(row.kind, part, message, position)
+    if row.kind == REASONING:
+        piece.text, piece.signature = reasoning_text(part), _signature(part) or _reference(part)
+    elif part["type"] == "audio" and isinstance(transcript := part.get("transcript"), str):
+        # What a model said; its provider forgets the sound after an hour.
+        piece.kind, piece.text = TEXT, transcript
+    elif media := parse_media(part):
+        piece.media = media
+    elif row.kind != UNSEEN:
+        piece.kind = OTHER
+    return [piece]
+
+
+def text_piece(text: str, message: Message, position: int) -> Piece:
+    """A new text that stands at a position of a message."""
+    return Piece(TEXT, {"type": "text", "text": text}, message, position, text)
+
+
+def _tool_pieces(part: Part, row: PartType, message: Message, position: int) -> list[Piece]:
+    """The call of a part, and its result once it has ended."""
+    kind, call_id = row.kind, string_or_empty(part.get(_id_field(part, row)))
+    pieces = []
+    if kind != RESULT:
+        call = Piece(CALL, part, message, position, call_id=call_id, name=_tool_name(part, row))
+        call.value = part.get("arguments" if kind == HOSTED else "input")
+        if call.value is None:
+            call.value = part.get("rawInput")
+        if len(part) > 4 or kind == CALL_AND_RESULT:
+            call.signature = _signature(part)
+        pieces.append(call)
+    if kind != CALL and (outcome := _outcome(part, kind)):
+        result = Piece(RESULT, part, message, position, call_id=call_id)
+        result.value, result.is_error = outcome
+        if kind == RESULT:
+            result.name = string_or_empty(part.get("name") or part.get("toolName"))
+        pieces.append(result)
+    return pieces
+
+
+def _is_blank(piece: Piece) -> bool:
+    if piece.kind not in (TEXT, REASONING) or (piece.text and not piece.text.isspace()):
         return False
-    approval = part.get("approval")
-    return type(approval) is dict and approval.get("approved") is False
+    return piece.kind == TEXT or not (
+        piece.signature or "id" in piece.part or "reasoning_details" in piece.part
+    )
 
 
-def _is_blank_text(text: object) -> bool:
-    return text == "" or (isinstance(text, str) and text.isspace())
+def _reference(part: Part) -> Signature | None:
+    """What the AI SDK has of reasoning that OpenAI keeps, as it does unless told otherwise."""
+    by_provider = provider_options(part)
+    found = object_or_empty(by_provider.get("openai") or by_provider.get("azure"))
+    item_id = string_or_empty(found.get("itemId"))
+    return Signature("openai", "", item_id) if item_id else None
+
+
+def _signature(part: Part) -> Signature | None:
+    if isinstance(signature := part.get("signature"), str) and signature:
+        return Signature("anthropic", signature)
+    if part["type"] == "redacted_thinking":
+        return Signature("anthropic", string_or_empty(part.get("data")), is_redacted=True)
+    if isinstance(encrypted := part.get("encrypted_content"), str) and encrypted:
+        return Signature("openai", encrypted, string_or_empty(part.get("id")))
+    if isinstance(signature := part.get("thoughtSignature"), str) and signature:
+        return Signature("google", signature)
+    of_google = object_or_empty(object_or_empty(part.get("extra_content")).get("google"))
+    if signature := string_or_empty(of_google.get("thought_signature")):
+        return Signature("google", signature)
+    by_provider = (
+        part.get("providerMetadata")
+        or part.get("callProviderMetadata")
+        or part.get("providerOptions")
+        or part.get("extras")
+    )
+    return _signature_in(by_provider) if isinstance(by_provider, dict) else None
+
+
+def _signature_in(by_provider: dict[str, Any]) -> Signature | None:
+    """The signature in the AI SDK's provider metadata or in LangChain's `extras`."""
+    if isinstance(signature := by_provider.get("signature"), str):
+        return Signature("anthropic", signature)
+    for provider, found in by_provider.items():
+        if not isinstance(found, dict):
+            continue
+        if isinstance(value := found.get("signature"), str):
+            # Pydantic AI has the signatures of all providers in this place.
+            if string_or_empty(found.get("provider_name")).startswith(("openai", "azure")):
+                return Signature("openai", value, string_or_empty(found.get("id")))
+            return Signature("anthropic", value)
+        if isinstance(value := found.get("redactedData"), str):
+            return Signature("anthropic", value, is_redacted=True)
+        if isinstance(value := found.get("thoughtSignature"), str):
+            return Signature("google", value)
+        value = found.get("reasoningEncryptedContent")
+        if provider in ("openai", "azure") and isinstance(value, str):
+            return Signature("openai", value, string_or_empty(found.get("itemId")))
+    return None
+
+
+# --- results and calls as a window has them -----------------------------------------------------
 
 
 def shown_part(part: Mapping[str, Any]) -> Mapping[str, Any]:
     """The part as a window has it: a result without output gets `NO_OUTPUT`, because providers
     refuse blank ones. All other parts are returned as they are."""
-    if part_kind(part) != RESULT or part["type"] == _APPROVAL_RESPONSE:
+    if part_kind(part) != RESULT or part["type"] == APPROVAL_RESPONSE:
         return part
     name = output_field(part)
     output = part.get(name)
@@ -270,28 +542,51 @@ def shown_part(part: Mapping[str, Any]) -> Mapping[str, Any]:
     return {**part, name: NO_OUTPUT} if is_blank else part
 
 
+def _is_blank_text(text: object) -> bool:
+    return text == "" or (isinstance(text, str) and text.isspace())
+
+
 def output_field(part: Mapping[str, Any]) -> str:
     """The field of a result that holds its output."""
-    return next((field for field in OUTPUT_FIELDS if field in part), "output")
+    for name in OUTPUT_FIELDS:
+        if name in part:
+            return name
+    return "output"
 
 
-def has_typed_output(part: Mapping[str, Any]) -> bool:
+def stored_output(part: Mapping[str, Any]) -> Any:
+    """What a result has in its `output_field`, without the AI SDK's wrapper."""
+    output: Any = part.get(output_field(part))
+    return output.get("value", output) if _has_typed_output(part) else output
+
+
+def without_output(part: Mapping[str, Any]) -> Part:
+    """A result with an empty text in each field that may hold its output or its error."""
+    emptied = (*OUTPUT_FIELDS, "errorText")
+    return {name: "" if name in emptied else value for name, value in part.items()}
+
+
+def marker_part(call_id: str) -> Part:
+    """The result that stands for a missing one."""
+    return {"type": "tool_result", "tool_call_id": call_id, "output": MARKER_TEXT}
+
+
+def with_placeholder(part: Mapping[str, Any], seq: int) -> Mapping[str, Any]:
+    """A result of message `seq` with `PLACEHOLDER_TEXT` as its output."""
+    text = PLACEHOLDER_TEXT.format(seq)
+    output = {"type": "text", "value": text} if _has_typed_output(part) else text
+    return {**part, output_field(part): output}
+
+
+def is_placeholder(output: Any) -> bool:
+    """Whether a result's output is the text that the store puts in place of a cleared one."""
+    return isinstance(output, str) and _PLACEHOLDER.fullmatch(output) is not None
+
+
+def _has_typed_output(part: Mapping[str, Any]) -> bool:
     """Whether a result wraps its output in `{type, value}`, as the AI SDK's model messages do."""
     is_result = part["type"] == "tool-result" and "state" not in part
     return is_result and type(part.get(output_field(part))) is dict
-
-
-def with_compressed(message: dict[str, Any], marks: Sequence[Mark]) -> dict[str, Any]:
-    """A decoded message, changed to have the compressed outputs of its `marks`."""
-    for part, mark in zip(message["parts"], marks, strict=True):
-        if mark.compressed is not None:
-            part[output_field(part)] = msgspec.json.decode(mark.compressed.output)
-    return message
-
-
-def saved_tokens(marks: Sequence[Mark]) -> int:
-    """What compression has saved in a message."""
-    return sum([mark.compressed.saved_tokens for mark in marks if mark.compressed is not None])
 
 
 def with_short_arguments(part: Mapping[str, Any], seq: int = COSTLY_SEQ) -> Mapping[str, Any]:
@@ -314,16 +609,3 @@ def _with_short_strings(value: Any, text: str) -> Any:
         each = [_with_short_strings(one, text) for one in value]
         return each if any(a is not b for a, b in zip(each, value, strict=True)) else value
     return value
-
-
-def _is_fixed(part: Mapping[str, Any]) -> bool:
-    if part.get("is_error") is True or part.get("isError") is True:
-        return True
-    if part.get("providerExecuted") is True or part["type"] == _APPROVAL_RESPONSE:
-        return True
-    output = part.get("output")
-    return isinstance(output, dict) and output.get("type") in ERROR_OUTPUTS
-
-
-OUTPUT_FIELDS = ("output", "content", "result")
-"""The fields of a result that may hold its output. A placeholder replaces the first one present."""

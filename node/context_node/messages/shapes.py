@@ -70,6 +70,11 @@ def compact(value: Any) -> str:
     return _encode(value).decode()
 
 
+def as_text(value: Any) -> str:
+    """A string as it is, and any other value as compact JSON."""
+    return value if isinstance(value, str) else compact(value)
+
+
 _encode = msgspec.json.Encoder().encode
 
 
@@ -116,6 +121,11 @@ def object_or_empty(value: Any) -> dict[str, Any]:
 
 def string_or_empty(value: Any) -> str:
     return value if isinstance(value, str) else ""
+
+
+def provider_options(part: Mapping[str, Any]) -> dict[str, Any]:
+    """What the AI SDK keeps in a part for its providers, by provider."""
+    return object_or_empty(part.get("providerMetadata") or part.get("providerOptions"))
 
 
 def require_text(value: Any, field: str) -> str:

@@ -10,8 +10,18 @@ from typing import Any, Final
 
 import msgspec
 
-from context_node.messages.parts import PROVIDER_SUMMARY, REASONING, encode_json, part_kind
-from context_node.messages.pieces import CALL, MEDIA, RESULT, TEXT, text_and_media, to_pieces
+from context_node.messages.outputs import text_and_media
+from context_node.messages.parts import (
+    CALL,
+    MEDIA,
+    PROVIDER_SUMMARY,
+    REASONING,
+    RESULT,
+    TEXT,
+    encode_json,
+    part_kind,
+    to_pieces,
+)
 from context_node.messages.shapes import Message, Part, compact
 
 ENCODED_CHARS_MIN: Final = 200

@@ -27,7 +27,6 @@ from context_node.tokens.encodings import (
     is_loaded,
     short_counter,
 )
-from context_node.tokens.media import MEDIA_TYPES
 from context_node.tokens.rates import find_rates
 from context_node.tokens.tools import count_tools
 
@@ -35,7 +34,6 @@ DEFAULT_TOKENIZER = TOKENIZERS[0]
 
 __all__ = [
     "DEFAULT_TOKENIZER",
-    "MEDIA_TYPES",
     "SLICE_CHARS_MAX",
     "THREAD_CHARS_MIN",
     "TOKENIZERS",

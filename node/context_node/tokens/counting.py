@@ -2,8 +2,8 @@
 
 Text and reasoning cost their text, media the rate of the model, and marks of the AI SDK nothing. A
 result costs the text and the media that the writers make of it. Calls and results add the model's
-markup. All other parts cost their compact JSON; binary data inside them is no text (`binary`). The
-overhead per message is not included.
+markup. All other parts cost their compact JSON; binary data inside them is no text (see
+`messages.binary`). The overhead per message is not included.
 
 Invariants: counts depend only on the arguments, unless a file is too slow to read; text is never
 read as a special token; no text, however hostile, takes more than about 0.4 s per 2²⁰ characters or
@@ -18,14 +18,31 @@ from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
+from context_node.messages.binary import may_have_binary, sent_reasoning, separate
 from context_node.messages.file_stubs import SIGN, base64_chars, find_stubs, with_notes
-from context_node.messages.outputs import DATA_FIELDS, may_hold_media
-from context_node.messages.parts import UNSEEN_TYPES, summary_provider
-from context_node.messages.pieces import CALL, RESULT, Piece, contents, to_pieces
-from context_node.tokens.binary import ENCRYPTED_CHARS_PER_TOKEN, may_have_binary, separate
+from context_node.messages.media import DATA_FIELDS, PDF_START
+from context_node.messages.outputs import contents, may_hold_media
+from context_node.messages.parts import (
+    CALL,
+    CALL_AND_RESULT,
+    MEDIA,
+    OTHER,
+    PROVIDER_SUMMARY,
+    REASONING,
+    RESULT,
+    TEXT,
+    UNSEEN,
+    Piece,
+    is_hosted,
+    part_kind,
+    read_part,
+    summary_provider,
+    without_output,
+)
+from context_node.messages.shapes import Part
 from context_node.tokens.encodings import short_counter, token_counter
 from context_node.tokens.estimates import ESTIMATES
-from context_node.tokens.media import MEDIA_TOKENS_MAX, MEDIA_TYPES, media_tokens, stub_tokens
+from context_node.tokens.media import MEDIA_TOKENS_MAX, media_tokens, stub_tokens
 from context_node.tokens.rates import Markup, Rates, find_rates
 
 SLICE_CHARS_MAX: Final = 8192
@@ -51,7 +68,7 @@ TALLY_CHARS_MIN: Final = 256
 SUMMARY_FRAME_TOKENS: Final = 80
 """What Anthropic bills for its own words around a `compaction` block."""
 
-REASONING_TYPES: Final = frozenset({"reasoning", "thinking"})
+ENCRYPTED_CHARS_PER_TOKEN: Final = 5
 
 
 # A position where a token of all encodings ends: after a letter or digit, and before a
@@ -183,59 +200,52 @@ def with_markup(tokenizer: str, counts: list[int], model: str) -> list[int]:
 
 def count_part(tokenizer: str, part: Mapping[str, Any], model: str = "") -> int:
     """The cost of one part for `model`. Raises UnknownTokenizer."""
-    part_type = part["type"]
-    if part_type in REASONING_TYPES and not find_rates(tokenizer, model).template.reads_reasoning:
+    if part["type"] == "text" and isinstance(text := part.get("text"), str):
+        return count_text(tokenizer, text)
+    kind, rates = part_kind(part), find_rates(tokenizer, model)
+    if kind == UNSEEN:
         return 0
-    if part_type == "text" or part_type in REASONING_TYPES:
-        text = (
-            part.get("thinking")
-            if part_type == "thinking" and "thinking" in part
-            else part.get("text")
-        )
-        if isinstance(text, str):
-            visible = count_text(tokenizer, text)
-            if len(part) == 2 or part_type == "text":
-                return visible
-            return max(visible, _hidden_tokens(part, text, find_rates(tokenizer, model)))
-    elif part_type.startswith(UNSEEN_TYPES):
-        return 0
-    rates = find_rates(tokenizer, model)
-    maker = summary_provider(part)
-    if maker == "anthropic":
-        return SUMMARY_FRAME_TOKENS + _count_object(tokenizer, part, rates)
-    if maker and rates.provider not in ("", maker):
-        return 0  # OpenAI's encrypted summary is not sent to another provider.
-    if part_type == "reasoning" and part.get("encrypted_content"):
-        return _hidden_tokens(part, "", rates)  # OpenAI's `summary` is for people
-    if part_type in MEDIA_TYPES:
-        return _count_media(tokenizer, part, rates)
-    if pieces := _tool_pieces(part):
+    if kind == REASONING:
+        return _count_reasoning(tokenizer, part, rates) if rates.template.reads_reasoning else 0
+    if kind == MEDIA:
+        return _count_media(tokenizer, _pieces(part)[0], rates)
+    if kind == PROVIDER_SUMMARY:
+        maker = summary_provider(part)
+        if maker == "anthropic":
+            return SUMMARY_FRAME_TOKENS + _count_object(tokenizer, part, rates)
+        if rates.provider not in ("", maker):
+            return 0  # OpenAI's encrypted summary is not sent to another provider.
+    if pieces := _tool_pieces(part, kind):
         return _count_tool(tokenizer, part, pieces, rates)
     return _count_object(tokenizer, part, rates)
 
 
-def _hidden_tokens(part: Mapping[str, Any], text: str, rates: Rates) -> int:
-    """The cost of encrypted reasoning, of which `text` is at most a summary. A signature counts
-    only without a text: it then contains the reasoning."""
+def _count_reasoning(tokenizer: str, part: Mapping[str, Any], rates: Rates) -> int:
+    """The cost of its text, or of encrypted reasoning, of which the text is at most a summary. A
+    signature counts only without a text: it then contains the reasoning."""
+    text = sent_reasoning(part)
+    if text is None:
+        return _count_object(tokenizer, part, rates)
     separated = separate(part)
     chars = max(separated.encrypted_chars, 0 if text.strip() else separated.signature_chars)
-    return _encrypted_tokens(chars, rates)
+    return max(count_text(tokenizer, text), _encrypted_tokens(chars, rates))
 
 
 def _encrypted_tokens(chars: int, rates: Rates) -> int:
     return max(0, chars - rates.envelope_chars) // ENCRYPTED_CHARS_PER_TOKEN
 
 
-def _tool_pieces(part: Mapping[str, Any]) -> list[Piece]:
-    """The call and the result in a part, as the writers read them. Empty for all other parts, and
-    for a tool that the provider ran: that goes back as it came."""
-    if not part["type"].startswith(("tool", "dynamic-tool")) or part.get("providerExecuted"):
+def _pieces(part: Mapping[str, Any]) -> list[Piece]:
+    return read_part(cast(Part, part), {}, 0)
+
+
+def _tool_pieces(part: Mapping[str, Any], kind: int) -> list[Piece]:
+    """The call and the result in a part of this kind, as the writers read them. Empty for all other
+    parts, and for a tool that the provider ran: that goes back as it came."""
+    if kind not in (CALL, RESULT, CALL_AND_RESULT):
         return []
-    try:
-        pieces = to_pieces({"seq": None, "role": "tool", "parts": [part], "metadata": {}})
-    except (KeyError, AttributeError):  # A client may have sent anything.
-        return []
-    return [piece for piece in pieces if piece.kind in (CALL, RESULT)]
+    pieces = _pieces(part)
+    return [] if pieces[0].kind == OTHER or is_hosted(pieces[0]) else pieces
 
 
 def _count_tool(tokenizer: str, part: Mapping[str, Any], pieces: list[Piece], rates: Rates) -> int:
@@ -244,29 +254,17 @@ def _count_tool(tokenizer: str, part: Mapping[str, Any], pieces: list[Piece], ra
     if rates.signed_calls and pieces[0].signature:
         tokens += base64_chars(pieces[0].signature.value) * 2 // 9  # billed: 4.7 characters a token
     if rates.markup is None:
-        around = {
-            name: "" if results and name in _OUTPUT_FIELDS else value
-            for name, value in part.items()
-        }
-        return tokens + _count_object(tokenizer, around, rates)
+        return tokens + _count_object(tokenizer, without_output(part) if results else part, rates)
     return tokens + sum(
         _count_markup(tokenizer, piece, rates.markup, rates.template.spaced) for piece in pieces
     )
-
-
-_OUTPUT_FIELDS = ("output", "content", "result", "errorText")
 
 
 def _count_output(tokenizer: str, result: Piece, rates: Rates) -> int:
     sent = contents(result)
     if isinstance(sent, str):
         return count_text(tokenizer, _compact_json(sent) if rates.template.quotes_results else sent)
-    return sum(
-        count_text(tokenizer, piece.text)
-        if piece.text
-        else _count_media(tokenizer, piece.part, rates)
-        for piece in sent
-    )
+    return sum(_count_media(tokenizer, piece, rates) for piece in sent)
 
 
 def _count_markup(tokenizer: str, piece: Piece, markup: Markup, spaced: bool) -> int:
@@ -296,7 +294,7 @@ def _count_object(tokenizer: str, part: Mapping[str, Any], rates: Rates) -> int:
     if not may_have_binary(json):
         return _count_with_stubs(tokenizer, json, rates)
     separated = separate(part)
-    media = sum(_count_media(tokenizer, each, rates) for each in separated.media)
+    media = sum(_count_media(tokenizer, _pieces(each)[0], rates) for each in separated.media)
     hidden = _encrypted_tokens(separated.encrypted_chars, rates)
     return _count_with_stubs(tokenizer, _compact_json(separated.text), rates) + hidden + media
 
@@ -320,7 +318,7 @@ def count_outputs(
     """
     costs: dict[int, int] = {}
     for position, part in enumerate(parts):
-        pieces = _tool_pieces(part) if "state" in part else []
+        pieces = _tool_pieces(part, CALL_AND_RESULT) if part_kind(part) == CALL_AND_RESULT else []
         if len(pieces) == 2:
             costs[position] = _count_output(tokenizer, pieces[1], find_rates(tokenizer, model))
     return costs
@@ -331,7 +329,7 @@ def is_plain_text(tokenizer: str, part: Mapping[str, Any], model: str = "") -> b
     costs `count_text` of that string, and a rest that does not depend on the string."""
     if part["type"] == "text":
         return True
-    match _tool_pieces(part):
+    match _tool_pieces(part, part_kind(part)):
         case [Piece(value=str(text)) as piece] if piece.kind == RESULT and text.strip():
             is_quoted = find_rates(tokenizer, model).template.quotes_results
             return not (is_quoted or may_hold_media(text))
@@ -360,6 +358,14 @@ def needs_thread(parts: Sequence[Mapping[str, Any]], chars_max: int = THREAD_CHA
         if left < 0:
             return True
     return False
+
+
+def may_block(messages: bytes) -> bool:
+    """Whether this JSON has the beginning of a PDF in base64. Even a small one may take long."""
+    return _PDF_START in messages
+
+
+_PDF_START = PDF_START.encode()
 
 
 def distribute(total: int, weights: Sequence[int]) -> list[int]:
@@ -393,8 +399,9 @@ def _slice_end(text: str, start: int) -> int:
     return match.end() if match else full
 
 
-def _count_media(tokenizer: str, part: Mapping[str, Any], rates: Rates) -> int:
-    cost = media_tokens(part, rates)
+def _count_media(tokenizer: str, piece: Piece, rates: Rates) -> int:
+    """The cost of a file, or of a text that stands with files or in place of one."""
+    cost = piece.text if piece.kind == TEXT else media_tokens(piece.part, piece.media, rates)
     return count_text(tokenizer, cost) if isinstance(cost, str) else cost
 
 

@@ -9,9 +9,12 @@ import codecs
 import io
 import logging
 import time
+from base64 import b64decode
+from hashlib import blake2b
 from typing import Final
 
-from context_node.messages.file_stubs import Measures
+from context_node.messages.file_stubs import Measures, parse_stub
+from context_node.messages.media import Media
 from context_node.tokens.encodings import token_counter
 
 READ_S: Final = 0.2
@@ -26,8 +29,13 @@ also limit the work between two checks of the time."""
 SAMPLES, SAMPLE_BYTES = 16, 4096
 """The tokens of a long file of text are estimated from these samples, in o200k_base."""
 
+MEASURES_MAX: Final = 16_384
+"""Number of files whose measures are kept. A window is read again after each append."""
+
 Size = tuple[int, int]
 """Width and height in pixels."""
+
+_measures: dict[bytes, int] = {}
 
 # Its warnings about a damaged file quote the content.
 logging.getLogger("pypdf").setLevel(logging.CRITICAL)
@@ -36,13 +44,46 @@ logging.getLogger("pypdf").setLevel(logging.CRITICAL)
 def measure_content(content: bytes) -> Measures:
     """All that can be known of a file of any type."""
     if b"%PDF" in content[:1024]:
-        pages = _limited(pdf_pages(content) or 0)
-        return Measures(pages=pages, streams=0 if pages else content.count(b"endstream"))
+        return _document_measures(content)
     if size := image_size(content):
         return Measures(*map(_limited, size))
     if tokens := _text_tokens(content):
         return Measures(text_tokens=tokens)
     return Measures(duration_s=duration_s(content) or 0.0)
+
+
+def measure_media(media: Media) -> tuple[Measures, int]:
+    """The measures that matter for an inline file of this kind, and its size in bytes. A file that
+    lies elsewhere has neither."""
+    if stub := parse_stub(media.data):
+        return stub.measures, stub.size_bytes
+    content = b64decode(media.data)
+    if not content:
+        return Measures(), 0
+    if media.kind == "image":
+        return Measures(*image_size(content) or (0, 0)), len(content)
+    if media.kind == "file":
+        return _document_measures(content), len(content)
+    return Measures(duration_s=duration_s(content) or 0.0), len(content)
+
+
+def measure(media: Media) -> int:
+    """The longer side of an inline image in pixels, or the pages of an inline PDF; 0 if unknown.
+    This is for the limits of providers, and reads each file of a window once. Call it in a worker
+    thread: reading a file takes up to `READ_S` and its share of `READ_S_PER_MB`."""
+    key = blake2b(media.data.encode(), digest_size=16, person=media.kind.encode()).digest()
+    found = _measures.get(key)
+    if found is None:
+        width, height, pages, *_ = measure_media(media)[0]
+        if len(_measures) >= MEASURES_MAX:
+            _measures.clear()
+        _measures[key] = found = max(width, height) if media.kind == "image" else pages
+    return found
+
+
+def _document_measures(content: bytes) -> Measures:
+    pages = _limited(pdf_pages(content) or 0) if b"%PDF" in content[:1024] else 0
+    return Measures(pages=pages, streams=0 if pages else content.count(b"endstream"))
 
 
 def _limited(number: int) -> int:

@@ -5,16 +5,24 @@ of its kind, unless its part states `width` and `height`, `pages` or `duration_s
 that cannot be read is estimated from its size, rather too high than too low.
 """
 
-import binascii
 import math
-from collections.abc import Iterator, Mapping
-from typing import Any, Final
-from urllib.parse import unquote
+from typing import Final
 
 from context_node.messages.file_members import media_type
-from context_node.messages.file_stubs import Measures, Stub, parse_stub
-from context_node.messages.media import PDF, Media, parse_media, text_in
-from context_node.tokens.files import Size, duration_s, image_size, pdf_pages
+from context_node.messages.file_stubs import Stub, parse_stub
+from context_node.messages.media import (
+    BINARY_TYPES,
+    Claims,
+    Media,
+    document_text,
+    file_part,
+    media_kind,
+    parse_media,
+    read_claims,
+    text_in,
+)
+from context_node.messages.shapes import Part
+from context_node.tokens.files import Size, measure_media
 from context_node.tokens.rates import NO_MODEL, Rates, find_rates
 
 DEFAULT_S: Final = 60
@@ -42,140 +50,65 @@ ignored."""
 MEDIA_TOKENS_MAX: Final = 10_000_000
 """Maximum cost of a part, for any size that it states. Equal to the largest budget of a context."""
 
-# fmt: off
-MEDIA_TYPES: Final = frozenset([
-    "image", "image_url", "input_image", "image-data", "image-url",
-    "audio", "input_audio", "video", "media",
-    "file", "file-data", "file-url", "input_file", "document",
-    "audio_url", "video_url", "document_url",
-])
-# fmt: on
-"""The values of `type` for media parts, in this product and in the common SDKs."""
-
-_NESTED = ("image_url", "image", "file", "input_audio", "audio", "video", "source")
 _MODEL_OF = {"anthropic": "claude-3", "google": "gemini-2.5"}
 
 
-def media_tokens(part: Mapping[str, Any], rates: Rates) -> int | str:
-    """The cost of a media part in tokens, or the text to count if it is a text file. Never
-    raises."""
-    if part["type"] == "audio" and isinstance(transcript := part.get("transcript"), str):
-        return transcript  # What a model said goes back as text.
-    media = parse_media(_typed(part))
-    if text := text_in(media) if media else _plain_text(part):
+def media_tokens(part: Part, media: Media | None, rates: Rates) -> int | str:
+    """The cost of a media part in tokens, or the text to count if it is a text file. `media` is
+    None if the part has no content that a provider could load. Never raises."""
+    if text := text_in(media) if media else document_text(part):
         stub = parse_stub(media.data) if media else None
         return min(MEDIA_TOKENS_MAX, stub.measures.text_tokens) if stub else text
+    claims = read_claims(part, MEASURE_MAX)
     if rates is NO_MODEL:
-        rates = _named_rates(part)
-    return min(MEDIA_TOKENS_MAX, _binary_tokens(part, media or _absent(part), rates))
+        models = (_MODEL_OF[name] for name in claims.providers if name in _MODEL_OF)
+        rates = find_rates("", next(models, ""))
+    media = media or Media(media_kind(part), "")
+    return min(MEDIA_TOKENS_MAX, _binary_tokens(media, claims, rates))
 
 
 def stub_tokens(stub: Stub, rates: Rates) -> int | None:
     """The cost of a file in a member that no format knows; None unless its content is media."""
     mime = media_type(stub)
-    if not mime.startswith(("image/", "audio/", "video/", PDF)):
+    if not mime.startswith(BINARY_TYPES):
         return None
-    cost = media_tokens({"type": "file", "mediaType": mime, "data": stub.text}, rates)
+    part = file_part(mime, stub.text)
+    cost = media_tokens(part, parse_media(part), rates)
     return cost if isinstance(cost, int) else None
 
 
-def _typed(part: Mapping[str, Any]) -> dict[str, Any]:
-    """The part with a type that `parse_media` knows."""
-    kind = part["type"].partition("-")[0]
-    return {**part, "type": "file" if kind == "media" else kind}
-
-
-def _plain_text(part: Mapping[str, Any]) -> str:
-    """The text of a file that is not in base64: Anthropic's documents, and a `data:` URL."""
-    source, url = part.get("source"), part.get("url")
-    if isinstance(source, Mapping) and source.get("type") in ("text", "content"):
-        content = source.get("data") or source.get("content")
-        if isinstance(content, list):
-            return "\n".join(str(each.get("text", "")) for each in content if type(each) is dict)
-        return content if isinstance(content, str) else ""
-    is_text = isinstance(url, str) and url.startswith("data:text/")
-    return unquote(str(url).partition(",")[2]) if is_text else ""
-
-
-def _absent(part: Mapping[str, Any]) -> Media:
-    """What is known of a file without content."""
-    named = f"{part['type']} {part.get('mediaType')}"
-    return Media(next((kind for kind in ("image", "audio", "video") if kind in named), "file"), "")
-
-
-def _named_rates(part: Mapping[str, Any]) -> Rates:
-    """The rates of the provider that a part names. Anthropic's parts have a `source`, and the AI
-    SDK's have options by provider."""
-    options = part.get("providerOptions") or part.get("providerMetadata")
-    names = [*options] if isinstance(options, Mapping) else []
-    names += ["anthropic"] if isinstance(part.get("source"), Mapping) else []
-    return next((find_rates("", _MODEL_OF[name]) for name in names if name in _MODEL_OF), NO_MODEL)
-
-
-def _binary_tokens(part: Mapping[str, Any], media: Media, rates: Rates) -> int:
+def _binary_tokens(media: Media, claims: Claims, rates: Rates) -> int:
     # Some hosts read documents for every model.
     if rates.media is not None and media.kind not in (*rates.media, "file"):
         return NOTE_TOKENS
-    content = parse_stub(media.data) or _decoded(media.data)
     if media.kind == "image":
-        details = (each for each in _members(part, "detail") if isinstance(each, str))
-        return rates.image(_size(part, content) or rates.unknown_size, next(details, ""))
+        return rates.image(_size(media, claims) or rates.unknown_size, claims.detail)
     if media.kind == "file":
-        pages = _stated(part, "pages", "page_count", "pageCount") or _pages(content)
-        return math.ceil(pages) * rates.page
-    seconds = _stated(part, "duration_s", "duration", "seconds") or _seconds(media, content)
+        return math.ceil(claims.pages or _pages(media)) * rates.page
+    seconds = claims.duration_s or _seconds(media)
     if media.kind == "video":
         return math.ceil(seconds) * rates.video_per_s
     return math.ceil(seconds * rates.audio_per_s)
 
 
-def _decoded(data: str) -> bytes:
-    try:
-        return binascii.a2b_base64(data)
-    except ValueError:
-        return b""
+def _size(media: Media, claims: Claims) -> Size | None:
+    if claims.width and claims.height:
+        return math.ceil(claims.width), math.ceil(claims.height)
+    measures, _ = measure_media(media)
+    return measures[:2] if measures.width else None
 
 
-def _size(part: Mapping[str, Any], content: bytes | Stub) -> Size | None:
-    width, height = _stated(part, "width"), _stated(part, "height")
-    if width and height:
-        return math.ceil(width), math.ceil(height)
-    if isinstance(content, Stub):
-        return content.measures[:2] if content.measures.width else None
-    return image_size(content) if content else None
-
-
-def _pages(content: bytes | Stub) -> int:
-    if isinstance(content, Stub):
-        size, measures = content.size_bytes, content.measures
-    else:
-        pages = pdf_pages(content) if b"%PDF" in content[:1024] else None
-        size = len(content)
-        measures = Measures(pages=pages) if pages else Measures(streams=content.count(b"endstream"))
+def _pages(media: Media) -> int:
+    measures, size = measure_media(media)
     # A page of text may be much smaller. But it has a stream, which no encryption hides.
     return measures.pages or min(GUESSED_PAGES_MAX, max(1 + size // PAGE_BYTES, measures.streams))
 
 
-def _seconds(media: Media, content: bytes | Stub) -> float:
-    if not content:
+def _seconds(media: Media) -> float:
+    measures, size = measure_media(media)
+    if not size:
         return DEFAULT_S
-    size = content.size_bytes if isinstance(content, Stub) else len(content)
     if media.mime.lower().startswith(("audio/pcm", "audio/l16")):
         return size / PCM_BYTES_PER_S
-    seconds = content.measures.duration_s if isinstance(content, Stub) else duration_s(content)
-    if seconds and 0 < seconds <= MEASURE_MAX:
-        return seconds
-    return size / BYTES_PER_S[media.kind]
-
-
-def _stated(part: Mapping[str, Any], *names: str) -> float | None:
-    """The first credible positive number in the members `names`."""
-    numbers = (each for each in _members(part, *names) if type(each) in (int, float))
-    return next((number for number in numbers if 0 < number <= MEASURE_MAX), None)
-
-
-def _members(part: Mapping[str, Any], *names: str) -> Iterator[Any]:
-    """The members `names` of a part, and of the object in it that describes the file."""
-    for holder in (part, *(part.get(name) for name in _NESTED)):
-        if isinstance(holder, Mapping):
-            yield from (holder[name] for name in names if name in holder)
+    is_credible = 0 < measures.duration_s <= MEASURE_MAX
+    return measures.duration_s if is_credible else size / BYTES_PER_S[media.kind]

@@ -16,7 +16,7 @@ from context_node.compactors.errors import RunError
 from context_node.compactors.plugins.cases import Case, Message, cases, count_tokens
 from context_node.compactors.plugins.process import call_plugin
 from context_node.compactors.replacements import read_replacement
-from context_node.messages.pieces import CALL, RESULT, Piece, to_pieces
+from context_node.messages.parts import CALL, RESULT, Piece, to_pieces
 
 SEEDS = ("1", "2")
 

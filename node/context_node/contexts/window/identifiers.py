@@ -18,14 +18,14 @@ from typing import Any, NamedTuple
 import msgspec
 
 from context_node.messages.file_stubs import SIGN
+from context_node.messages.media import MIME_FIELDS
 from context_node.messages.parts import (
     CALL,
     CALL_AND_RESULT,
     RESULT,
     TEXT,
-    has_typed_output,
-    output_field,
     part_kind,
+    stored_output,
 )
 
 HEADING = "[Values from earlier messages, for reference]"
@@ -107,7 +107,6 @@ _ID_KEY = re.compile(
     re.ASCII,
 )
 _VAGUE_KEYS = frozenset({"id", "name", "number", "code", "key", "value"})
-_MEDIA_KEYS = frozenset({"mimeType", "mediaType", "media_type", "mime_type"})
 
 
 def find_identifiers(part: Mapping[str, Any], role: str) -> list[Found]:
@@ -148,10 +147,7 @@ def _in_part(part: Mapping[str, Any], role: str) -> Iterator[Found]:
     if kind in (CALL, CALL_AND_RESULT):
         yield from _in_json(part.get("input"))
     if kind in (RESULT, CALL_AND_RESULT):
-        output = part.get(output_field(part))
-        if type(output) is dict and has_typed_output(part):
-            output = output.get("value", output)
-        for found in _in_json(output):
+        for found in _in_json(stored_output(part)):
             yield found._replace(is_output=True)
 
 
@@ -218,7 +214,7 @@ def _members(key: str, value: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
     """The members of the object at `key`, each with the key under which its values are listed."""
     if value.get("type") == "text" and "text" in value:
         yield key, value["text"]  # a block of content
-    elif _MEDIA_KEYS.isdisjoint(value) or not ("data" in value or "blob" in value):
+    elif value.keys().isdisjoint(MIME_FIELDS) or not ("data" in value or "blob" in value):
         for name, each in islice(value.items(), VALUES_MAX):
             if not _KEY.fullmatch(name) or _DIGITS.search(name) or "/" in name or "@" in name:
                 yield key, name  # a map by id

@@ -18,17 +18,16 @@ from context_node.messages.media_notes import without_media
 from context_node.messages.parts import (
     CALL,
     CALL_AND_RESULT,
-    PLACEHOLDER_TEXT,
     PROVIDER_SUMMARY,
     REASONING,
     RESULT,
     TEXT,
     Mark,
-    has_typed_output,
-    output_field,
+    marker_part,
     saved_tokens,
     shown_part,
     with_compressed,
+    with_placeholder,
     with_short_arguments,
 )
 
@@ -53,7 +52,6 @@ PLACEHOLDER_TOKENS = 72
 with `PLACEHOLDER_TEXT`, any seq, and an id of OpenAI, Anthropic, vLLM or a UUID, in o200k_base and
 cl100k_base, including the AI SDK's longer form (measured: at most 72)."""
 
-MARKER_TEXT = "[no result was received for this call]"
 MARKER_TOKENS = 64
 """The cost of a marker with its message overhead, revision 1 (measured with the same ids: at most
 54 + 4)."""
@@ -434,22 +432,14 @@ def _edited_body(
             continue
         if position in short:
             part = with_short_arguments(part, full["seq"])
-        parts.append(
-            _with_placeholder(part, full["seq"]) if position in clear else shown_part(part)
-        )
+        parts.append(with_placeholder(part, full["seq"]) if position in clear else shown_part(part))
     return _json.encode({**full, "parts": parts, "token_count": tokens})
-
-
-def _with_placeholder(part: Mapping[str, Any], seq: int) -> Mapping[str, Any]:
-    name = output_field(part)
-    text = PLACEHOLDER_TEXT.format(seq)
-    return {**part, name: {"type": "text", "value": text} if has_typed_output(part) else text}
 
 
 def marker_item(call_seq: int, call_id: str) -> Item:
     """The replacement for the missing result of the call `call_id` in message `call_seq`. Providers
     refuse a call without a result (W2)."""
-    part = {"type": "tool_result", "tool_call_id": call_id, "output": MARKER_TEXT}
+    part = marker_part(call_id)
     fields = {
         "seq": None,
         "role": "tool",
@@ -457,7 +447,7 @@ def marker_item(call_seq: int, call_id: str) -> Item:
         "metadata": {"marker": True},
         "token_count": MARKER_TOKENS,
     }
-    mark = Mark(RESULT, "tool_result", MARKER_TOKENS - MESSAGE_OVERHEAD_TOKENS, call_id)
+    mark = Mark(RESULT, part["type"], MARKER_TOKENS - MESSAGE_OVERHEAD_TOKENS, call_id)
     body = _json.encode(fields)
     return Item(
         MARKER,

@@ -20,23 +20,26 @@ from context_node.formats.turns import (
     USER,
     Arrangement,
     Omissions,
-    is_hosted,
     left_out,
     system_before_user,
 )
-from context_node.messages.media import Media, parse_media
-from context_node.messages.outputs import split_media
-from context_node.messages.pieces import (
+from context_node.messages.media import UNKNOWN_TYPE, Media, parse_media
+from context_node.messages.outputs import split_media, text_and_media
+from context_node.messages.parts import (
     CALL,
+    CALL_AND_RESULT,
     MARKER_TEXT,
     OTHER,
+    PART_TYPES,
     REASONING,
     TEXT,
+    UNSEEN,
     Piece,
     Signature,
-    is_known_type,
+    is_hosted,
     is_placeholder,
-    text_and_media,
+    is_refused,
+    part_kind,
 )
 from context_node.messages.shapes import (
     Message,
@@ -48,8 +51,7 @@ from context_node.messages.shapes import (
     require_text,
 )
 
-_PLAIN_PARTS = frozenset({"text", "reasoning", "custom", "steering-message", "step-start"})
-_MARKS = ("data-", "source-")
+_PLAIN_PARTS = frozenset({"text", "reasoning", "custom", "steering-message"})
 
 
 def parse_message(message: dict[str, Any]) -> ParsedMessage:
@@ -119,20 +121,19 @@ def _with_users_before_calls(
     settled: list[dict[str, Any]] = []
     is_behind_text = bool(seam.of_dialect)
     for message, origin in zip(messages, origins, strict=True):
-        kinds = [part["type"] for part in message["parts"]]
         is_model = message["role"] == ASSISTANT
-        if is_behind_text and is_model and _has_call(kinds):
+        if is_behind_text and is_model and _has_call(message["parts"]):
             text = {"type": "text", "text": OPENING_TEXT}
             settled.append({"id": f"{message['id']}-before", "role": USER, "parts": [text]})
             omitted.add_message(origin, f"{OPENING_TEXT} added before it")
         settled.append(message)
-        is_behind_text = is_model and not _has_call(kinds[-1:])
+        is_behind_text = is_model and not _has_call(message["parts"][-1:])
     seam.of_dialect = is_behind_text
     return settled
 
 
-def _has_call(kinds: Iterable[str]) -> bool:
-    return any(kind == "dynamic-tool" or kind.startswith("tool-") for kind in kinds)
+def _has_call(parts: Iterable[Part]) -> bool:
+    return any(part_kind(part) == CALL_AND_RESULT for part in parts)
 
 
 def _foreign(arranged: Arrangement) -> set[int]:
@@ -176,15 +177,15 @@ def _is_ui_part(part: Part, came_as_one: bool) -> bool:
         return isinstance(part.get("url"), str) and isinstance(part.get("mediaType"), str)
     if kind == "dynamic-tool" or kind.startswith("tool-"):
         return "state" in part
-    is_newer = came_as_one and not is_known_type(kind)
-    return kind in _PLAIN_PARTS or kind.startswith(_MARKS) or is_newer
+    is_newer = came_as_one and kind not in PART_TYPES
+    return kind in _PLAIN_PARTS or part_kind(part) == UNSEEN or is_newer
 
 
 def shown_message(message: Message) -> dict[str, Any] | None:
     """A UI message with files, data or sources as a screen has it: no model gets all of them. None
     for others, whose calls may have their results in other messages."""
     is_whole = _is_ui_message(message) and not _is_said(message)
-    if not is_whole or _has_call(part["type"] for part in message["parts"]):
+    if not is_whole or _has_call(message["parts"]):
         return None
     return _own_message(message, message["role"], message["parts"])
 
@@ -207,7 +208,7 @@ def _own(
     for part in message["parts"]:
         piece = pieces.get(id(part))
         if piece is None:
-            if part["type"].startswith(_MARKS) or part["type"] == "step-start":
+            if part_kind(part) == UNSEEN:
                 parts.append(part)
             continue  # blank text
         made = _own_part(piece, rules)
@@ -227,8 +228,7 @@ def _own(
     if rules.calls_follow_user and len(joined := _with_calls_in_steps(parts)) < len(parts):
         parts = joined
         omitted.add_message(message, "steps joined")
-    if not any(part["type"] != "step-start" and not part["type"].startswith(_MARKS)
-               for part in parts):  # fmt: skip
+    if all(part_kind(part) == UNSEEN for part in parts):
         if speaker != USER:
             return []
         parts.append({"type": "text", "text": left_out(lost)})
@@ -267,7 +267,7 @@ def _with_files_behind_steps(
             {**whole, "id": whole["id"] if parts is steps[-1] else name, "parts": parts}
         )
         behind = [file for part in parts for file in files.get(id(part), ())]
-        calls = [part for part in parts if _has_call([part["type"]])]
+        calls = [part for part in parts if part_kind(part) == CALL_AND_RESULT]
         if behind and all(call["state"].startswith("output-") for call in calls):
             messages.append({"id": f"{name}-files", "role": USER, "parts": behind})
     return messages
@@ -283,7 +283,7 @@ def _with_calls_in_steps(parts: list[Part]) -> list[Part]:
             if joined and not has_call:
                 continue
             has_call = False
-        has_call = has_call or _has_call([part["type"]])
+        has_call = has_call or part_kind(part) == CALL_AND_RESULT
         joined.append(part)
     return joined
 
@@ -326,10 +326,9 @@ def _tool_part(call: Piece) -> Part | str:
     part = call.part
     if call.call_id != part["toolCallId"]:
         part = {**part, "toolCallId": call.call_id}
-    is_denied = object_or_empty(part.get("approval")).get("approved") is False
-    if is_denied and part["state"] == "approval-responded":
+    if is_refused(part):
         part = {**part, "state": "output-denied"}  # ai 6 gives the other one no result
-    if call.is_refused or is_denied:
+    if call.is_refused or object_or_empty(part.get("approval")).get("approved") is False:
         part = {name: value for name, value in part.items() if name not in _PROVIDERS_OWN}
     result = call.results[0] if call.results else None
     is_ours = result is not None and _is_own_text(result.value)
@@ -460,6 +459,6 @@ def provider_metadata(signature: Signature) -> dict[str, Any]:
 def _file(media: Media) -> Part | None:
     if not media.data_url:
         return None
-    part = {"type": "file", "mediaType": media.mime or "application/octet-stream"}
+    part = {"type": "file", "mediaType": media.mime or UNKNOWN_TYPE}
     part["url"] = media.data_url
     return {**part, "filename": media.name} if media.name else part

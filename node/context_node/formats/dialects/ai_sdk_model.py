@@ -27,16 +27,9 @@ from context_node.formats.turns import (
     left_out,
     system_before_user,
 )
-from context_node.messages.media import Media
-from context_node.messages.pieces import (
-    CALL,
-    REASONING,
-    TEXT,
-    Piece,
-    contents,
-    is_placeholder,
-    text_and_media,
-)
+from context_node.messages.media import UNKNOWN_TYPE, Media
+from context_node.messages.outputs import contents, text_and_media
+from context_node.messages.parts import CALL, REASONING, TEXT, Piece, is_placeholder
 from context_node.messages.shapes import (
     Message,
     ParsedMessage,
@@ -277,7 +270,7 @@ def _output(piece: Piece) -> Part:
     media = piece.media
     if media is None or not media.data_url:
         return {"type": "text", "text": piece.text or left_out([piece])}
-    mime = media.mime or "application/octet-stream"
+    mime = media.mime or UNKNOWN_TYPE
     if media.data:
         return {"type": "file-data", "data": media.data, "mediaType": mime}
     return {"type": "file-url", "url": media.url}
@@ -290,6 +283,6 @@ def _is_own_media(part: Part, media: Media) -> bool:
 
 
 def _file(media: Media) -> Part:
-    made: Part = {"type": "file", "mediaType": media.mime or "application/octet-stream"}
+    made: Part = {"type": "file", "mediaType": media.mime or UNKNOWN_TYPE}
     made["data"] = media.data or media.url
     return {**made, "filename": media.name} if media.name else made

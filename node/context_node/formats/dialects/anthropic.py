@@ -27,17 +27,9 @@ from context_node.formats.turns import (
     left_out,
     system_before_user,
 )
-from context_node.messages.media import IMAGE_TYPES, Media, decoded_text
-from context_node.messages.pieces import (
-    CALL,
-    MEDIA,
-    OTHER,
-    REASONING,
-    RESULT,
-    TEXT,
-    Piece,
-    contents,
-)
+from context_node.messages.media import IMAGE_TYPES, PDF, Media, decoded_text
+from context_node.messages.outputs import contents
+from context_node.messages.parts import CALL, MEDIA, OTHER, REASONING, RESULT, TEXT, Piece
 from context_node.messages.shapes import (
     Message,
     ParsedMessage,
@@ -395,6 +387,6 @@ def media_block(part: Part, media: Media | None) -> Part | None:
         source = {"type": "base64", "media_type": media.mime, "data": media.data}
     if media.kind == "image" and (not media.data or media.mime in IMAGE_TYPES):
         return {"type": "image", "source": source}
-    if media.kind == "file" and media.mime in ("application/pdf", ""):
+    if media.kind == "file" and media.mime in (PDF, ""):
         return {"type": "document", "source": source}
     return None

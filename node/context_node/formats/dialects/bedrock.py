@@ -33,14 +33,8 @@ from context_node.formats.turns import (
     left_out,
 )
 from context_node.messages.media import BEDROCK_FORMATS, Media
-from context_node.messages.pieces import (
-    CALL,
-    MEDIA_TEXT,
-    REASONING,
-    TEXT,
-    Piece,
-    contents,
-)
+from context_node.messages.outputs import MEDIA_TEXT, contents
+from context_node.messages.parts import CALL, REASONING, TEXT, Piece
 from context_node.messages.shapes import (
     FormatError,
     Message,

@@ -32,15 +32,8 @@ from context_node.formats.turns import (
     left_out,
 )
 from context_node.messages.media import Media
-from context_node.messages.pieces import (
-    CALL,
-    MEDIA,
-    REASONING,
-    RESULT,
-    TEXT,
-    Piece,
-    text_and_media,
-)
+from context_node.messages.outputs import text_and_media
+from context_node.messages.parts import CALL, MEDIA, REASONING, RESULT, TEXT, Piece
 from context_node.messages.shapes import (
     FormatError,
     Message,

@@ -19,14 +19,8 @@ from context_node.formats.turns import (
     left_out,
 )
 from context_node.messages.media import Media
-from context_node.messages.pieces import (
-    CALL,
-    REASONING,
-    SHORTENED_TEXT,
-    TEXT,
-    Piece,
-    contents,
-)
+from context_node.messages.outputs import contents
+from context_node.messages.parts import CALL, REASONING, SHORTENED_TEXT, TEXT, Piece
 from context_node.messages.shapes import (
     NO_ID,
     FormatError,
@@ -43,6 +37,8 @@ from context_node.messages.shapes import (
 
 _ROLES = {"human": USER, "ai": ASSISTANT, "system": SYSTEM, "tool": "tool", "function": "tool"}
 _TYPES = {USER: "human", ASSISTANT: "ai", SYSTEM: "system", "tool": "tool"}
+_SHORTENED = SHORTENED_TEXT.partition("{}")[0]
+"""The beginning of the text in place of a long argument."""
 _CALL_BLOCKS = ("tool_call", "tool_use", "function_call", "tool_call_chunk")
 
 
@@ -213,7 +209,7 @@ def _own_data(turn: Turn, rules: ModelRules, omitted: Omissions) -> dict[str, An
             call.part.get("tool_call_id"),
             call.part.get("name"),
         )
-        if is_renamed or call.call_id == NO_ID or SHORTENED_TEXT in compact(call.value):
+        if is_renamed or call.call_id == NO_ID or _SHORTENED in compact(call.value):
             return None
     data = {**_members(original), "type": _TYPES[turn.speaker]}
     if any(not isinstance(call.get("args"), dict) for call in data.get("tool_calls") or ()):

@@ -31,15 +31,8 @@ from context_node.formats.turns import (
     Turn,
     left_out,
 )
-from context_node.messages.pieces import (
-    CALL,
-    MEDIA_TEXT,
-    REASONING,
-    RESULT,
-    TEXT,
-    Piece,
-    text_and_media,
-)
+from context_node.messages.outputs import MEDIA_TEXT, text_and_media
+from context_node.messages.parts import CALL, REASONING, RESULT, TEXT, Piece
 from context_node.messages.shapes import (
     FormatError,
     Message,

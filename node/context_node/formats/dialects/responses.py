@@ -26,15 +26,8 @@ from context_node.formats.turns import (
     Turn,
     left_out,
 )
-from context_node.messages.pieces import (
-    CALL,
-    MEDIA,
-    REASONING,
-    TEXT,
-    Piece,
-    contents,
-    is_placeholder,
-)
+from context_node.messages.outputs import contents
+from context_node.messages.parts import CALL, MEDIA, REASONING, TEXT, Piece, is_placeholder
 from context_node.messages.shapes import (
     FormatError,
     Message,

@@ -22,7 +22,6 @@ from context_node.messages.compression import Compression, compressed
 from context_node.messages.cuts import WHOLE_TOKENS_MAX, all_cuts, cut_texts
 from context_node.messages.file_members import typed_files
 from context_node.messages.media_notes import without_media
-from context_node.messages.outputs import may_hold_media
 from context_node.messages.parts import (
     Compressed,
     encode_json,
@@ -188,9 +187,6 @@ def count_bare(
     """`Mark.bare_tokens` of each part; nothing if none has media."""
     costs = [0] * len(parts)
     for position, part in enumerate(parts):
-        output = part.get("output", part.get("content"))
-        if part["type"] == "text" or (type(output) is str and not may_hold_media(output)):
-            continue
         if (bare := without_media(part)) is not part:
             (cost,) = tokens.count_parts(tokenizer, [bare], model)
             costs[position] = cost + beside.get(position, 0)

@@ -9,7 +9,7 @@ of it.
 from collections.abc import Iterable, Iterator
 
 from context_node.contexts.window.items import Item
-from context_node.messages.parts import CALL_AND_RESULT, OTHER, RESULT, Mark
+from context_node.messages.parts import CALL_AND_RESULT, HOSTED, RESULT, Mark
 
 SUM_RATIO_MIN = 1.7
 """Two passes cost at least twice the window, which the store may have counted too high."""
@@ -22,7 +22,7 @@ def may_be_a_sum(input_tokens: int, used_tokens: int, newest_first: Iterable[Ite
     later reports are taken, when the window is larger.
     """
     marks = list(_last_turn(newest_first))
-    if any(map(_is_hosted, marks)):
+    if any(mark.kind == HOSTED for mark in marks):
         return True
     has_steps = any(mark.kind in (RESULT, CALL_AND_RESULT) for mark in marks)
     return has_steps and input_tokens >= SUM_RATIO_MIN * used_tokens
@@ -37,8 +37,3 @@ def _last_turn(newest_first: Iterable[Item]) -> Iterator[Mark]:
             yield from item.marks
         elif is_answered:
             return
-
-
-def _is_hosted(mark: Mark) -> bool:
-    """Whether a part is the call of a tool that the provider ran."""
-    return mark.kind == OTHER and mark.type.endswith(("_call", "_tool_use", "_tool_result"))

@@ -21,7 +21,8 @@ from context_node.messages.file_stubs import file_keys, inline_bytes, may_have_f
 from context_node.service.base.models import about_model
 from context_node.service.windows.elements import Elements
 from context_node.service.windows.patches import Array, Document, Member, member
-from context_node.tokens.measures import may_block, measure
+from context_node.tokens.counting import may_block
+from context_node.tokens.files import measure
 
 SLICE_BYTES = 48 * 1024
 """Size of the messages that are written before other requests run: about 3 ms."""

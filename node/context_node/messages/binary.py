@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from context_node.messages.file_stubs import base64_chars
-from context_node.tokens.media import MEDIA_TYPES
-
-ENCRYPTED_CHARS_PER_TOKEN: Final = 5
+from context_node.messages.media import GENERATED_IMAGE, is_media_block
+from context_node.messages.parts import OUTPUT_FIELDS
+from context_node.messages.shapes import Part
 
 ENCRYPTED_FIELDS: Final = frozenset(
     [
@@ -21,15 +21,7 @@ ENCRYPTED_FIELDS: Final = frozenset(
 )
 SIGNATURE_FIELDS: Final = frozenset({"signature", "thoughtSignature", "thought_signature"})
 INPUT_FIELDS: Final = frozenset({"input", "args", "arguments"})
-OUTPUT_FIELDS: Final = frozenset({"output", "content", "result"})
 
-_MIME_FIELDS = ("mediaType", "media_type", "mimeType", "mime_type")
-_IMAGE_TYPES = {"computer_screenshot": "image_url", "image_generation_call": "result"}
-"""Images of OpenAI under other names, with the field that has the image."""
-_VAGUE_TYPES = frozenset({"file", "document", "media"})
-"""Types of media that ordinary JSON uses too, such as a list of files."""
-
-_DATA_FIELDS = ("data", "file_data", "file", "source", *_MIME_FIELDS)
 
 _HINTS = (
     "ncrypted",
@@ -46,9 +38,18 @@ class Separated(NamedTuple):
     """A part without its binary data, the media in it, and the length of encrypted content."""
 
     text: Any
-    media: list[Mapping[str, Any]]
+    media: list[Part]
     encrypted_chars: int
     signature_chars: int
+
+
+def sent_reasoning(part: Mapping[str, Any]) -> str | None:
+    """The text that a model gets back with reasoning, besides encrypted content. None if the part
+    has neither in a known place."""
+    text = part.get("thinking", part.get("text"))
+    if isinstance(text, str):
+        return text
+    return "" if part.get("encrypted_content") else None  # OpenAI's `summary` is for people.
 
 
 def may_have_binary(json: str) -> bool:
@@ -70,7 +71,7 @@ def separate(part: Mapping[str, Any]) -> Separated:
 
 class _Separation:
     def __init__(self) -> None:
-        self.media: list[Mapping[str, Any]] = []
+        self.media: list[Part] = []
         self.encrypted_chars = 0
         self.signature_chars = 0
 
@@ -81,7 +82,7 @@ class _Separation:
             return False
         if kind in ("redacted_thinking", "reasoning.encrypted") and name == "data":
             self.encrypted_chars += base64_chars(value)
-        elif _IMAGE_TYPES.get(kind) == name:
+        elif kind == GENERATED_IMAGE and name == "result":
             self.media.append({"type": "image_url", "image_url": value})
         else:
             return False
@@ -116,12 +117,7 @@ class _Separation:
 
     def _is_media(self, value: Any) -> bool:
         """Whether a value in a tool's output is media, which is then noted."""
-        if not isinstance(value, Mapping):
-            return False
-        kind = value.get("type")
-        if isinstance(kind, str) and kind in MEDIA_TYPES:
-            if kind in _VAGUE_TYPES and not any(name in value for name in _DATA_FIELDS):
-                return False
+        is_media = isinstance(value, dict) and is_media_block(value)
+        if is_media:
             self.media.append(value)
-            return True
-        return False
+        return is_media
