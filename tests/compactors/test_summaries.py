@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from context_node.compactors.transcripts import to_transcript
+from context_node.compactors.summaries import to_transcript
 from support.compactors.compacting_node import compacting_node
 from support.compactors.endpoints import Asked, chat, endpoint, json_responder
 from support.disks.stored_text import files_with
@@ -208,15 +208,17 @@ def test_a_transcript_has_calls_and_results_whole_with_ids_and_names() -> None:
 
     call = {"type": "tool_call", "tool_call_id": "c1", "name": "find", "input": {"q": "tyre"}}
     result = {"type": "tool_result", "tool_call_id": "c1", "output": "7 in stock"}
+    compaction = {"anthropic": {"type": "compaction"}}
     messages = [
         message("user", {"type": "text", "text": "The red bicycle."}, covers=[1, 8]),
         message("user", {"type": "text", "text": "Tyres?"}, {"type": "image", "url": "a.png"}),
         message("assistant", {"type": "reasoning", "text": "Let me see."}, call),
+        message("assistant", {"type": "text", "text": "Erased.", "providerMetadata": compaction}),
         message("tool", result),
     ]
     assert to_transcript(msgspec.json.encode(messages)) == (
         "[earlier summary]\nThe red bicycle.\n\n"
-        "[user]\nTyres?\n(image)\n\n"
-        '[assistant]\n(calls find, id c1, with {"q":"tyre"})\n\n'
-        "[tool]\n(result of the call with id c1: 7 in stock)"
+        "[user]\nTyres?\n[image]\n\n"
+        '[assistant]\n[called find, id c1] {"q":"tyre"}\n\n'
+        "[tool]\n[result, id c1] 7 in stock"
     )

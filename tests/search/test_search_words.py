@@ -191,3 +191,10 @@ def test_a_long_run_of_combining_marks_is_normalised_in_pieces(
         assert stems("мои\u0306 дом " * 200) == ["мои", "дом"] * 200
         assert stems("コーヒー" * 200) == (["コー", "ーヒ", "ヒー", "ーコ"] * 200)[:-1]
     assert max(lengths) < 300
+
+
+def test_all_members_of_rows_that_look_like_blocks_are_found() -> None:
+    rows = [{"type": "comment", "text": "Late", "author": "Ada"}]
+    part = {"type": "tool_result", "tool_call_id": "1", "output": rows}
+
+    assert {"late", "ada"} <= set(stems(message_text(json.dumps({"parts": [part]}).encode())))

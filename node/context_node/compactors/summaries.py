@@ -14,9 +14,9 @@ from context_node.compactors.errors import RunError
 from context_node.compactors.keys import Keys
 from context_node.compactors.replacements import TOLERANCE
 from context_node.compactors.scheduler import CompactorRun
-from context_node.compactors.transcripts import to_transcript
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.compaction.compactor_configs import Summarize
+from context_node.messages.texts import plain_text
 
 PROMPT = """\
 You shorten the beginning of a conversation between a user and an assistant, so that the assistant \
@@ -137,6 +137,20 @@ class Summaries:
 
     def _key(self, config: Summarize) -> str:
         return self._keys.read(config.key or "")
+
+
+def to_transcript(messages: bytes) -> str:
+    """The messages (a JSON array) in order, with the ids and names of tool calls. Reasoning is left
+    out.
+
+    Everything is in one text, because providers refuse many ranges as messages: a range may begin
+    with a tool result, or use tools that the request does not declare.
+    """
+    return "\n\n".join(
+        f"[{'earlier summary' if message.get('covers') else message['role']}]\n{text}"
+        for message in msgspec.json.decode(messages)
+        if (text := plain_text(message, is_detailed=True))
+    )
 
 
 _LIMITS = frozenset({"max_tokens", "max_completion_tokens"})

@@ -1,28 +1,45 @@
-"""The text of a stored message: `message_text` for a search, `plain_text` for a model to read.
+"""The text of a stored message. `passages` reads it, and all readers only lay the passages out.
 
-Both have the text of all parts, calls with their names and arguments, and results. Neither has
-reasoning, ids, signatures, files or the summary of a provider. So they have nothing that the
+    passages([{"type": "text", "text": "Hello"}])    # one `Passage` of the kind TEXT
+    message_text(body)                               # for search and embeddings
+    plain_text(message)                              # for a model to read
+
+By default there is the text of all parts, calls with their arguments, and results. There are no
+reasoning, ids, signatures, files or summaries of a provider. So the text has nothing that the
 erasure of another message would have to remove (H8).
 """
 
 import re
-from typing import Any, Final
+from collections.abc import Container, Iterator, Sequence
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from context_node.messages.outputs import text_and_media
+from context_node.messages.binary import INPUT_FIELDS
+from context_node.messages.file_stubs import with_notes
+from context_node.messages.outputs import MEDIA_TEXT, split_media, text_and_media
 from context_node.messages.parts import (
     CALL,
+    CALL_AND_RESULT,
+    DENIED_TEXT,
+    HOSTED,
     MEDIA,
+    NO_OUTPUT,
+    OTHER,
     PROVIDER_SUMMARY,
     REASONING,
     RESULT,
     TEXT,
-    encode_json,
+    UNSEEN,
+    Piece,
     part_kind,
-    to_pieces,
+    read_part,
 )
-from context_node.messages.shapes import Message, Part, compact
+from context_node.messages.shapes import Message, Part, as_text, compact
+
+OWN_KINDS: Final = frozenset({TEXT, CALL, RESULT, CALL_AND_RESULT, MEDIA, HOSTED, UNSEEN, OTHER})
+"""The kinds of part in which a message has its own content."""
+ALL_KINDS: Final = OWN_KINDS | {REASONING, PROVIDER_SUMMARY}
 
 ENCODED_CHARS_MIN: Final = 200
 """A longer run of the characters of base64 is data, not a word."""
@@ -30,11 +47,11 @@ ENCODED_CHARS_MIN: Final = 200
 _DEPTH_MAX: Final = 64
 
 _LOOKUP: Final = "search_history"
-_LOOKUP_RESULT: Final = "[history: "
-"""One of the clients' two tools for a model, and the beginning of the results of both."""
-_TEXTS: Final = ("text", "value", "output", "result")
+_LOOKUP_RESULT: Final = re.compile(r'(\[?\{"(text|value|output|result)":")?\[history: ')
+"""One of the clients' two tools for a model, and the beginning of the results of both. SDKs may
+wrap a result in an object."""
 
-_PAYLOADS: Final = frozenset({"input", "arguments", "args", "output", "result", "value", "json"})
+_PAYLOADS: Final = INPUT_FIELDS | {"output", "result", "value", "json"}
 """Members with an app's own data, in which every name and value counts."""
 
 _TECHNICAL: Final = re.compile(
@@ -42,8 +59,6 @@ _TECHNICAL: Final = re.compile(
     r"|annotations|logprobs|approval|.*(signature|metadata|_type|(media|mime)type)|encrypted.*"
     r"|(.*(_|call|approval|source|use))?id"
 )
-_WRAPPERS: Final = frozenset({"text", "json", "content", "error-text", "error-json"})
-"""The types with which SDKs wrap the output of a tool."""
 
 _ENCODED_BYTES: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/_-"
 _CLASSES: Final = bytes(byte in _ENCODED_BYTES for byte in range(256))
@@ -51,114 +66,130 @@ _ENCODED_RUN: Final = b"\1" * ENCODED_CHARS_MIN
 _ENCODED: Final = re.compile(rf"(?<![\w+/-])[\w+/-]{{{ENCODED_CHARS_MIN},}}=*", re.ASCII)
 
 
+class Passage(NamedTuple):
+    """The text of a piece."""
+
+    kind: int
+    """The kind of the piece."""
+    text: str
+    """A call has its arguments, and a result its output without files. Media and opaque parts have
+    their readable strings, such as a title or an address."""
+    tool: str
+    """The name of the tool, if the part of a call or a result has it."""
+    piece: Piece
+
+
 class _Message(msgspec.Struct, gc=False):
-    parts: list[dict[str, Any]] = []
+    parts: list[Part] = []
 
 
 _decode_message = msgspec.json.Decoder(_Message).decode
 _decode_json = msgspec.json.Decoder(float_hook=str).decode
 
 
+def passages(parts: Sequence[Any], kinds: Container[int] = OWN_KINDS) -> Iterator[Passage]:
+    """The text of the parts of these kinds, in order. A preliminary output counts as a result."""
+    for position, part in enumerate(parts):
+        if part_kind(part) in kinds:
+            shown = {**part, "preliminary": False} if "preliminary" in part else part
+            pieces = read_part(shown, {}, position)
+            for piece in pieces:
+                yield Passage(piece.kind, _text(piece), pieces[0].name, piece)
+
+
+def said_text(parts: Sequence[Any]) -> str:
+    """The text parts alone, each on a line."""
+    return "\n".join([passage.text for passage in passages(parts, (TEXT,))])
+
+
 def message_text(body: bytes) -> str:
-    """The text of the message with this JSON; empty if it has none. Never raises."""
-    pieces: list[str] = []
+    """The words of the message with this JSON; empty if it has none. Never raises."""
+    lines: list[str] = []
     try:
-        for part in _decode_message(body).parts:
-            if len(part) == 2 and part.get("type") == "text":
-                _add_string(part["text"], pieces, 0)
-            elif _is_own_content(part) and not _is_lookup(part):
-                if part["type"].startswith("tool-") and "state" in part:
-                    pieces.append(part["type"].removeprefix("tool-"))
-                _add_block(part, pieces, 0)
+        parts = _decode_message(body).parts
+        if len(parts) == 1 and len(parts[0]) == 2 and parts[0]["type"] == "text":
+            lines.append(_unescaped(parts[0]["text"], 0))  # Most are such, and each flush asks.
+        else:
+            for passage in passages(parts):
+                lines += _searched(passage)
     except (msgspec.DecodeError, AttributeError, KeyError, TypeError, RecursionError):
         pass  # A flush must not fail because of one message.
-    text = "\n".join(pieces)
+    text = "\n".join(filter(None, lines))
     if len(text) >= ENCODED_CHARS_MIN and _ENCODED_RUN in text.encode().translate(_CLASSES):
         return _ENCODED.sub("", text)
     return text
 
 
-def plain_text(message: Message) -> str:
-    """What a message says, with a label before each call and result. A file is only named."""
-    said = []
-    for piece in to_pieces(message):
-        if not _is_own_content(piece.part):
-            continue
-        if piece.kind == TEXT:
-            said.append(piece.text)
-        elif piece.kind == CALL:
-            value = piece.value if isinstance(piece.value, str) else compact(piece.value)
-            said.append(f"[called {piece.name}] {value}")
-        elif piece.kind == RESULT:
-            said.append(f"[{'error' if piece.is_error else 'result'}] {text_and_media(piece)[0]}")
-        elif piece.kind == MEDIA:
-            said.append("[file]")
-    return "\n".join(said).strip()
+def plain_text(message: Message, *, is_detailed: bool = False) -> str:
+    """What a message says to a model, with a label before each call and result. A file is only
+    named. With `is_detailed`, the labels have the ids of calls, and files and opaque parts are
+    named by their types."""
+    lines = []
+    for kind, text, tool, piece in passages(message["parts"]):
+        call_id = f", id {piece.call_id}" if is_detailed else ""
+        if kind == TEXT and text.strip():
+            lines.append(text)
+        elif kind == CALL:
+            lines.append(f"[called {tool}{call_id}] {text}")
+        elif kind == RESULT:
+            lines.append(f"[{'error' if piece.is_error else 'result'}{call_id}] {text}")
+        elif kind == MEDIA or (kind == OTHER and is_detailed):
+            lines.append(f"[{piece.part['type'] if is_detailed else 'file'}]")
+    return with_notes("\n".join(lines).strip())
 
 
-def _is_own_content(part: Part) -> bool:
-    return part_kind(part) not in (REASONING, PROVIDER_SUMMARY)
+def _text(piece: Piece) -> str:
+    if piece.kind in (TEXT, REASONING):
+        return piece.text
+    if piece.kind == CALL:
+        return as_text(piece.value)
+    if piece.kind != RESULT:
+        return "\n".join(_strings(piece.part, 0))
+    if type(piece.value) is list and any(map(_is_record, piece.value)):
+        return compact(split_media(piece.value).rest)
+    return text_and_media(piece)[0]
 
 
-def _is_lookup(part: dict[str, Any]) -> bool:
-    """Whether it is a call of `search_history`, or a result of the clients' tools. The call would
-    be its own best match, and the results are copies."""
-    if (output := part.get("output", part.get("content"))) is None:
-        return _LOOKUP in (part.get("name"), part.get("toolName"), part["type"][5:])
-    for _ in range(2):  # SDKs wrap it in a list of blocks, an object, or both.
-        if type(output) is list and output:
-            output = output[0]
-        if type(output) is dict:
-            output = next((output[name] for name in _TEXTS if name in output), None)
-    return type(output) is str and output.startswith(_LOOKUP_RESULT)
+def _is_record(item: Any) -> bool:
+    """Whether an item of an output is an app's data that looks like a block of text. Its other
+    members count too."""
+    return type(item) is dict and "text" in item and not str(item.get("type")).endswith("text")
 
 
-def _add_block(value: Any, pieces: list[str], depth: int) -> None:
-    """Add a part, or something in it that an SDK has defined."""
-    if type(value) is str:
-        if not value.startswith("data:"):
-            _add_string(value, pieces, depth)
-    elif depth > _DEPTH_MAX:
-        return
-    elif type(value) is list:
+def _searched(passage: Passage) -> list[str]:
+    """What a search finds of a passage. A call of `search_history` would be its own best match, and
+    the results of the clients' tools are copies."""
+    kind, text, tool, piece = passage
+    if (kind == CALL and tool == _LOOKUP) or (kind == RESULT and _LOOKUP_RESULT.match(text)):
+        return []
+    is_empty = kind == CALL and piece.value in (None, {})
+    is_stand_in = kind == RESULT and text in (NO_OUTPUT, MEDIA_TEXT, DENIED_TEXT)
+    return [piece.name] if is_empty or is_stand_in else [piece.name, _unescaped(text, 0)]
+
+
+def _strings(value: Any, depth: int) -> Iterator[str]:
+    """The readable strings of a part, or of something in it that an SDK has defined."""
+    if type(value) is str and value and not value.startswith("data:"):
+        yield _unescaped(value, depth)
+    elif type(value) is list and depth <= _DEPTH_MAX:
         for each in value:
-            _add_block(each, pieces, depth + 1)
-    elif type(value) is dict:
+            yield from _strings(each, depth + 1)
+    elif type(value) is dict and depth <= _DEPTH_MAX:
         for name, each in value.items():
             if name in _PAYLOADS or (name == "data" and type(each) is not str):
-                _add_payload(each, pieces, depth + 1)
+                yield from _strings(None if each is None else as_text(each), depth + 1)
             elif not _TECHNICAL.fullmatch(name):
-                _add_block(each, pieces, depth + 1)
+                yield from _strings(each, depth + 1)
 
 
-def _add_payload(value: Any, pieces: list[str], depth: int) -> None:
-    if type(value) is str:
-        _add_string(value, pieces, depth)
-    elif _is_wrapped(value):
-        _add_block(value, pieces, depth)
-    elif value is not None and value != {}:
-        _add_string(encode_json(value).decode(), pieces, depth)
-
-
-def _is_wrapped(value: Any) -> bool:
-    """Whether it is a wrapper of an SDK, or a list of blocks with a text among them."""
-    if type(value) is list:
-        return all(type(each) is dict and "type" in each for each in value) and any(
-            "text" in each and each["type"] in ("text", "input_text") for each in value
-        )
-    kind = value.get("type") if type(value) is dict else None
-    return type(kind) is str and kind in _WRAPPERS and value.keys() == {"type", "value"}
-
-
-def _add_string(text: str, pieces: list[str], depth: int) -> None:
+def _unescaped(text: str, depth: int) -> str:
     """JSON is decoded if it has escapes: `\\nOslo` and `M\\u00fcnchen` would be other words."""
-    if "\\" in text and depth <= _DEPTH_MAX and text.lstrip().startswith(("{", "[", '"')):
-        try:
-            text = _flat(_decode_json(text), depth + 1)
-        except (msgspec.DecodeError, RecursionError):
-            text = text.replace("\\n", " ")  # It may be JSON that was cut short.
-    if text:
-        pieces.append(text)
+    if "\\" not in text or depth > _DEPTH_MAX or not text.lstrip().startswith(("{", "[", '"')):
+        return text
+    try:
+        return _flat(_decode_json(text), depth + 1)
+    except (msgspec.DecodeError, RecursionError):
+        return text.replace("\\n", " ")  # It may be JSON that was cut short.
 
 
 def _flat(value: Any, depth: int) -> str:
@@ -166,8 +197,4 @@ def _flat(value: Any, depth: int) -> str:
         return ", ".join([f"{name}: {_flat(each, depth + 1)}" for name, each in value.items()])
     if type(value) is list:
         return ", ".join([_flat(each, depth + 1) for each in value])
-    if type(value) is not str:
-        return encode_json(value).decode()
-    pieces: list[str] = []
-    _add_string(value, pieces, depth)
-    return "".join(pieces)
+    return _unescaped(value, depth) if type(value) is str else compact(value)

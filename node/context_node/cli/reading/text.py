@@ -7,10 +7,13 @@ import json
 import re
 from collections.abc import Iterator, Sequence
 from datetime import datetime
+from itertools import chain
 from typing import Any
 
 import click
 
+from context_node.messages.parts import CALL, RESULT, TEXT, UNSEEN, waits_for_approval
+from context_node.messages.texts import ALL_KINDS, Passage, passages
 from contextstore import ContextInfo
 
 FOLDED_CHARACTERS = 100
@@ -115,8 +118,8 @@ def message_text(message: dict[str, Any], is_unfolded: bool, siblings: Sequence[
         return f"{title}  {click.style(f'{details}  erased', dim=True)}"
     if usage := message.get("usage"):
         details += f"  {usage_text(usage['model'], usage)}"
-    parts = (part for part in message["parts"] if part["type"] != "step-start")
-    body = "\n".join(part_text(part, is_unfolded) for part in parts)
+    lines = (_lines(passage, is_unfolded) for passage in passages(message["parts"], ALL_KINDS))
+    body = "\n".join(chain.from_iterable(lines))
     return f"{title}  {click.style(details, dim=True)}\n{body}"
 
 
@@ -135,32 +138,26 @@ def _with_shares(text: str, shares: dict[str, int]) -> str:
     return f"{text} ({named})" if named else text
 
 
-def part_text(part: dict[str, Any], is_unfolded: bool) -> str:
-    """A part of a message. Texts are complete, other parts take one line unless unfolded: `→` marks
+def _lines(passage: Passage, is_unfolded: bool) -> Iterator[str]:
+    """A passage of a message. Texts are complete, others take one line unless unfolded: `→` marks
     what a tool gets, `←` what it returns."""
-    kind = part["type"]
-    if kind == "text" and isinstance(part.get("text"), str):
-        return safe(part["text"])
-    rows: list[tuple[str, Any]] = []
-    if kind.startswith(("tool_", "tool-", "dynamic-tool")):
-        is_named_by_kind = kind.startswith("tool-") and kind not in ("tool-call", "tool-result")
-        name = part.get("name") or part.get("toolName") or (kind[5:] if is_named_by_kind else "")
-        if "input" in part:
-            rows.append((f"→ {name}", part["input"]))
-        for field in ("output", "content", "errorText"):
-            if part.get(field) is not None:
-                rows.append((f"← {name or 'result'}", part[field]))
-                break
-        if part.get("state") == "approval-requested":
-            rows.append(("?", "waits for an approval"))
-    if not rows:
-        others = {key: value for key, value in part.items() if key != "type"}
-        only = next(iter(others.values())) if len(others) == 1 else others
-        rows = [(f"[{kind}]", part.get("text") or part.get("thinking") or only)]
-    return "\n".join(
-        f"{click.style(safe(label), bold=True)} {value_text(value, is_unfolded)}"
-        for label, value in rows
-    )
+    kind, text, tool, piece = passage
+    members = {name: value for name, value in piece.part.items() if name != "type"}
+
+    def row(label: str, value: Any) -> str:
+        return f"{click.style(safe(label), bold=True)} {value_text(value, is_unfolded)}"
+
+    if kind == TEXT:
+        yield safe(text)
+    elif kind == CALL:
+        yield row(f"→ {tool}", piece.value)
+        if waits_for_approval(piece.part):
+            yield row("?", "waits for an approval")
+    elif kind == RESULT:
+        yield row(f"← {tool or 'result'}", piece.value)
+    elif members or kind != UNSEEN:
+        only = next(iter(members.values())) if len(members) == 1 else members
+        yield row(f"[{piece.part['type']}]", piece.text or only)
 
 
 def value_text(value: Any, is_unfolded: bool) -> str:

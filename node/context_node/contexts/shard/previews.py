@@ -5,12 +5,13 @@ Invariant: the preview has text of message `preview_seq` only. So erasing that m
 
 import re
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from context_node.contexts.shard.context import ContextMeta
 from context_node.contexts.window.items import LIVE, Item
+from context_node.messages.texts import said_text
 
 PREVIEW_CHARS_MAX: Final = 100
 
@@ -20,30 +21,14 @@ _READ_CHARS_MAX: Final = 4_096
 _BLANKS: Final = re.compile(r"[\s\x00-\x1f\x7f-\x9f]+")
 
 
-class _Part(msgspec.Struct):
-    type: Any = None
-    text: Any = None
-
-
-class _Message(msgspec.Struct):
-    parts: list[_Part] = []
-
-
-_messages = msgspec.json.Decoder(_Message)
-
-
 def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
     """Take the preview from this user message, if there is none or if the message is an edit of
     the one that gave it. A message without text gives none."""
     tree, former = meta.tree, meta.preview_seq
     if former not in (0, seq) and not (tree.parents and tree.parent(seq) == tree.parent(former)):
         return
-    texts = (
-        part.text[:_READ_CHARS_MAX]
-        for part in _messages.decode(body).parts
-        if part.type == "text" and isinstance(part.text, str)
-    )
-    text = _BLANKS.sub(" ", " ".join(texts)[:_READ_CHARS_MAX]).strip()
+    said = said_text(msgspec.json.decode(body)["parts"])
+    text = _BLANKS.sub(" ", said[:_READ_CHARS_MAX]).strip()
     if len(text) > PREVIEW_CHARS_MAX:
         text = text[: PREVIEW_CHARS_MAX - 1].rstrip() + "…"
     if text or former == seq:

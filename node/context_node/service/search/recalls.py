@@ -29,6 +29,7 @@ from context_node.contexts.shard.policies import recall_for
 from context_node.contexts.window.blocks import Quote
 from context_node.contexts.window.extents import Recalled, held_ranges
 from context_node.contexts.window.ranges import merged
+from context_node.messages.texts import said_text
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.service.base.history import HistoryReader
@@ -122,8 +123,7 @@ class Recaller:
         settings = settings or RecallSettings("asked")
         if request.recall:
             settings = replace(settings, ratio=0)
-        parts = request.messages[position].parts
-        question = "\n".join(part["text"] for part in parts if part["type"] == "text")
+        question = said_text(request.messages[position].parts)
         try:
             async with asyncio.timeout(self._timeout_s):
                 plan = replica.machine.live_plan(context, command.rules.window_items_max)
