@@ -1,29 +1,74 @@
 """Only `messages/` and `formats/` know how the SDKs name the parts of a message."""
 
+import ast
 import re
+from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
+from context_node.messages import binary, media, parts
+
 NODE = Path(__file__).resolve().parents[2] / "node/context_node"
-SDK_NAME = re.compile(
-    r'"(tool-[a-z-]*|dynamic-tool|tool_use|(redacted_)?thinking|step-start|function_call\w*'
-    r'|(input|output)_(text|image|audio|file)|image_url|toolCallId|provider(Metadata|Options))"'
-)
-EXCEPTIONS = {
-    "cli/reading/text.py",  # prints each part as it is stored
-    "compactors/plugins/cases.py",  # has sample messages
-    "storage/state/dictionary.py",  # has frequent strings, for compression
-    # These know what each kind of part costs.
-    "tokens/binary.py",
-    "tokens/counting.py",
-    "tokens/media.py",
-}
+OWNERS = ("messages", "formats")
+FILES = {str(file.relative_to(NODE)): file for file in NODE.rglob("*.py")}
+
+TYPES = {*parts.PART_TYPES, media.GENERATED_IMAGE} - {"text"}
+"""The store writes text parts itself."""
+OTHER_TYPES = re.compile(r"(tool|source)-[a-z-]*|function_call\w*|(input|output)_text|\w*_tool_use")
 
 
-def test_no_other_file_names_a_part_of_an_sdk() -> None:
-    files = {str(file.relative_to(NODE)): file for file in NODE.rglob("*.py")}
+def strings(source: str) -> Iterator[str]:
+    """The strings of the code, and the quoted words in them. Docstrings do not count."""
+    nodes = list(ast.walk(ast.parse(source)))
+    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+    for node in nodes:
+        if isinstance(node, ast.Constant) and node not in docstrings:
+            text = node.value.decode("latin-1") if isinstance(node.value, bytes) else node.value
+            if isinstance(text, str):
+                yield from (text, *re.findall(r'(?<=")[\w-]+(?=")', text))
+
+
+@pytest.fixture(scope="module")
+def names() -> set[str]:
+    """The types and members that the classifier knows, and all names in camel case that the
+    owners have for messages. Ordinary words such as `file` are left out: they also mean other
+    things."""
+    known = {*TYPES, *media.MIME_FIELDS, *binary.ENCRYPTED_FIELDS, *binary.SIGNATURE_FIELDS}
+    known.update(*({*row.id_fields, row.name_field} for row in parts.PART_TYPES.values()))
+    for name, file in FILES.items():
+        if name.startswith(OWNERS) and name != "formats/tools.py":  # It has JSON Schema's names.
+            found = strings(file.read_text("utf-8"))
+            known.update(each for each in found if re.fullmatch(r"[a-z]+([A-Z][a-z]+)+", each))
+    return {name for name in known if not re.fullmatch("[a-z]*", name)}
+
+
+def sdk_names(source: str, names: set[str]) -> set[str]:
+    """An ordinary word counts where it is the value of a `type`, or is compared with one."""
+    found = {each for each in strings(source) if each in names or OTHER_TYPES.fullmatch(each)}
+    for values in re.findall(r"""type["\])]*(?::| [!=]=| in) \(?((?:"[\w-]+",? ?)+)""", source):
+        found |= TYPES.intersection(re.findall(r"[\w-]+", values))
+    return found
+
+
+def test_no_other_file_names_a_part_of_an_sdk(names: set[str]) -> None:
     found = {
-        name
-        for name, file in files.items()
-        if not name.startswith(("messages/", "formats/")) and SDK_NAME.search(file.read_text())
+        name: spelled
+        for name, file in FILES.items()
+        if not name.startswith(OWNERS) and (spelled := sdk_names(file.read_text("utf-8"), names))
     }
-    assert found == EXCEPTIONS
+    assert found == {}
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        'kind == "redacted_thinking"',
+        'part["type"] in ("text", "reasoning")',
+        '{"type": "image"}',
+        'part.get("providerExecuted")',
+        """FREQUENT = b'{"tool_use_id":'""",
+    ],
+)
+def test_the_check_finds_types_and_members(source: str, names: set[str]) -> None:
+    assert sdk_names(source, names)

@@ -11,8 +11,8 @@ from itertools import accumulate, islice, repeat
 from pathlib import Path
 
 from context_node.contexts.api.requests import Append
+from context_node.messages.dictionary import DICTIONARY
 from context_node.replication.maintenance.loop import MaintenanceLimits
-from context_node.storage.state.dictionary import DICTIONARY
 from context_node.storage.state.state_store import StateOptions
 from support.nodes.running_nodes import life, message, run
 

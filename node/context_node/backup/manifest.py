@@ -8,7 +8,7 @@ import msgspec
 
 from context_node.backup.errors import BackupDamaged, BackupRefused
 from context_node.contexts.shard.commands import NEWEST
-from context_node.storage.state.dictionary import DICTIONARY
+from context_node.messages.dictionary import DICTIONARY
 from context_node.storage.state.tables import FORMAT_VERSION
 
 FORMAT: Final = 1

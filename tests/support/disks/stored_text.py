@@ -7,7 +7,7 @@ from typing import Any
 
 import zstandard
 
-from context_node.storage.state.dictionary import DICTIONARY
+from context_node.messages.dictionary import DICTIONARY
 from context_node.storage.state.packing import pack, unpack
 from context_node.storage.state.state_store import StateStore
 

@@ -8,17 +8,41 @@ common reason for different results.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from importlib import resources
+from string import Template
 from typing import Any
 
+import msgspec
+
+from context_node import tokens
 from context_node.compactors.errors import RunError
-from context_node.compactors.plugins.cases import Case, Message, cases, count_tokens
 from context_node.compactors.plugins.process import call_plugin
 from context_node.compactors.replacements import read_replacement
+from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
 from context_node.messages.parts import CALL, RESULT, Piece, to_pieces
+from context_node.messages.shapes import compact
 
 SEEDS = ("1", "2")
+TOKENIZER = "o200k_base"
+PROMPT = "You help the customers of a bicycle shop. Answer in one sentence."
+
+Message = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Case:
+    """Messages as a plugin gets them: the pinned prefix, then the oldest turns."""
+
+    name: str
+    prefix: Sequence[Message]
+    turns: Sequence[Message]
+    budget: int
+
+    @property
+    def messages(self) -> list[Message]:
+        return [*self.prefix, *self.turns]
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +69,33 @@ async def check_plugin(
         if any(finding.rule in CALL_RULES for finding in findings):
             break
     return findings
+
+
+def cases() -> Iterator[Case]:
+    """Conversations of different kinds, each with a large and a small budget. Each entry of
+    cases.json repeats a turn, in which `$n` is the turn's number and `$long` a long text."""
+    samples = resources.files(__package__).joinpath("cases.json").read_bytes()
+    for name, sample in msgspec.json.decode(samples).items():
+        messages = [{"role": "system", "parts": [{"type": "text", "text": PROMPT}]}]
+        messages += sample.get("opening", [])
+        turn = Template(compact(sample["turn"]))
+        for number in range(sample["turns"]):
+            messages += msgspec.json.decode(turn.substitute(n=number, long="word " * 2000))
+        prefix, *rest = [_stored(seq, message) for seq, message in enumerate(messages, 1)]
+        total = sum(message["token_count"] for message in rest)
+        for share in (2, 8):
+            budget = prefix["token_count"] + max(60, total // share)
+            yield Case(f"{name}, 1/{share} of its size", [prefix], rest, budget)
+
+
+def _stored(seq: int, message: Message) -> Message:
+    fields = {"seq": None if "covers" in message else seq, "metadata": {}, **message}
+    return {**fields, "token_count": count_tokens(message)}
+
+
+def count_tokens(message: Message) -> int:
+    """The cost of a message in tokens."""
+    return MESSAGE_OVERHEAD_TOKENS + sum(tokens.count_parts(TOKENIZER, message["parts"]))
 
 
 async def _check_case(

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 
 from context_node.contexts.window.items import LIVE, Item, edited
 from context_node.contexts.window.units import Analysis
+from context_node.messages.media import GENERATED_IMAGE
 from context_node.messages.parts import REASONING
 
 PartPosition = tuple[int, int]
@@ -30,7 +31,7 @@ def stripped(
     thoughts: dict[int, list[int]] = {}
     for position, part in chosen:
         parts[position].append(part)
-        if items[position].marks[part].type == "image_generation_call":
+        if items[position].marks[part].type == GENERATED_IMAGE:
             # OpenAI refuses reasoning without the item that it led to.
             for before in analysis.unit_of[position].positions:
                 if before < position and items[before].kind == LIVE:

@@ -13,7 +13,7 @@ from typing import Final
 
 import zstandard
 
-from context_node.storage.state.dictionary import DICTIONARY
+from context_node.messages.dictionary import DICTIONARY
 
 CHECKSUM_BYTES: Final = 4
 
