@@ -16,7 +16,7 @@ from typing import Any
 
 from context_node.formats.dialects import langchain, openai
 from context_node.formats.history import trace_history, with_metadata, write_history
-from context_node.formats.originals import counted_members
+from context_node.formats.originals import counted_members, message_members
 from context_node.formats.recognition import recognise
 from context_node.formats.registry import (
     DIALECTS,
@@ -75,7 +75,7 @@ def _read(message: Any, format: str | None) -> Incoming:
         format = recognise(message)
     if not isinstance(message, dict):
         raise FormatError("A message must be an object.")
-    given = langchain.message_members(message)
+    given = message_members(message)
     message_id = string_or_empty(given.get("id")) or None
     if format == PARTS:
         return Incoming(*parse_message(message), _metadata(given), message_id, None)

@@ -46,7 +46,7 @@ from context_node.messages.parts import (
     text_piece,
     to_pieces,
 )
-from context_node.messages.shapes import Message, Part, compact, string_or_empty
+from context_node.messages.shapes import Message, Part, compact, source_format, string_or_empty
 
 _SPEAKERS = {"system": SYSTEM, "developer": SYSTEM, "assistant": ASSISTANT, "model": ASSISTANT}
 
@@ -95,7 +95,7 @@ class Target(NamedTuple):
         is_bound = self.rules.bound_thinking and signature.provider == "anthropic"
         if is_bound and self._is_before_rewrite(message, piece.position):
             return False
-        came_in = (message.get("source") or {}).get("format", self.format)
+        came_in = source_format(message) or self.format
         if is_bound and came_in.removesuffix("-model") != self.format.removesuffix("-model"):
             return False  # Another SDK writes what stood before it in another way.
         writer = self._writer(message)
@@ -219,7 +219,9 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
         piece.original, piece.by_other_model = original, is_other
         if piece.kind == RESULT:
             _report_stand_in(piece, omitted)
-    if original is None and not (target.format == "ai-sdk" and _is_ui(message)):
+    if original is None and not (
+        target.format == "ai-sdk" and source_format(message) in ("", "ai-sdk")
+    ):
         report_lost_members(message, pieces, target.format, omitted)
     if role not in _ROLES:
         omitted.add_message(message, "sent as a user's message")
@@ -230,10 +232,6 @@ _ROLES = {*_SPEAKERS, USER, "tool"}
 _OF_MANY_PROVIDERS = ("openai", "langchain")
 """Formats in which one model's unknown fields may be refused by another."""
 _WITH_BLANKS = ("openai", "openai-responses")
-
-
-def _is_ui(message: Message) -> bool:
-    return bool((message.get("source") or {}).get("format", "ai-sdk") == "ai-sdk")
 
 
 _STAND_IN = f"an empty result sent as {NO_OUTPUT}"

@@ -13,7 +13,13 @@ import msgspec
 from context_node.formats.seams import Counts
 from context_node.messages.media import parse_media
 from context_node.messages.parts import TEXT, Piece
-from context_node.messages.shapes import Message, Part, object_or_empty, string_or_empty
+from context_node.messages.shapes import (
+    Message,
+    Part,
+    object_or_empty,
+    source_format,
+    string_or_empty,
+)
 
 NOTE = " [citation left out]"
 
@@ -121,7 +127,7 @@ class Citations(msgspec.Struct):
         if cited and kept:
             return {**part, "bedrock": {"citationsContent": {**cited, name: kept}}}
         # Another format has no citations, also while their source is there.
-        if not kept and (piece.message.get("source") or {}).get("format") == self._format:
+        if not kept and source_format(piece.message) == self._format:
             part = {**part, "text": piece.text + NOTE}
         if kept or name == "annotations":
             return {**part, name: kept}

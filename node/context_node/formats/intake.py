@@ -38,7 +38,7 @@ from context_node.messages.parts import (
     part_kind,
     to_pieces,
 )
-from context_node.messages.shapes import Message, Part, string_or_empty
+from context_node.messages.shapes import Message, Part, source_format, string_or_empty
 
 Measure = Callable[[Media], int]
 """The longer side of an inline image in pixels, or the pages of an inline PDF; 0 if unknown."""
@@ -217,8 +217,8 @@ class Intake:
 
     def _send_as_text(self, place: _Place, text: str) -> None:
         """From another format this is a conversion like any other, and no change."""
-        came_in = (place.piece.message.get("source") or {}).get("format")
-        why = "a file of text is sent as text" if came_in == self._format else ""
+        is_own = source_format(place.piece.message) == self._format
+        why = "a file of text is sent as text" if is_own else ""
         self._replace(place, _text(text), why)
 
     def _leave_out(self, place: _Place, piece: Piece, why: str) -> None:

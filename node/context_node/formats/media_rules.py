@@ -19,7 +19,7 @@ from context_node.formats.turns import ASSISTANT
 from context_node.messages.file_stubs import base64_chars
 from context_node.messages.media import BEDROCK_FORMATS, IMAGE_TYPES, PDF, Media
 from context_node.messages.parts import Piece
-from context_node.messages.shapes import object_or_empty
+from context_node.messages.shapes import object_or_empty, source_format
 
 MB = 2**20
 
@@ -153,7 +153,7 @@ class MediaRules:
 
     def _is_own(self, piece: Piece) -> bool:
         """Whether the piece came in the format of the request, which is one provider's."""
-        return _came_in(piece) == self._format and self._format in _PROVIDERS
+        return source_format(piece.message) == self._format and self._format in _PROVIDERS
 
     def _takes_from_speaker(self, piece: Piece, media: Media) -> bool:
         role = piece.message["role"]
@@ -166,7 +166,7 @@ class MediaRules:
 
     def _loads(self, piece: Piece, media: Media, is_result: bool) -> bool:
         """A file that was uploaded stays with its provider."""
-        owner = _PROVIDERS.get(_came_in(piece)) if media.file_id else None
+        owner = _PROVIDERS.get(source_format(piece.message)) if media.file_id else None
         owner = next((by for url, by in _STORES.items() if media.url.startswith(url)), owner)
         if owner == "amazon" and self._model.startswith(MAKERS["anthropic"]):
             return self._is_own(piece) and is_result and media.kind == "file"
@@ -229,7 +229,7 @@ class MediaRules:
 
     def has_documents(self, piece: Piece) -> bool:
         """Whether the request takes Claude's or Bedrock's document of text as it is."""
-        if self._format == "langchain" and _came_in(piece) == "langchain":
+        if self._format == "langchain" and source_format(piece.message) == "langchain":
             return not self._model or self._model.startswith(MAKERS["anthropic"])
         return self._format == "anthropic" or (self._format == "bedrock" and self._is_own(piece))
 
@@ -267,7 +267,3 @@ class MediaRules:
         """Whether leaving out a file brings a request nearer to a share of the exceeded limit."""
         limit, amount = self._amounts[excess]
         return amount(whole, whole) > share * limit and amount(file, whole) > 0
-
-
-def _came_in(piece: Piece) -> str:
-    return str((piece.message.get("source") or {}).get("format", ""))

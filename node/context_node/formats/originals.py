@@ -86,6 +86,13 @@ def has_foreign_media(result: Piece, is_own: Callable[[Part], bool]) -> bool:
     return own < sum(piece.kind == MEDIA for piece in found)
 
 
+def message_members(message: dict[str, Any]) -> dict[str, Any]:
+    """The members of a message: in LangChain's `data`, in the `kwargs` that its `dumpd` and
+    `JSON.stringify` write, or in the message itself."""
+    found = (message.get(name) for name in ("data", "kwargs"))
+    return next((each for each in found if isinstance(each, dict)), message)
+
+
 def request_members(message: dict[str, Any], *written: str) -> dict[str, Any]:
     """The members of an original that go back beside those that the dialect has `written`."""
     return {

@@ -11,7 +11,7 @@ from context_node.formats.arrangement import MAKERS, Target
 from context_node.formats.seams import ChangesWindow, Seam
 from context_node.formats.turns import Omissions
 from context_node.messages.parts import PROVIDER_SUMMARY, part_kind, summary_provider
-from context_node.messages.shapes import Message
+from context_node.messages.shapes import Message, source_format
 
 _FORMATS = {"anthropic": "anthropic", "openai": "openai-responses"}
 
@@ -28,7 +28,7 @@ def as_model_reads(
     message = messages[index]
     part = message["parts"][position]
     provider = summary_provider(part)
-    came_in = (message.get("source") or {}).get("format")
+    came_in = source_format(message)
     came_in = came_in or (_FORMATS[provider] if part["type"] == "compaction" else "ai-sdk")
     is_for_provider = not target.model or target.model.startswith(MAKERS[provider])
     is_read = came_in == target.format and (is_for_provider or came_in == _FORMATS[provider])

@@ -14,13 +14,19 @@ from msgspec.structs import replace
 from context_node.formats.acceptance import ModelRules
 from context_node.formats.originals import report_lost_members
 from context_node.formats.seams import CrossesSeam, LastTurn, Seam
-from context_node.formats.turns import ASSISTANT, SYSTEM, USER, Omissions, Turn, left_out
+from context_node.formats.turns import (
+    ASSISTANT,
+    RECEIVED_TEXT,
+    SYSTEM,
+    USER,
+    Omissions,
+    Turn,
+    left_out,
+)
 from context_node.messages.outputs import MEDIA_TEXT, text_and_media
 from context_node.messages.parts import CALL, REASONING, TEXT, Piece, text_piece
 from context_node.messages.shapes import Message, compact
 
-RECEIVED_TEXT = "[results received]"
-"""The model's answer to results if a user speaks next."""
 CONTINUE_TEXT = "[continue %s]"
 """A user's text between the model's text and its calls. It has a call's id, because Mistral Nemo's
 template prints all tools before each message that equals the last one."""

@@ -16,6 +16,9 @@ OPENING_TEXT = "[start]"
 """The question before a model's first words if the conversation has none: some providers require
 that a user speaks first, and all require it before a call."""
 
+RECEIVED_TEXT = "[results received]"
+"""The model's turn between results and a user's words, where one message cannot have both."""
+
 
 class Turn(msgspec.Struct, gc=False):
     """What one speaker says without a break. Results stand in their calls, not here."""

@@ -128,6 +128,11 @@ def provider_options(part: Mapping[str, Any]) -> dict[str, Any]:
     return object_or_empty(part.get("providerMetadata") or part.get("providerOptions"))
 
 
+def source_format(message: Message) -> str:
+    """The format in which a message came, "" if it has no `source`."""
+    return str((message.get("source") or {}).get("format", ""))
+
+
 def require_text(value: Any, field: str) -> str:
     """A string that is not empty, or a `FormatError`."""
     if not isinstance(value, str) or not value:
@@ -145,8 +150,13 @@ def call_id_in(holder: dict[str, Any], name: str, field: str) -> str:
 
 
 def parse_message(message: dict[str, Any]) -> ParsedMessage:
-    """The role and the parts of a message that is in the store's own shape."""
-    parts = objects(message.get("parts"), "parts")
-    for position, part in enumerate(parts):
-        require_text(part.get("type"), f"parts[{position}].type")
-    return ParsedMessage(require_text(message.get("role"), "role"), list(parts))
+    """The role and the parts of a message that is in the store's own shape, or a UI message."""
+    parts = typed_objects(message.get("parts"), "parts")
+    return ParsedMessage(require_text(message.get("role"), "role"), parts)
+
+
+def typed_objects(value: Any, field: str) -> list[Part]:
+    """A list of objects that each have a `type`, or a `FormatError`."""
+    for position, part in enumerate(objects(value, field)):
+        require_text(part.get("type"), f"{field}[{position}].type")
+    return list(value)

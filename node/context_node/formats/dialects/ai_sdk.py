@@ -23,6 +23,7 @@ from context_node.formats.turns import (
     left_out,
     system_before_user,
 )
+from context_node.messages import shapes
 from context_node.messages.media import UNKNOWN_TYPE, Media, parse_media
 from context_node.messages.outputs import split_media, text_and_media
 from context_node.messages.parts import (
@@ -43,22 +44,15 @@ from context_node.messages.parts import (
 )
 from context_node.messages.shapes import (
     Message,
-    ParsedMessage,
     Part,
     compact,
     object_or_empty,
-    objects,
-    require_text,
 )
 
 _PLAIN_PARTS = frozenset({"text", "reasoning", "custom", "steering-message"})
 
 
-def parse_message(message: dict[str, Any]) -> ParsedMessage:
-    """The role and the parts of a UI message."""
-    for position, part in enumerate(objects(message.get("parts"), "parts")):
-        require_text(part.get("type"), f"parts[{position}].type")
-    return ParsedMessage(require_text(message.get("role"), "role"), list(message["parts"]))
+parse_message = shapes.parse_message
 
 
 def detect_style(message: dict[str, Any]) -> None:

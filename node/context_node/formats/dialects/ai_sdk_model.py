@@ -7,6 +7,7 @@ from itertools import groupby
 from typing import Any
 
 from context_node.formats.acceptance import BETWEEN, ModelRules
+from context_node.formats.dialects import anthropic
 from context_node.formats.dialects.ai_sdk import provider_metadata
 from context_node.formats.dialects.anthropic import input_object
 from context_node.formats.originals import (
@@ -32,11 +33,8 @@ from context_node.messages.outputs import contents, text_and_media
 from context_node.messages.parts import CALL, REASONING, TEXT, Piece, is_placeholder
 from context_node.messages.shapes import (
     Message,
-    ParsedMessage,
     Part,
     object_or_empty,
-    objects,
-    require_text,
     string_or_empty,
 )
 
@@ -45,14 +43,8 @@ _CALL_MEMBERS = ("providerExecuted", "providerOptions", "providerMetadata")
 _OWN_PARTS = frozenset({"custom", "reasoning-file"})
 
 
-def parse_message(message: dict[str, Any]) -> ParsedMessage:
-    """The role and the parts of a model message."""
-    role, content = require_text(message.get("role"), "role"), message.get("content")
-    if isinstance(content, str):
-        return ParsedMessage(role, [{"type": "text", "text": content}])
-    for position, part in enumerate(objects(content, "content")):
-        require_text(part.get("type"), f"content[{position}].type")
-    return ParsedMessage(role, list(content or ()))
+# A model message has a role and a content in the same way as a message of Anthropic.
+parse_message = anthropic.parse_message
 
 
 def detect_style(message: dict[str, Any]) -> str | None:

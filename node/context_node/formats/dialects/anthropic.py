@@ -35,9 +35,9 @@ from context_node.messages.shapes import (
     ParsedMessage,
     Part,
     decoded_object,
-    objects,
     require_text,
     string_or_empty,
+    typed_objects,
 )
 
 _MEMBERS = {
@@ -68,9 +68,7 @@ def parse_message(message: dict[str, Any]) -> ParsedMessage:
     content = message.get("content")
     if isinstance(content, str):
         return ParsedMessage(role, [{"type": "text", "text": content}])
-    for position, block in enumerate(objects(content, "content")):
-        require_text(block.get("type"), f"content[{position}].type")
-    return ParsedMessage(role, list(content or ()))
+    return ParsedMessage(role, typed_objects(content, "content"))
 
 
 def detect_style(message: dict[str, Any]) -> str | None:
@@ -264,9 +262,13 @@ def _block(piece: Piece, speaker: str, omitted: Omissions) -> Part | str:
     if piece.kind == RESULT:
         return _result(piece, omitted)
     if piece.kind == REASONING:
-        made = _thinking(piece)
-        is_own = not isinstance(made, str) and part["type"] == made["type"]
-        return _own_block(part) if is_own and is_as_it_came(piece, omitted) else made
+        if (made := thinking_block(piece)) is None:
+            return "reasoning without Anthropic's signature"
+        return (
+            _own_block(part)
+            if part["type"] == made["type"] and is_as_it_came(piece, omitted)
+            else made
+        )
     if speaker != USER and piece.kind == MEDIA:
         return "Claude takes media in a user's message only"
     if is_as_it_came(piece, omitted):
@@ -324,10 +326,11 @@ def input_object(value: Any) -> dict[str, Any]:
     return {} if value is None else {"input": value}
 
 
-def _thinking(piece: Piece) -> Part | str:
+def thinking_block(piece: Piece) -> Part | None:
+    """The block of reasoning, None unless it has Anthropic's signature."""
     signature = piece.signature
     if signature is None or signature.provider != "anthropic":
-        return "reasoning without Anthropic's signature"
+        return None
     if signature.is_redacted:
         return {"type": "redacted_thinking", "data": signature.value}
     return {"type": "thinking", "thinking": piece.text, "signature": signature.value}

@@ -25,6 +25,7 @@ from context_node.formats.seams import CrossesSeam
 from context_node.formats.turns import (
     AS_USER,
     ASSISTANT,
+    RECEIVED_TEXT,
     SYSTEM,
     USER,
     Arrangement,
@@ -45,16 +46,14 @@ from context_node.messages.shapes import (
     object_or_empty,
     objects,
     require_text,
+    source_format,
     string_or_empty,
 )
 
-"""Of a request. Bedrock refuses more."""
 NAME_CHARACTERS_MAX = 180
 """Of a document's name. Bedrock takes 200, and a repeated name gets a number."""
 DOCUMENT_TEXT = "[document]"
 """Bedrock refuses a message that has a document but no text."""
-RESULTS_TEXT = "[results received]"
-"""The model's turn between results and a user's words, where one message cannot have both."""
 
 _FILES = ("image", "document", "video", "audio")
 _MIMES = {
@@ -362,7 +361,7 @@ class _Writer:
             content = last["content"]
             if not (says_more and self._is(_RESULTS_ALONE) and "toolResult" in content[0]):
                 return content
-            self.messages.append({"role": ASSISTANT, "content": [{"text": RESULTS_TEXT}]})
+            self.messages.append({"role": ASSISTANT, "content": [{"text": RECEIVED_TEXT}]})
             content = []
         if says_more:
             self.messages.append({"role": speaker, "content": content})
@@ -473,4 +472,4 @@ def _is_carried(media: Media) -> bool:
 
 
 def _is_own(piece: Piece) -> bool:
-    return (piece.message.get("source") or {}).get("format") == "bedrock"
+    return source_format(piece.message) == "bedrock"

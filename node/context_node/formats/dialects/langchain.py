@@ -7,8 +7,14 @@ calls stand in `tool_calls` and often in the content again.
 from typing import Any
 
 from context_node.formats.acceptance import ModelRules
+from context_node.formats.dialects.anthropic import thinking_block
 from context_node.formats.dialects.responses import reasoning_item
-from context_node.formats.originals import is_as_it_came, report_joined, sole_original
+from context_node.formats.originals import (
+    is_as_it_came,
+    message_members,
+    report_joined,
+    sole_original,
+)
 from context_node.formats.turns import (
     ASSISTANT,
     SYSTEM,
@@ -65,13 +71,6 @@ def parse_message(message: dict[str, Any]) -> ParsedMessage:
     for position, call in enumerate(objects(data.get("invalid_tool_calls") or [], "data")):
         parts.append(_call(call, f"data.invalid_tool_calls[{position}]"))
     return ParsedMessage(role, parts or [{"type": "text", "text": ""}])
-
-
-def message_members(message: dict[str, Any]) -> dict[str, Any]:
-    """The members of a message: in `data`, in the `kwargs` that `dumpd` and `JSON.stringify` write,
-    or in the message itself."""
-    found = (message.get(name) for name in ("data", "kwargs"))
-    return next((each for each in found if isinstance(each, dict)), message)
 
 
 def _reasoning(data: dict[str, Any]) -> list[Part]:
@@ -275,14 +274,8 @@ def _block(piece: Piece, rules: ModelRules, omitted: Omissions) -> Part | None:
 
 def _thinking(piece: Piece) -> Part | None:
     """Reasoning as the provider has it: LangChain's packages know their own provider's."""
-    signature = piece.signature
-    if signature is None or signature.provider == "google":
-        return None
-    if signature.provider == "openai":
-        return reasoning_item(piece)
-    if signature.is_redacted:
-        return {"type": "redacted_thinking", "data": signature.value}
-    return {"type": "thinking", "thinking": piece.text, "signature": signature.value}
+    is_openais = piece.signature is not None and piece.signature.provider == "openai"
+    return reasoning_item(piece) if is_openais else thinking_block(piece)
 
 
 def _media(media: Media) -> Part:

@@ -21,7 +21,7 @@ from context_node.admission.scheduler import in_slices, in_thread, next_slice
 from context_node.contexts.api.errors import FileNotFound, InvalidRequest, TooLarge, Unprocessable
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.api.usage import COUNT_MAX, MODEL_CHARACTERS_MAX, TokenUsage
-from context_node.formats.dialects.langchain import message_members
+from context_node.formats.originals import message_members
 from context_node.formats.usage import read_counts
 from context_node.http.calls import Call, check_content_type, read_body
 from context_node.http.limits import HttpLimits
