@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from context_node.formats.names import plain_name
+from context_node.formats.acceptance import plain_name
 from formats.replays import ValidationRun, read_made_up
 from formats.replays.shrinking import shrunk
 from formats.replays.talks import made_up, replayed

@@ -11,12 +11,15 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from context_node.formats import acceptance
-from context_node.formats.acceptance import ModelRules
-from context_node.formats.arrivals import Arrivals
-from context_node.formats.calls import MARKER_ADDED, Calls, give, result_for
-from context_node.formats.names import plain_name
+from context_node.formats.acceptance import (
+    ANY_ID,
+    OWN_ID,
+    ModelRules,
+    plain_name,
+    request_id,
+    tool_name,
+)
 from context_node.formats.originals import report_lost_members
-from context_node.formats.seams import CrossesSeam, LastTurn, Seam
 from context_node.formats.templates import for_template
 from context_node.formats.turns import (
     AS_USER,
@@ -25,7 +28,10 @@ from context_node.formats.turns import (
     SYSTEM,
     USER,
     Arrangement,
+    CrossesSeam,
+    LastTurn,
     Omissions,
+    Seam,
     Turn,
 )
 from context_node.messages.cuts import CUT_TEXT
@@ -34,6 +40,7 @@ from context_node.messages.parts import (
     APPROVAL_REQUEST,
     APPROVAL_RESPONSE,
     CALL,
+    DENIED_TEXT,
     MARKER_TEXT,
     NO_OUTPUT,
     OTHER,
@@ -46,7 +53,14 @@ from context_node.messages.parts import (
     text_piece,
     to_pieces,
 )
-from context_node.messages.shapes import Message, Part, compact, source_format, string_or_empty
+from context_node.messages.shapes import (
+    NO_ID,
+    Message,
+    Part,
+    compact,
+    source_format,
+    string_or_empty,
+)
 
 _SPEAKERS = {"system": SYSTEM, "developer": SYSTEM, "assistant": ASSISTANT, "model": ASSISTANT}
 
@@ -323,7 +337,7 @@ def _finished(turns: list[Turn], rules: ModelRules, seam: Seam, omitted: Omissio
     if not seam.has_begun and systems < len(turns):
         seam.has_begun, first = True, turns[systems]
         if first.speaker != USER and (rules.opens_with_user or first.calls):
-            turns.insert(systems, _opening())
+            turns.insert(systems, _added_turn(OPENING_TEXT, seq=None, id="start"))
             omitted.add_message(first.message, f"{OPENING_TEXT} added before it")
     if turns:
         seam.turn = LastTurn(turns[-1].speaker, bool(turns[-1].calls))
@@ -374,8 +388,8 @@ def _close(turns: list[Turn], omitted: Omissions) -> list[Piece]:
             if turn is last:
                 waiting.append(call)
             else:
-                give(result_for(call, call.message, MARKER_TEXT), call, turn)
-                omitted.add_message(call.message, MARKER_ADDED, call.position)
+                _give(_result_for(call, call.message, MARKER_TEXT), call, turn)
+                omitted.add_message(call.message, _MARKER_ADDED, call.position)
     return waiting
 
 
@@ -405,7 +419,227 @@ def _next_speaker(turns: list[Turn], position: int) -> str:
     return next((turn.speaker for turn in turns[position:] if turn.speaker != SYSTEM), "")
 
 
-def _opening() -> Turn:
-    part = {"type": "text", "text": OPENING_TEXT}
-    message: Message = {"seq": None, "id": "start", "role": USER, "parts": [part], "metadata": {}}
-    return Turn(USER, message, [Piece(TEXT, part, message, 0, OPENING_TEXT)])
+def _added_turn(text: str, **members: Any) -> Turn:
+    """A user's turn that no stored message has. `members` are those of its message."""
+    part = {"type": "text", "text": text}
+    message = {**members, "role": USER, "parts": [part], "metadata": {}}
+    return Turn(USER, message, [Piece(TEXT, part, message, 0, text)])
+
+
+# --- finding the call that a result answers -----------------------------------------------------
+
+_MARKER_ADDED = "a marker for a missing result added"
+_RENAMED = "call id changed"
+
+_Asked = list[tuple[Piece, Turn]]
+"""The calls of one id, each with its turn."""
+
+
+class Calls:
+    """The calls of a window so far. They get their ids for the request here."""
+
+    def __init__(self, rules: ModelRules, seam: Seam, omitted: Omissions) -> None:
+        self._seam = seam
+        self._is_by_turn = rules.call_ids in (ANY_ID, OWN_ID)
+        self._rules = rules
+        self._omitted = omitted
+        self._counts: dict[str, int] = {}
+        self._by_id: dict[str, _Asked] = {}
+        self._by_approval: dict[str, tuple[Piece, Turn]] = {}
+
+    def begin_turn(self) -> None:
+        """Forget which ids were used, where they only have to be unique in a turn."""
+        if self._is_by_turn:
+            self._counts.clear()
+
+    def ask(self, call: Piece, turn: Turn) -> None:
+        given = call.call_id
+        self._by_id.setdefault(given, []).append((call, turn))
+        if self._rules.is_history:
+            return
+        before = self._counts.get(given, 0)
+        self._counts[given] = before + 1
+        if not self._is_by_turn:
+            before += self._seam.calls.count(given)
+        call.call_id = request_id(self._rules.call_ids, given, before)
+        if call.call_id != given or given == NO_ID:
+            self._omitted.add_message(call.message, _RENAMED, call.position)
+        # Gemini's own names may have dots and colons.
+        is_geminis = call.original is not None and "parts" in call.original
+        if not is_geminis and tool_name(call.name) != call.name:
+            call.name = tool_name(call.name)
+            self._omitted.add_message(call.message, "tool renamed", call.position)
+
+    def add_result(self, result: Piece) -> bool:
+        """Give the result to the latest call of its id that has none. True if it has found its
+        call; else it stands where it came: a later one of a call that was running, and in a
+        history one whose call is on another page."""
+        calls = self._by_id.get(result.call_id)
+        if calls is None or calls[-1][0].results:
+            calls = self._with_settled(result.call_id, calls)
+        if calls is None and self._rules.is_history:
+            return False
+        if calls is None:
+            is_approval = result.call_id in self._by_approval
+            if not is_approval and not self._seam.approvals.count(result.call_id):
+                self._omitted.add(result, "a result whose call is not in the window")
+            return True
+        call, turn = calls[0] if len(calls) == 1 else _first_open(calls)
+        if call.results and result.value == MARKER_TEXT:
+            return True  # A person refused the call. The store waits for a result nevertheless.
+        if result.value == MARKER_TEXT:
+            self._omitted.add_message(call.message, _MARKER_ADDED, call.position)
+        elif result.call_id != call.call_id or result.call_id == NO_ID:
+            self._omitted.add_message(result.message, _RENAMED, result.position)
+        result.call_id, result.name = call.call_id, call.name
+        if call.results:
+            if _is_running(call):
+                return False
+            self._omitted.add(call.results[0], "a result that a later one replaces")
+            turn.results = [each for each in turn.results if each is not call.results[0]]
+        _give(result, call, turn)
+        return True
+
+    def _with_settled(self, given: str, calls: _Asked | None) -> _Asked | None:
+        """The calls that a result may answer, if the latest one behind the seam has its own."""
+        seam = self._seam
+        if seam.unanswered_calls.count(given):
+            raise CrossesSeam
+        if calls is not None or not seam.calls.count(given):
+            return calls
+        if given not in seam.running_calls:
+            raise CrossesSeam
+        call_id, name = seam.running_calls[given]
+        first = Piece(RESULT, {"status": "running"}, {}, 0)
+        call = Piece(CALL, {}, {}, 0, call_id=call_id, name=name, results=(first,))
+        return [(call, Turn(ASSISTANT, {}, []))]
+
+    def approve(self, approval: Piece) -> None:
+        """Keep the AI SDK's question to a person, or the answer, with its call. A refusal is the
+        call's result."""
+        part = approval.part
+        approval_id = string_or_empty(part.get("approvalId"))
+        if part["type"] == APPROVAL_REQUEST:
+            given = string_or_empty(part.get("toolCallId"))
+            if calls := self._by_id.get(given):
+                self._by_approval[approval_id] = calls[-1]
+            elif self._seam.calls.count(given):
+                raise CrossesSeam
+        call, turn = self._by_approval.get(approval_id) or (None, None)
+        if call is None or turn is None:
+            if self._seam.approvals.count(approval_id):
+                raise CrossesSeam
+            self._omitted.add(approval, "an approval whose call is not in the window")
+            return
+        renamed = {"toolCallId": call.call_id} if "toolCallId" in part else {}
+        call.approvals = (*call.approvals, {**part, **renamed})
+        if part.get("approved") is False and not call.results:
+            reason = part.get("reason") or DENIED_TEXT
+            _give(_result_for(call, approval.message, reason, is_error=True), call, turn)
+
+    def move_seam(self) -> None:
+        """Note the calls in the seam. Those without a result must not have their marker yet."""
+        if not self._by_id:
+            return
+        seam = self._seam
+        asked = [(given, call) for given, calls in self._by_id.items() for call, _ in calls]
+        seam.calls = seam.calls.plus(given for given, _ in asked)
+        unanswered = (given for given, call in asked if not call.results)
+        seam.unanswered_calls = seam.unanswered_calls.plus(unanswered)
+        seam.approvals = seam.approvals.plus(self._by_approval)
+        if seam.running_calls or any(_is_running(call) for _, call in asked):
+            running = dict(seam.running_calls)
+            for given, call in asked:
+                running.pop(given, None)
+                if _is_running(call):
+                    running[given] = call.call_id, call.name
+            seam.running_calls = running
+
+
+def _first_open(calls: _Asked) -> tuple[Piece, Turn]:
+    """The call that the next result answers. Those of one turn are answered in their order."""
+    call, turn = next((each for each in reversed(calls) if not each[0].results), calls[-1])
+    return next((one for one, of in calls if of is turn and not one.results), call), turn
+
+
+def _is_running(call: Piece) -> bool:
+    return bool(call.results) and call.results[0].part.get("status") == "running"
+
+
+def _give(result: Piece, call: Piece, turn: Turn) -> None:
+    call.results = (result,)
+    turn.results.append(result)
+
+
+def _result_for(call: Piece, message: Message, text: str, *, is_error: bool = False) -> Piece:
+    """A result in place of a missing one."""
+    part = {"type": "tool_result"}
+    return Piece(RESULT, part, message, call.position, call_id=call.call_id, name=call.name,
+                 value=text, is_error=is_error)  # fmt: skip
+
+
+# --- late results -------------------------------------------------------------------------------
+
+
+class Arrivals:
+    """Announces the late results of a window that a model has not answered yet.
+
+    A late result stands with its call, earlier than it came. If the model has answered since,
+    nothing at the end of the window asks it to read the result, and many providers refuse a window
+    that ends with an answer.
+
+    Invariant: an announcement stays as it is when the answer to it is appended.
+    """
+
+    def __init__(self, messages: Sequence[Message], seam: Seam, omitted: Omissions) -> None:
+        self._omitted = omitted
+        self._moved: set[int] = set()
+        """The seqs of the messages behind which older ones stand."""
+        self.pending: list[Piece] = []
+        """Late results, until the next message decides about their announcement."""
+        lowest: int | None = None
+        newest = seam.newest_seq
+        for message in reversed(messages):
+            seq = message["seq"]
+            if seq is None:
+                continue
+            if lowest is not None and seq > lowest:
+                self._moved.add(seq)
+            else:
+                lowest = seq
+            if seq > newest:
+                newest = seq
+        if seam.has_begun and lowest is not None and lowest <= seam.newest_seq:
+            raise CrossesSeam
+        seam.newest_seq = newest
+
+    def note(self, result: Piece, last: Turn) -> None:
+        """Note a result that has found its call. `last` is the newest turn."""
+        is_late = result.message["seq"] in self._moved
+        if is_late:
+            self.pending.append(result)
+        if is_late or not (last.results and last.results[-1] is result):
+            self._omitted.add_message(result.message, "result moved to its call", result.position)
+
+    def announce(
+        self, turns: list[Turn], following: Message | None = None, speaker: str = ASSISTANT
+    ) -> None:
+        """Add a user's turn for the results that came before the message `following`, or for all.
+        None is needed where the user speaks next, or where the model reads results anyway."""
+        if not self.pending or speaker == SYSTEM:
+            return
+        seq = None if following is None else following["seq"]
+        if following is not None and (seq is None or seq in self._moved):
+            return
+        arrived = [each for each in self.pending if seq is None or each.message["seq"] < seq]
+        self.pending = [each for each in self.pending if each not in arrived]
+        last = next((turn for turn in reversed(turns) if turn.speaker != SYSTEM), None)
+        is_said = last is not None and last.speaker == ASSISTANT and not last.calls
+        if arrived and speaker == ASSISTANT and is_said:
+            turns.append(_announcement(arrived))
+            self._omitted.add_message(turns[-1].message, "a note on the late result added")
+
+
+def _announcement(results: Sequence[Piece]) -> Turn:
+    names = ", ".join(dict.fromkeys(each.name for each in results))
+    return _added_turn(f"[new result of {names}, see above]", seq=results[-1].message["seq"])

@@ -12,13 +12,12 @@ from context_node.formats.registry import (
     LISTS,
     PARTS,
     WITH_CONTENT,
+    as_it_came,
     find_dialect,
     is_text,
     is_text_alone,
 )
-from context_node.formats.seams import Seam
-from context_node.formats.source import rebuild_original
-from context_node.formats.turns import Arrangement, Omissions, Turn
+from context_node.formats.turns import Arrangement, Omissions, Seam, Turn
 from context_node.messages.parts import CALL, RESULT, Piece, to_pieces
 from context_node.messages.shapes import FormatError, Message
 
@@ -72,7 +71,7 @@ def _original(message: Message, format: str) -> dict[str, Any] | None:
     came_in = source["format"]
     if came_in != format and not (came_in in WITH_CONTENT and format in WITH_CONTENT):
         return None
-    original = rebuild_original(message, DIALECTS[came_in].build_message)
+    original = as_it_came(message)
     return original if came_in == format or is_text_alone(original, came_in, format) else None
 
 

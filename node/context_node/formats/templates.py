@@ -13,13 +13,15 @@ from msgspec.structs import replace
 
 from context_node.formats.acceptance import ModelRules
 from context_node.formats.originals import report_lost_members
-from context_node.formats.seams import CrossesSeam, LastTurn, Seam
 from context_node.formats.turns import (
     ASSISTANT,
     RECEIVED_TEXT,
     SYSTEM,
     USER,
+    CrossesSeam,
+    LastTurn,
     Omissions,
+    Seam,
     Turn,
     left_out,
 )

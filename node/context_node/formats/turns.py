@@ -1,13 +1,22 @@
-"""What the arrangement makes and the dialects write: turns, in which each call has its results."""
+"""What the arrangement makes and the dialects write: turns, in which each call has its results.
 
-from collections.abc import Collection, Sequence
-from typing import Any
+A window can be cut at seams, so that the messages on each side are written by themselves.
+A seam lies between two messages. The steps of the writer note in a `Seam` the little that later
+messages depend on. Invariant: a step that would change anything before the seam raises
+`CrossesSeam`. So `find_seams` only has to guess well: a bad guess costs time, never a wrong
+request.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from hashlib import blake2b
+from itertools import accumulate
+from types import MappingProxyType
+from typing import Any, NamedTuple
 
 import msgspec
 
-from context_node.formats.cache_marks import Marked
-from context_node.formats.seams import CrossesSeam, Seam
-from context_node.messages.parts import RESULT, Piece
+from context_node.formats.acceptance import CACHE_MARKS_MAX
+from context_node.messages.parts import RESULT, Piece, part_kind
 from context_node.messages.shapes import Message
 
 SYSTEM, USER, ASSISTANT = "system", "user", "assistant"
@@ -15,6 +24,8 @@ SYSTEM, USER, ASSISTANT = "system", "user", "assistant"
 OPENING_TEXT = "[start]"
 """The question before a model's first words if the conversation has none: some providers require
 that a user speaks first, and all require it before a call."""
+
+AS_USER = "system text sent as a user's"
 
 RECEIVED_TEXT = "[results received]"
 """The model's turn between results and a user's words, where one message cannot have both."""
@@ -38,11 +49,11 @@ class Arrangement(msgspec.Struct):
     """The turns behind a seam, for a dialect to write."""
 
     turns: list[Turn]
-    seam: Seam
+    seam: "Seam"
     """Its members for dialects stand before the turns. The dialect moves them."""
     waiting: Sequence[Piece] = ()
     """Calls at the end without a result."""
-    marked: list[Marked] = []
+    marked: list["Marked"] = []
     """The dialect adds its blocks that have cache marks, in their order."""
 
 
@@ -87,7 +98,131 @@ class Omissions:
         return self._entries.keys()
 
 
-AS_USER = "system text sent as a user's"
+def left_out(pieces: Sequence[Piece]) -> str:
+    """The text in place of a user's message of which nothing can be sent. Without it the model
+    would have no question to answer."""
+    return f"[{', '.join(piece.part['type'] for piece in pieces)} left out]"
+
+
+# --- seams --------------------------------------------------------------------------------------
+
+
+class CrossesSeam(Exception):
+    """A message changes what is written for one before the seam."""
+
+
+class ChangesWindow(CrossesSeam):
+    """The change may reach every earlier message, so an earlier seam does not help."""
+
+
+class Counts(msgspec.Struct, frozen=True):
+    """How often names have occurred, in 8 bytes each. A set of the call ids of one window would
+    take ten times as much, and would be copied at each seam."""
+
+    _buckets: tuple[bytes, ...] = ()
+    """Digests, by their first byte."""
+
+    def __bool__(self) -> bool:
+        return bool(self._buckets)
+
+    def count(self, name: str) -> int:
+        if not self._buckets:
+            return 0
+        digest = _digest(name)
+        return self._buckets[digest[0] % _BUCKETS].count(digest)
+
+    def plus(self, names: Iterable[str]) -> "Counts":
+        digests = [_digest(name) for name in names]
+        if not digests:
+            return self
+        buckets = list(self._buckets or (b"",) * _BUCKETS)
+        for digest in digests:
+            buckets[digest[0] % _BUCKETS] += digest
+        return Counts(tuple(buckets))
+
+    @property
+    def size_bytes(self) -> int:
+        return sum(map(len, self._buckets)) + 50 * len(self._buckets)
+
+
+_BUCKETS = 16
+
+
+def _digest(name: str) -> bytes:
+    return blake2b(name.encode(errors="surrogatepass"), digest_size=8).digest()
+
+
+class LastTurn(NamedTuple):
+    """The last turn before a seam."""
+
+    speaker: str = ""
+    """Empty at the beginning of a window."""
+    has_calls: bool = False
+
+
+class Seam(msgspec.Struct):
+    """What the messages before a seam mean for those behind it. The steps get a copy, and move it
+    behind the messages that they write. Its values are replaced, never changed."""
+
+    has_begun: bool = False
+    """Whether a user or the model has spoken. That is so at every seam but the window's start."""
+    is_firm: bool = True
+    """False if the end of the messages is written in this way only because nothing follows."""
+    newest_seq: int = 0
+    has_unread_summary: bool = False
+    """Whether a provider's summary was replaced, which a newer one undoes."""
+    turn: LastTurn = LastTurn()
+    template_turn: LastTurn = LastTurn()
+    """The same in the shape of a chat template."""
+    ends_with: str = ""
+    """As in `ProviderWindow`."""
+    calls: Counts = Counts()
+    """The ids that the calls came with."""
+    unanswered_calls: Counts = Counts()
+    running_calls: Mapping[str, tuple[str, str]] = MappingProxyType({})
+    """Calls that take further results, by the id that they came with: id and name as sent."""
+    approvals: Counts = Counts()
+    role: str = ""
+    """Of the last element of the request, where the dialect needs it."""
+    names: Counts = Counts()
+    """What the dialect may send once only, such as the ids of UI messages."""
+    of_dialect: Any = None
+    """Other small facts, in a type of the dialect's own."""
+
+    @property
+    def size_bytes(self) -> int:
+        tallies = (self.calls, self.unanswered_calls, self.approvals, self.names)
+        return sum(each.size_bytes for each in tallies) + 300 * len(self.running_calls)
+
+
+def find_seams(messages: Sequence[Message], last: int) -> Iterator[int]:
+    """Up to three positions in `[1, last]` before which a seam is likely to hold, latest first.
+
+    Most formats allow one where the model begins or ends to speak. Some allow one between two
+    messages of one side. There two messages must follow, because a call joins the text before it.
+    """
+    newest = list(accumulate([message["seq"] or 0 for message in messages[:last]], max))
+    changes, has_tried_run = 0, False
+    for position in range(last, 0, -1):
+        before, after = messages[position - 1], messages[position]
+        # A late result stands before older messages, and is announced behind them.
+        if (after["seq"] or 0) <= newest[position - 1] or _is_result(after):
+            continue
+        if (before["role"] in _MODEL) != (after["role"] in _MODEL):
+            yield position
+            if (changes := changes + 1) == 2:
+                return
+        elif not has_tried_run and position < len(messages) - 1:
+            has_tried_run = True
+            yield position
+
+
+_MODEL = ("assistant", "model")
+
+
+def _is_result(message: Message) -> bool:
+    parts = message["parts"]
+    return message["role"] == "tool" or (bool(parts) and part_kind(parts[0]) == RESULT)
 
 
 def system_before_user(
@@ -115,7 +250,84 @@ def system_before_user(
     return settled
 
 
-def left_out(pieces: Sequence[Piece]) -> str:
-    """The text in place of a user's message of which nothing can be sent. Without it the model
-    would have no question to answer."""
-    return f"[{', '.join(piece.part['type'] for piece in pieces)} left out]"
+# --- marks for the prompt cache -----------------------------------------------------------------
+
+HELD_MESSAGES_MAX = 64
+"""A message with a mark is not settled until so many follow it, or enough newer marks."""
+
+
+class Marked(NamedTuple):
+    """A block of a request that has marks."""
+
+    marks: int
+    is_system: bool
+    unmark: Callable[[], None]
+    """Takes the marks from the request, and reports that."""
+
+
+class Room(NamedTuple):
+    """How many marks the messages of a request may have."""
+
+    total: int
+    """Without those of the tools, and of the system prompt once that is settled."""
+    least: int = 0
+    most: int = CACHE_MARKS_MAX
+    """The settled messages stay as they are if later ones leave them `[least, most]`."""
+
+
+def limit_marks(room: Room, settling: Sequence[Marked], rest: Sequence[Marked]) -> Room:
+    """Unmark the blocks that do not fit. Returns the room behind `settling`. Raises
+    `ChangesWindow` if a block that was settled earlier would lose or regain its marks.
+
+    This keeps the marks for the prompt cache within the provider's limit. An app marks its newest
+    message in each turn, and the marks stay in the history. A request keeps those of the system
+    prompt, and then the newest.
+    """
+    system = _fit([each for each in (*settling, *rest) if each.is_system], room.total).least
+    total = room.total - system
+    left = total - _fit([each for each in rest if not each.is_system], total).least
+    _, kept, most = _fit([each for each in settling if not each.is_system], left)
+    if not room.least <= left - kept <= room.most:
+        raise ChangesWindow
+    return Room(total, room.least + kept, min(most, room.most + kept))
+
+
+def _fit(blocks: Sequence[Marked], total: int) -> Room:
+    """Keep the newest marks that fit. Returns the rooms that would keep the same."""
+    kept, most = 0, CACHE_MARKS_MAX
+    for block in reversed(blocks):
+        if kept + block.marks <= total:
+            kept += block.marks
+        else:
+            block.unmark()
+            most = min(most, kept + block.marks - 1)
+    return Room(total, kept, most)
+
+
+def first_held(messages: Sequence[Message], room: Room) -> int:
+    """The position of the first message whose mark may soon give way; else their number."""
+    first, marks = len(messages), 0
+    for position in reversed(range(len(messages))[-HELD_MESSAGES_MAX:]):
+        if marks >= room.total:
+            break
+        found = sum(map(_marks, messages[position]["parts"]))
+        if found and not all(map(_is_system, messages[: position + 1])):
+            first, marks = position, marks + found
+    return first
+
+
+def _is_system(message: Message) -> bool:
+    return message["role"] in ("system", "developer")
+
+
+def _marks(part: Any) -> int:
+    return count_controls(part) + ("cachePoint" in part)
+
+
+def count_controls(block: Any) -> int:
+    """The `cache_control` of one of Anthropic's blocks, and of those in it."""
+    if not isinstance(block, dict):
+        return 0
+    inner = block.get("content")
+    own = block.get("cache_control") is not None
+    return own + (sum(map(count_controls, inner)) if isinstance(inner, list) else 0)

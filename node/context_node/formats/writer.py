@@ -23,20 +23,27 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from context_node.formats.acceptance import CACHE_MARKS_MAX, HISTORY, find_rules
+from context_node.formats.acceptance import CACHE_MARKS_MAX, HISTORY, find_rules, plain_name
 from context_node.formats.arrangement import Target, arrange
-from context_node.formats.cache_marks import Room, first_held, limit_marks
 from context_node.formats.dialects import (
     anthropic,
 )
 from context_node.formats.instructions import instructions_message, take_instructions
-from context_node.formats.intake import Intake, Measure, Taken
-from context_node.formats.names import plain_name
-from context_node.formats.provider_summaries import as_model_reads
+from context_node.formats.intake import Intake, Measure, Taken, as_model_reads
 from context_node.formats.registry import DIALECTS, LISTS, PARTS, find_dialect, sent_original
-from context_node.formats.seams import ChangesWindow, CrossesSeam, Seam, find_seams
 from context_node.formats.tools import count_marks, write_tools
-from context_node.formats.turns import Arrangement, Entry, Omissions
+from context_node.formats.turns import (
+    Arrangement,
+    ChangesWindow,
+    CrossesSeam,
+    Entry,
+    Omissions,
+    Room,
+    Seam,
+    find_seams,
+    first_held,
+    limit_marks,
+)
 from context_node.messages.parts import CALL, Piece, to_pieces
 from context_node.messages.shapes import (
     Message,

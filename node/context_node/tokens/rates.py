@@ -15,8 +15,7 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 from typing import Final, NamedTuple, TypeVar
 
-from context_node.formats.acceptance import find_rules, model_named
-from context_node.formats.names import plain_name
+from context_node.formats.acceptance import find_rules, model_named, plain_name
 from context_node.tokens.files import Size
 
 T = TypeVar("T")

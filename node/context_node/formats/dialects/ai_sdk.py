@@ -12,7 +12,6 @@ from typing import Any
 from context_node.formats.acceptance import BETWEEN, ModelRules
 from context_node.formats.dialects.anthropic import input_object
 from context_node.formats.originals import report_joined, request_members
-from context_node.formats.seams import Seam
 from context_node.formats.turns import (
     ASSISTANT,
     OPENING_TEXT,
@@ -20,6 +19,7 @@ from context_node.formats.turns import (
     USER,
     Arrangement,
     Omissions,
+    Seam,
     left_out,
     system_before_user,
 )

@@ -17,12 +17,12 @@ from context_node.formats.originals import (
     request_members,
     sole_original,
 )
-from context_node.formats.seams import CrossesSeam
 from context_node.formats.turns import (
     ASSISTANT,
     SYSTEM,
     USER,
     Arrangement,
+    CrossesSeam,
     Omissions,
     Turn,
     left_out,

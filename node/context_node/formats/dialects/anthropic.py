@@ -9,7 +9,6 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from context_node.formats.acceptance import ANYWHERE, CACHE_MARKS_MAX, ModelRules
-from context_node.formats.cache_marks import Marked, count_controls
 from context_node.formats.originals import (
     has_foreign_media,
     is_as_it_came,
@@ -17,13 +16,16 @@ from context_node.formats.originals import (
     request_members,
     sole_original,
 )
-from context_node.formats.seams import CrossesSeam, Seam
 from context_node.formats.turns import (
     SYSTEM,
     USER,
     Arrangement,
+    CrossesSeam,
+    Marked,
     Omissions,
+    Seam,
     Turn,
+    count_controls,
     left_out,
     system_before_user,
 )

@@ -13,7 +13,6 @@ from functools import partial
 from typing import Any
 
 from context_node.formats.acceptance import CACHE_MARKS_MAX, ModelRules
-from context_node.formats.cache_marks import Marked
 from context_node.formats.dialects.anthropic import input_object
 from context_node.formats.originals import (
     has_foreign_media,
@@ -21,7 +20,6 @@ from context_node.formats.originals import (
     report_lost_members,
     request_members,
 )
-from context_node.formats.seams import CrossesSeam
 from context_node.formats.turns import (
     AS_USER,
     ASSISTANT,
@@ -29,6 +27,8 @@ from context_node.formats.turns import (
     SYSTEM,
     USER,
     Arrangement,
+    CrossesSeam,
+    Marked,
     Omissions,
     Turn,
     left_out,

@@ -21,12 +21,12 @@ from context_node.formats.originals import (
     sole_original,
     without_nulls,
 )
-from context_node.formats.seams import CrossesSeam
 from context_node.formats.turns import (
     ASSISTANT,
     SYSTEM,
     USER,
     Arrangement,
+    CrossesSeam,
     Omissions,
     Turn,
     left_out,

@@ -16,13 +16,13 @@ from context_node.formats.originals import (
     sole_original,
     without_nulls,
 )
-from context_node.formats.seams import Seam
 from context_node.formats.turns import (
     ASSISTANT,
     SYSTEM,
     USER,
     Arrangement,
     Omissions,
+    Seam,
     Turn,
     left_out,
 )

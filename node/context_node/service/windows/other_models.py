@@ -20,8 +20,7 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.window.items import MARKER, Item
 from context_node.contexts.window.preambles import Sizes
-from context_node.formats.acceptance import model_named
-from context_node.formats.names import plain_name
+from context_node.formats.acceptance import model_named, plain_name
 from context_node.service.base.models import defaults_for
 from context_node.service.base.preambles import count_preamble
 from context_node.service.base.preparation import MessagePreparer
