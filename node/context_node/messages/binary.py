@@ -6,7 +6,8 @@ its length. The arguments of a call stay text, because a model gets them as such
 """
 
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from dataclasses import dataclass, field
+from typing import Any, Final
 
 from context_node.messages.file_stubs import base64_chars
 from context_node.messages.media import GENERATED_IMAGE, is_media_block
@@ -19,6 +20,7 @@ ENCRYPTED_FIELDS: Final = frozenset(
         *("redactedData", "redacted_content", "redactedContent"),
     ]
 )
+_ENCRYPTED_TYPES = ("redacted_thinking", "reasoning.encrypted")
 SIGNATURE_FIELDS: Final = frozenset({"signature", "thoughtSignature", "thought_signature"})
 INPUT_FIELDS: Final = frozenset({"input", "args", "arguments"})
 
@@ -34,13 +36,14 @@ _HINTS = (
 )
 
 
-class Separated(NamedTuple):
+@dataclass(slots=True)
+class Separated:
     """A part without its binary data, the media in it, and the length of encrypted content."""
 
-    text: Any
-    media: list[Part]
-    encrypted_chars: int
-    signature_chars: int
+    text: Part = field(default_factory=dict)
+    media: list[Part] = field(default_factory=list)
+    encrypted_chars: int = 0
+    signature_chars: int = 0
 
 
 def sent_reasoning(part: Mapping[str, Any]) -> str | None:
@@ -59,65 +62,42 @@ def may_have_binary(json: str) -> bool:
 
 def separate(part: Mapping[str, Any]) -> Separated:
     """Separate the binary data of a part from its text."""
-    found = _Separation()
-    text: dict[str, Any] = {}
+    found = Separated()
     for name, value in part.items():
+        in_output = name in OUTPUT_FIELDS
         if name in INPUT_FIELDS:
-            text[name] = value
-        elif not found.has_taken(part, name):
-            found.add(text, name, value, in_output=name in OUTPUT_FIELDS)
-    return Separated(text, found.media, found.encrypted_chars, found.signature_chars)
+            found.text[name] = value
+        elif not _take(found, value, in_output, part.get("type"), name):
+            found.text[name] = _without_binary(found, value, in_output)
+    return found
 
 
-class _Separation:
-    def __init__(self) -> None:
-        self.media: list[Part] = []
-        self.encrypted_chars = 0
-        self.signature_chars = 0
-
-    def has_taken(self, owner: Mapping[str, Any], name: str) -> bool:
-        """Whether a member is binary because of its owner's type. It is then noted."""
-        kind, value = owner.get("type"), owner[name]
-        if not isinstance(kind, str) or not isinstance(value, str):
-            return False
-        if kind in ("redacted_thinking", "reasoning.encrypted") and name == "data":
-            self.encrypted_chars += base64_chars(value)
-        elif kind == GENERATED_IMAGE and name == "result":
-            self.media.append({"type": "image_url", "image_url": value})
-        else:
-            return False
-        return True
-
-    def add(self, text: dict[str, Any], name: str, value: Any, *, in_output: bool) -> None:
-        """Add a member to `text`, unless it is binary."""
-        if isinstance(value, str):
-            if name in ENCRYPTED_FIELDS:
-                self.encrypted_chars += base64_chars(value)
-            elif name in SIGNATURE_FIELDS and not in_output:
-                self.signature_chars += base64_chars(value)
-            else:
-                text[name] = value
-        elif not (in_output and self._is_media(value)):
-            text[name] = self._without_binary(value, in_output)
-
-    def _without_binary(self, value: Any, in_output: bool) -> Any:
-        if isinstance(value, Mapping):
-            text: dict[str, Any] = {}
-            for name, inner in value.items():
-                if not self.has_taken(value, name):
-                    self.add(text, name, inner, in_output=in_output)
-            return text
-        if isinstance(value, list):
-            return [
-                self._without_binary(inner, in_output)
-                for inner in value
-                if not (in_output and self._is_media(inner))
-            ]
+def _without_binary(found: Separated, value: Any, in_output: bool) -> Any:
+    if isinstance(value, list):
+        kept = (each for each in value if not _take(found, each, in_output))
+        return [_without_binary(found, each, in_output) for each in kept]
+    if not isinstance(value, dict):
         return value
+    return {
+        name: _without_binary(found, each, in_output)
+        for name, each in value.items()
+        if not _take(found, each, in_output, value.get("type"), name)
+    }
 
-    def _is_media(self, value: Any) -> bool:
-        """Whether a value in a tool's output is media, which is then noted."""
-        is_media = isinstance(value, dict) and is_media_block(value)
-        if is_media:
-            self.media.append(value)
-        return is_media
+
+def _take(found: Separated, value: Any, in_output: bool, owner: Any = None, name: str = "") -> bool:
+    """Add a value to `found` if it is binary. A member has a `name`, in an object of the type
+    `owner`."""
+    if in_output and isinstance(value, dict) and is_media_block(value):
+        found.media.append(value)
+    elif not isinstance(value, str):
+        return False
+    elif name in ENCRYPTED_FIELDS or (name == "data" and owner in _ENCRYPTED_TYPES):
+        found.encrypted_chars += base64_chars(value)
+    elif name in SIGNATURE_FIELDS and not in_output:
+        found.signature_chars += base64_chars(value)
+    elif name == "result" and owner == GENERATED_IMAGE:
+        found.media.append({"type": "image_url", "image_url": value})
+    else:
+        return False
+    return True

@@ -16,7 +16,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from context_node.messages.file_stubs import SIGN, with_notes
-from context_node.messages.media import DATA_FIELDS, IMAGE_STARTS, MIME_FIELDS
+from context_node.messages.media import DATA_FIELDS, MIME_FIELDS
+from context_node.messages.outputs import image_spans
 from context_node.messages.parts import (
     CALL,
     CALL_AND_RESULT,
@@ -75,13 +76,6 @@ take its own copy of an item with an id."""
 
 _DATA_URL = re.compile(r"data:[^,\s]{0,200};base64,")
 _ENCODED = re.compile(r"[\w+/=-]{60}[\w+/=\r\n-]{0,200}$|(?:https?|gs|s3)://\S*$", re.ASCII)
-_IMAGE = re.compile(
-    rf"(?<![\w+/])(?:data:image/\w{{1,16}};base64,)?(?={'|'.join(IMAGE_STARTS)})"
-    r"([\w+/]{1000,}+=*+)(?!\.\.|…|\[)",
-    re.ASCII,
-)
-"""An image inside a text. The writers send it as one (`messages.outputs`), but only if it is
-whole."""
 _MEDIA_TYPES = ("image", "audio", "video", "input_image", "input_audio", "computer_screenshot")
 
 
@@ -248,7 +242,7 @@ class _Cutter:
         half = chars // 2
         if SIGN in text:
             text = _without_other_files(text)
-        images = _image_spans(text) if self.has_media else []
+        images = image_spans(text) if self.has_media else []
         head, tail = half, len(text) - half
         for start, end in images:
             head += end - start if start < head else 0
@@ -279,17 +273,11 @@ class _Cutter:
         return f"[... {count} {what} of message seq {self.seq}{CUT_TEXT}"
 
 
-def _image_spans(text: str) -> list[tuple[int, int]]:
-    if not any(start in text for start in IMAGE_STARTS):
-        return []
-    return [match.span() for match in _IMAGE.finditer(text) if len(match[1]) % 4 == 0]
-
-
 def _without_other_files(text: str) -> str:
     """A text without the stubs of files that are no images. After a cut, the writers might no
     longer find them, and would send their contents as text."""
     pieces, end = [], 0
-    for start, stop in _image_spans(text):
+    for start, stop in image_spans(text):
         pieces += [with_notes(text[end:start], _FILE_NOTE), text[start:stop]]
         end = stop
     return "".join([*pieces, with_notes(text[end:], _FILE_NOTE)])

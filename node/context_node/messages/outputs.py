@@ -11,21 +11,39 @@ stand at any depth, in JSON that is a string, and inside a longer text.
 """
 
 import re
+from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from context_node.messages.file_stubs import with_notes
 from context_node.messages.media import (
     BINARY_TYPES,
     DATA_FIELDS,
+    GENERATED_IMAGE,
     IMAGE_STARTS,
     MIME_FIELDS,
     PDF_START,
     file_part,
+    is_media_block,
+    media_kind,
     parse_media,
     stated_mime,
 )
-from context_node.messages.parts import MEDIA, NO_OUTPUT, TEXT, Piece, read_part, text_piece
+from context_node.messages.parts import (
+    CALL_AND_RESULT,
+    COSTLY_SEQ,
+    MEDIA,
+    NO_OUTPUT,
+    PLACEHOLDER_TEXT,
+    RESULT,
+    TEXT,
+    Piece,
+    output_field,
+    part_kind,
+    read_part,
+    text_piece,
+)
 from context_node.messages.shapes import Part, as_text, compact
 
 MEDIA_TEXT = "[media of the tool results above]"
@@ -110,6 +128,20 @@ def split_media(output: Any) -> Split:
     found = _Found()
     rest = found.without_media(output, 0)
     return Split(rest if found.media else output, found.media)
+
+
+def image_spans(text: str) -> list[tuple[int, int]]:
+    """The positions of the images inside a text. The writers send each as an image, but only if it
+    is whole."""
+    if not any(start in text for start in IMAGE_STARTS):
+        return []
+    found = filter(_is_whole, _IN_TEXT.finditer(text))
+    return [match.span() for match in found if match[1].startswith(IMAGE_STARTS)]
+
+
+def _is_whole(file: re.Match[str]) -> bool:
+    """A provider refuses the whole request for a file that a tool has cut off."""
+    return len(file[1]) % 4 == 0 and not file.string.startswith(("..", "…", "["), file.end())
 
 
 def _is_content(part: Any) -> bool:
@@ -204,9 +236,7 @@ class _Found:
         return _IN_TEXT.sub(self._label_in_text, text)
 
     def _label_in_text(self, match: re.Match[str]) -> str:
-        # A provider refuses the whole request for a file that a tool has cut off.
-        is_cut = len(match[1]) % 4 or match.string.startswith(("..", "…", "["), match.end())
-        return match[0] if is_cut else self._take(match[0]) or match[0]
+        return (_is_whole(match) and self._take(match[0])) or match[0]
 
     def _take(self, where: str, mime: str = "") -> str:
         """Note a file and return its label. "" if it is no inline file."""
@@ -217,3 +247,82 @@ class _Found:
             self.media.append(file_part(media.mime, media.data))
             self._labels[media.data] = f"[{media.kind} {len(self.media)}]"
         return self._labels[media.data]
+
+
+# --- notes in place of images, files, sound and video -------------------------------------------
+
+NAME_CHARS_MAX = 80
+
+_FILE_NOTE = "[old file cleared]"
+_ANY_IN_TEXT = re.compile(
+    r"(?<![\w+/])(?:data:[^,\s\"]{0,200};base64,[\w+/-]{32,}+"
+    rf"|(?={'|'.join(_BEGINNINGS)})[\w+/]{{1000,}}+)=*+",
+    re.ASCII,
+)
+
+
+def without_media(part: Mapping[str, Any], seq: int = COSTLY_SEQ) -> Mapping[str, Any]:
+    """The part of message `seq` with notes in place of its media; itself if it has none.
+
+        without_media({"type": "image_url", "image_url": {"url": "data:image/png;base64,iVBO…"}})
+        # {"type": "text", "text": "[old image cleared]"}
+
+    This is revision 1 of the notes. The leader counts the result (`Mark.bare_tokens`), so it need
+    not find all that a model gets as media.
+    """
+    kind = part_kind(part)
+    if kind == MEDIA or part["type"] == GENERATED_IMAGE:
+        return part if "transcript" in part else _note(part)
+    name = output_field(part)
+    if kind not in (RESULT, CALL_AND_RESULT) or name not in part:
+        return part
+    if type(part[name]) is str and not may_hold_media(part[name]):
+        return part
+    output = _without(part[name])
+    if output == part[name]:
+        return part
+    if kind == CALL_AND_RESULT or "item" in part:
+        # The app's `toModelOutput`, or OpenAI, would take a note for the file.
+        output = PLACEHOLDER_TEXT.format(seq)
+    elif part["type"] == "tool-result" and type(output) is dict and "value" in output:
+        text = _joined(output["value"]) if output.get("type") == "content" else None
+        output = output if text is None else {"type": "text", "value": text}
+    else:
+        output = _joined(output) or output
+    return {**part, name: output}
+
+
+def _without(value: Any) -> Any:
+    if type(value) is str:
+        if may_hold_media(value):
+            value = _ANY_IN_TEXT.sub(_FILE_NOTE, value)
+        return with_notes(value, _FILE_NOTE)
+    if type(value) is list:
+        return [_without(each) for each in value]
+    if type(value) is not dict:
+        return value
+    return _note(value) if _is_file(value) else {name: _without(value[name]) for name in value}
+
+
+def _is_file(value: Mapping[str, Any]) -> bool:
+    if value.get("type") == GENERATED_IMAGE or is_media_block(value):
+        return True
+    has_data = any(type(value.get(name)) is str for name in DATA_FIELDS)
+    return has_data and stated_mime(value).startswith(BINARY_TYPES)
+
+
+def _note(file: Mapping[str, Any]) -> dict[str, Any]:
+    kind = "image" if file.get("type") == GENERATED_IMAGE else media_kind(file)
+    named = file["file"] if type(file.get("file")) is dict else file
+    name = named.get("filename") or named.get("title")
+    suffix = f": {name[:NAME_CHARS_MAX]}" if name and type(name) is str else ""
+    return {"type": "text", "text": f"[old {kind} cleared{suffix}]"}
+
+
+def _joined(output: Any) -> str | None:
+    """Blocks of text as one text, which every format takes as a result. None for all else."""
+    blocks = output if type(output) is list else [output]
+    if all(type(each) is dict and each.get("type") == "text" for each in blocks):
+        texts = [each.get("text") for each in blocks]
+        return "\n".join(texts) if all(type(text) is str for text in texts) else None
+    return None

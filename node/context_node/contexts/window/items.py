@@ -14,7 +14,7 @@ import msgspec
 from context_node.contexts.window.identifiers import Identifier, list_text, list_tokens
 from context_node.messages.cuts import cut_part, cut_source
 from context_node.messages.file_stubs import file_keys, inline_bytes, may_have_files
-from context_node.messages.media_notes import without_media
+from context_node.messages.outputs import without_media
 from context_node.messages.parts import (
     CALL,
     CALL_AND_RESULT,

@@ -21,7 +21,7 @@ from context_node.contexts.window.items import LIVE, FileRef, Item, recounted
 from context_node.messages.compression import Compression, compressed
 from context_node.messages.cuts import WHOLE_TOKENS_MAX, all_cuts, cut_texts
 from context_node.messages.file_members import typed_files
-from context_node.messages.media_notes import without_media
+from context_node.messages.outputs import without_media
 from context_node.messages.parts import (
     Compressed,
     encode_json,
