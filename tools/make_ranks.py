@@ -19,12 +19,12 @@ import json
 import sys
 import tarfile
 import zipfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 import zstandard
 
-from context_node.tokens import ranks_format, vocabularies
+from context_node.tokens import vocabularies
 
 RANKS = Path(vocabularies.__file__).parent / "ranks"
 BYTES_MIN, BYTES_MAX = 500_000, 40_000_000
@@ -113,6 +113,36 @@ READERS: dict[str, tuple[str, Callable[[bytes], list[bytes]]]] = {
 """The file of each vocabulary that is not published as a `.tiktoken` file."""
 
 
+def pack(ranks: Mapping[bytes, int]) -> bytes:
+    """The packed form that `encodings.unpack` reads. Raises ValueError if the ranks are not 0, 1,
+    2, … or a token is longer than 255 bytes.
+
+    Invariant: `published(unpack(pack(ranks)))` is the published file, byte for byte, so the
+    published SHA-256 also verifies the packed ranks.
+    """
+    tokens = sorted(ranks, key=ranks.__getitem__)
+    if [ranks[token] for token in tokens] != list(range(len(tokens))):
+        raise ValueError("ranks have holes, so position cannot stand for rank")
+    return (
+        len(tokens).to_bytes(4, "little") + bytes(len(token) for token in tokens) + b"".join(tokens)
+    )
+
+
+def parse_published(text: bytes) -> dict[bytes, int]:
+    """Token → rank from a published `.tiktoken` file. Each line has the base64 of a token, a space
+    and its rank."""
+    fields = (line.split() for line in text.splitlines() if line)
+    return {base64.b64decode(token): int(rank) for token, rank in fields}
+
+
+def published(ranks: Mapping[bytes, int]) -> bytes:
+    """The published `.tiktoken` file with these ranks."""
+    return b"".join(
+        b"%s %d\n" % (base64.b64encode(token), ranks[token])
+        for token in sorted(ranks, key=ranks.__getitem__)
+    )
+
+
 def vocabulary_in(name: str, content: bytes) -> tuple[str, dict[bytes, int]] | None:
     """The name and the ranks of the vocabulary in a file, if it has one of the known ones."""
     for made, (ending, reader) in READERS.items():
@@ -121,7 +151,7 @@ def vocabulary_in(name: str, content: bytes) -> tuple[str, dict[bytes, int]] | N
     digest = hashlib.sha256(content).hexdigest()
     for made, vocabulary in vocabularies.VOCABULARIES.items():
         if digest == vocabulary.published_sha256:
-            return made, ranks_format.parse_published(content)
+            return made, parse_published(content)
     return None
 
 
@@ -138,7 +168,7 @@ def main() -> int:
             if found is None or found[0] not in missing:
                 continue
             name, ranks = found
-            packed = ranks_format.pack(ranks)
+            packed = pack(ranks)
             compressed = zstandard.ZstdCompressor(level=22, write_checksum=True).compress(packed)
             (RANKS / f"{name}.zst").write_bytes(compressed)
             missing.discard(name)

@@ -11,7 +11,7 @@ import pytest
 
 from context_node.formats.acceptance import model_named
 from context_node.tokens import count_parts, count_text
-from context_node.tokens.estimates import ESTIMATES
+from context_node.tokens.vocabularies import ESTIMATES
 
 HERE = Path(__file__).parent
 TEXTS = tomllib.loads((HERE / "texts.toml").read_text("utf-8"))

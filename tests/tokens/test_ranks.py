@@ -7,9 +7,12 @@ import sys
 
 import pytest
 
-from context_node.tokens import UnknownTokenizer, encodings, preload, ranks_format
+from context_node.tokens import UnknownTokenizer, encodings, preload
 from context_node.tokens.encodings import encoding, packed_ranks
 from context_node.tokens.vocabularies import VOCABULARIES, Vocabulary
+from support.machine.project_tools import tool
+
+make_ranks = tool("make_ranks")
 
 PUBLISHED = [name for name in VOCABULARIES if VOCABULARIES[name].published_sha256]
 OPENAI = ["o200k_base", "cl100k_base"]
@@ -17,7 +20,7 @@ OPENAI = ["o200k_base", "cl100k_base"]
 
 @pytest.mark.parametrize("name", PUBLISHED)
 def test_the_packed_ranks_unpack_to_the_published_file_byte_for_byte(name: str) -> None:
-    published = ranks_format.published(ranks_format.unpack(packed_ranks(name)))
+    published = make_ranks.published(encodings.unpack(packed_ranks(name)))
     assert hashlib.sha256(published).hexdigest() == VOCABULARIES[name].published_sha256
 
 
@@ -71,15 +74,15 @@ def test_altered_ranks_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_packed_ranks_that_are_cut_short_are_refused() -> None:
-    packed = ranks_format.pack({b"a": 0, b"bc": 1})
-    assert ranks_format.unpack(packed) == {b"a": 0, b"bc": 1}
+    packed = make_ranks.pack({b"a": 0, b"bc": 1})
+    assert encodings.unpack(packed) == {b"a": 0, b"bc": 1}
     with pytest.raises(ValueError, match="cut short"):
-        ranks_format.unpack(packed[:-1])
+        encodings.unpack(packed[:-1])
 
 
 def test_ranks_with_holes_are_not_packed() -> None:
     with pytest.raises(ValueError, match="holes"):
-        ranks_format.pack({b"a": 0, b"b": 2})
+        make_ranks.pack({b"a": 0, b"b": 2})
 
 
 def test_importing_the_package_does_not_load_ranks() -> None:

@@ -41,9 +41,9 @@ from context_node.messages.parts import (
 )
 from context_node.messages.shapes import Part
 from context_node.tokens.encodings import short_counter, token_counter
-from context_node.tokens.estimates import ESTIMATES
 from context_node.tokens.media import MEDIA_TOKENS_MAX, media_tokens, stub_tokens
 from context_node.tokens.rates import Markup, Rates, find_rates
+from context_node.tokens.vocabularies import ESTIMATES
 
 SLICE_CHARS_MAX: Final = 8192
 """Maximum length of a text that is counted in one piece. Longer text is counted in slices.

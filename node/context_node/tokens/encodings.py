@@ -14,9 +14,7 @@ from importlib import resources
 import tiktoken
 import zstandard
 
-from context_node.tokens import ranks_format
-from context_node.tokens.estimates import ESTIMATES
-from context_node.tokens.vocabularies import VOCABULARIES
+from context_node.tokens.vocabularies import ESTIMATES, VOCABULARIES
 from context_node.tokens.words import word_counter
 
 PACKED_BYTES_MAX = 16 * 2**20
@@ -102,8 +100,26 @@ def packed_ranks(name: str) -> bytes:
     return packed
 
 
+def unpack(packed: bytes) -> dict[bytes, int]:
+    """Token → rank. Raises ValueError if the lengths do not add up.
+
+    Layout: a count `n` (32 bits, little endian), `n` lengths of one byte each, then the bytes of
+    the tokens. The rank of a token is its position. The format is a third smaller than the
+    published text (a line with base64 and a number per token) and loads three times as fast.
+    """
+    count = int.from_bytes(packed[:4], "little")
+    ranks: dict[bytes, int] = {}
+    start = 4 + count
+    for rank, length in enumerate(packed[4 : 4 + count]):
+        ranks[packed[start : start + length]] = rank
+        start += length
+    if start != len(packed) or len(ranks) != count:
+        raise ValueError("packed ranks are cut short or repeat a token")
+    return ranks
+
+
 def _build(name: str) -> tiktoken.Encoding:
-    ranks = ranks_format.unpack(packed_ranks(name))
+    ranks = unpack(packed_ranks(name))
     vocabulary = VOCABULARIES[name]
     built = tiktoken.Encoding(
         name=name,
