@@ -6,7 +6,7 @@ import pytest
 from click.testing import CliRunner
 
 from context_node.cli import main
-from context_node.compactors.errors import RunError
+from context_node.compactors.calls import RunError
 from context_node.compactors.plugins.conformance import Case, cases, check_plugin
 from context_node.compactors.plugins.process import call_plugin
 

@@ -5,9 +5,9 @@ from urllib.parse import quote
 
 import pytest
 
-from context_node.compactors.errors import RunError
-from context_node.embeddings.local import LocalModel
+from context_node.compactors.calls import RunError
 from context_node.embeddings.options import EmbeddingOptions
+from context_node.embeddings.providers import LocalModel
 from support.nodes.clusters import until
 from support.nodes.served_nodes import served
 

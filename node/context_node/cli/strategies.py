@@ -53,7 +53,7 @@ def check(name: str, config: str, timeout_s: float) -> None:
         contextstore strategy check my_strategy
         contextstore strategy check my_package.strategies:shorten --config '{"keep": 3}'
     """
-    from context_node.compactors.errors import RunError
+    from context_node.compactors.calls import RunError
     from context_node.compactors.plugins.conformance import CALL_RULES, RULES, check_plugin
 
     try:

@@ -1,11 +1,13 @@
-"""HTTP calls to endpoints that may be slow, wrong or dead.
+"""Calls to HTTP endpoints and to child processes that may be slow, wrong or dead.
 
 Every response has a maximum size. Redirects are not followed: an endpoint
 could otherwise send the node, with its key, to any other address.
 """
 
+import os
 import re
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 from urllib.request import getproxies, proxy_bypass
@@ -13,23 +15,47 @@ from urllib.request import getproxies, proxy_bypass
 import aiohttp
 import msgspec
 
-from context_node.compactors.errors import RunError
-
 RESPONSE_BYTES_MAX = 1 << 20
 """Maximum size of a response."""
 
 CONNECTIONS_MAX = 64
+KEY_BYTES_MAX = 64 * 1024
+
+
+class RunError(Exception):
+    """Why a run has no result. `cause` is a stable word for metrics. The message is a sentence that
+    everybody who reads the context may see: never contents, addresses or keys."""
+
+    def __init__(self, cause: str, message: str, *, blames_endpoint: bool = True) -> None:
+        super().__init__(message)
+        self.cause = cause
+        self.blames_endpoint = blames_endpoint
+        """Whether other contexts with the same endpoint would probably fail too."""
 
 
 class HttpCalls:
-    """The HTTP client of all compactors. Call `close` at the end."""
+    """The HTTP client of all compactors, with the keys in the directory `compactor_keys_dir`. Call
+    `close` at the end."""
 
-    def __init__(self) -> None:
+    def __init__(self, keys_dir: Path | None = None) -> None:
+        self._keys_dir = keys_dir
         self._session: aiohttp.ClientSession | None = None
 
     async def close(self) -> None:
         if self._session is not None:
             await self._session.close()
+
+    def key(self, name: str) -> str:
+        """The key in a file of the directory. Policies contain the names of files only, and `name`
+        is checked: it has no directory. Raises `RunError`."""
+        if self._keys_dir is None:
+            raise RunError(
+                "key",
+                f"The policy needs key {name!r}, but this node has no folder with keys; set"
+                " `compactor_keys_dir`.",
+            )
+        missing = f"compactor_keys_dir has no file {name!r} with a key."
+        return read_key(self._keys_dir / name, missing)
 
     async def post(
         self, url: str, body: bytes, headers: Mapping[str, str], bytes_max: int = RESPONSE_BYTES_MAX
@@ -52,6 +78,26 @@ class HttpCalls:
             # The error's own text has the address.
             kind = type(error).__name__
             raise RunError("unreachable", f"The endpoint cannot be reached ({kind}).") from None
+
+
+def read_key(path: Path, missing: str) -> str:
+    """The content of a file, without white space around it. It is read for every call, so that a
+    new key needs no restart. Raises `RunError` with the message `missing`."""
+    try:
+        with path.open("rb") as file:
+            key = file.read(KEY_BYTES_MAX).decode("ascii").strip()
+    except (OSError, UnicodeDecodeError):
+        key = ""
+    if not key or not key.isprintable():
+        raise RunError("key", missing)
+    return key
+
+
+def child_environment(added: Mapping[str, str]) -> dict[str, str]:
+    """The variables of a child process. It gets no settings of the node: they may have secrets."""
+    return {key: value for key, value in os.environ.items() if "CONTEXTSTORE" not in key} | {
+        **added
+    }
 
 
 def _session() -> aiohttp.ClientSession:

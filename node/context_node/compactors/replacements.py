@@ -4,17 +4,17 @@ Invariant: what reaches the service has passed the same checks as the body of a 
 """
 
 import asyncio
-import math
 import re
 from collections.abc import Sequence
 from typing import Any
 
 from context_node import formats, tokens
-from context_node.compactors.errors import RunError
+from context_node.compactors.calls import RunError
 from context_node.compactors.scheduler import CompactorRun
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
 from context_node.messages.parts import check_part
+from context_node.messages.shapes import is_plain_json
 
 MESSAGES_MAX = 1_000
 PARTS_MAX = 256
@@ -24,11 +24,11 @@ TOLERANCE = 1.25
 """Another tokenizer may count fewer tokens in the same text."""
 
 _ROLE = re.compile("[a-z_]{1,32}")
-_SURROGATE = re.compile("[\ud800-\udfff]")
 
 
 def read_replacement(given: Any, field: str = "replacement") -> list[NewMessage]:
-    """The messages, each in the shape of the store or of any SDK. Raises `RunError`."""
+    """The messages of a decoded response, each in the shape of the store or of any SDK. Raises
+    `RunError`."""
     if not isinstance(given, list) or len(given) > MESSAGES_MAX:
         raise RunError(
             "invalid", f"The response has no `{field}`, a list of at most {MESSAGES_MAX} messages."
@@ -57,7 +57,7 @@ def _count(tokenizer: str, messages: Sequence[NewMessage]) -> int:
 
 def _read(message: Any, field: str) -> NewMessage:
     try:
-        if not _is_plain(message, DEPTH_MAX):
+        if not is_plain_json(message, DEPTH_MAX):
             raise RunError("invalid", f"{field} has a value that JSON cannot carry everywhere.")
         (read,) = formats.read(message)
         if _ROLE.fullmatch(read.role) is None or not 1 <= len(read.parts) <= PARTS_MAX:
@@ -69,25 +69,3 @@ def _read(message: Any, field: str) -> NewMessage:
     except ValueError:
         raise RunError("invalid", f"{field} is not a message.") from None
     return NewMessage(read.role, read.parts, read.metadata, source=read.source)
-
-
-def _is_plain(value: Any, depth: int) -> bool:
-    """Whether every replica and client can read a value: at most `depth` levels, integers of 64
-    bits, finite numbers, and no halves of characters."""
-    match value:
-        case dict():
-            return depth > 0 and all(
-                isinstance(name, str) and _is_plain(name, depth) and _is_plain(member, depth - 1)
-                for name, member in value.items()
-            )
-        case list():
-            return depth > 0 and all(_is_plain(member, depth - 1) for member in value)
-        case str():
-            return value.isascii() or not _SURROGATE.search(value)
-        case None | bool():
-            return True
-        case int():
-            return -(2**63) <= value < 2**63
-        case float():
-            return math.isfinite(value)
-    return False

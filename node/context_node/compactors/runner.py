@@ -14,16 +14,14 @@ from functools import partial
 from pathlib import Path
 
 from context_node.backoff import Backoff
-from context_node.compactors.calls import HttpCalls
+from context_node.compactors.calls import HttpCalls, RunError
 from context_node.compactors.circuits import Circuits
 from context_node.compactors.due import Key
-from context_node.compactors.errors import RunError
-from context_node.compactors.keys import Keys
-from context_node.compactors.plugins.compactor import plugin_replacement
+from context_node.compactors.plugins.process import plugin_replacement
 from context_node.compactors.replacements import check_size
 from context_node.compactors.scheduler import CompactorRun, Scheduler
-from context_node.compactors.summaries import Summaries
-from context_node.compactors.webhooks import Webhooks
+from context_node.compactors.summaries import summary
+from context_node.compactors.webhooks import webhook_replacement
 from context_node.contexts.api.errors import (
     ApiError,
     ContextNotFound,
@@ -107,10 +105,7 @@ class Compactors:
         self._loop = asyncio.get_running_loop()
         self._busy: dict[Key, str] = {}
         """The contexts in work, with the address that each uses; empty until that is known."""
-        keys = Keys(options.keys_dir)
-        self._calls = HttpCalls()
-        self._summaries = Summaries(self._calls, keys)
-        self._webhooks = Webhooks(self._calls, keys, now_ms)
+        self._calls = HttpCalls(options.keys_dir)
 
     def paused_count(self) -> int:
         """Number of configurations that are paused because they keep failing."""
@@ -204,9 +199,10 @@ class Compactors:
     async def _replacement(self, run: CompactorRun) -> list[NewMessage]:
         match run.compactor:
             case Summarize() as config:
-                return await self._summaries.replacement(run, config)
+                return await summary(self._calls, run, config)
             case Webhook() as config:
-                return await self._webhooks.replacement(await self._inlined(run), config)
+                run = await self._inlined(run)
+                return await webhook_replacement(self._calls, run, config, self._now_ms())
             case Plugin() as config:
                 return await plugin_replacement(await self._inlined(run), config)
         raise AssertionError(f"no compactor for {type(run.compactor).__name__}")

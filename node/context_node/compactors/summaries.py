@@ -9,13 +9,12 @@ from typing import Any
 
 import msgspec
 
-from context_node.compactors.calls import HttpCalls, check_status, decode_object
-from context_node.compactors.errors import RunError
-from context_node.compactors.keys import Keys
+from context_node.compactors.calls import HttpCalls, RunError, check_status, decode_object
 from context_node.compactors.replacements import TOLERANCE
 from context_node.compactors.scheduler import CompactorRun
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.compaction.compactor_configs import Summarize
+from context_node.messages.parts import encode_json
 from context_node.messages.texts import plain_text
 
 PROMPT = """\
@@ -41,102 +40,93 @@ HEADING_TOKENS = 40
 THOUGHT_TOKENS = 8_000
 """Space for the thoughts of OpenAI's reasoning models, which their limit includes."""
 
-_encode = msgspec.json.Encoder().encode
+
+async def summary(calls: HttpCalls, run: CompactorRun, config: Summarize) -> list[NewMessage]:
+    """The summary of the run's messages, from the endpoint of a `summarize` policy. Raises
+    `RunError`."""
+    wanted = run.result_tokens_max - HEADING_TOKENS
+    # A summary that is a little too long is still used.
+    most = max(16, round(run.result_tokens_max * TOLERANCE) - HEADING_TOKENS)
+    # In many languages a word has two tokens.
+    instructions = f"{config.prompt or PROMPT}\n\nWrite at most {max(10, wanted // 2)} words."
+    if len(run.messages) <= BYTES_AT_ONCE:
+        text = to_transcript(run.messages)
+    else:
+        text = await asyncio.to_thread(to_transcript, run.messages)
+    transcript = f"<transcript>\n{text}\n</transcript>\n\n{REMINDER}"
+    ask = _ask_anthropic if config.api == "anthropic" else _ask_openai
+    text = await ask(calls, config, instructions, transcript, most)
+    if not text:
+        raise RunError("empty", "The model's answer is empty.")
+    first, last = run.covers
+    heading = f"[Summary of the earlier messages {first} to {last}, written by {config.model}]"
+    return [
+        NewMessage(
+            "user",
+            [{"type": "text", "text": f"{heading}\n\n{text}"}],
+            {"summary": {"policy": run.policy, "model": config.model}},
+        )
+    ]
 
 
-class Summaries:
-    """Calls the endpoints of `summarize` policies."""
+async def _ask_openai(
+    calls: HttpCalls, config: Summarize, instructions: str, transcript: str, max_tokens: int
+) -> str:
+    # Many users copy the whole address of a request.
+    base = config.endpoint.rstrip("/").removesuffix("/chat/completions")
+    url = f"{base}/chat/completions"
+    headers = {} if config.key is None else {"Authorization": f"Bearer {calls.key(config.key)}"}
+    body: dict[str, Any] = {
+        **config.parameters,
+        "stream": False,
+        "model": config.model,
+        "messages": [
+            {"role": "system", "content": instructions},
+            {"role": "user", "content": transcript},
+        ],
+    }
+    limit = {} if _LIMITS & config.parameters.keys() else {"max_tokens": max_tokens}
+    sent = encode_json({**body, **limit})
+    status, data = await calls.post(url, sent, headers)
+    if status == 400 and limit and b"max_completion_tokens" in data:
+        # OpenAI's newer models refuse the old name, and other servers know only that one.
+        sent = encode_json({**body, "max_completion_tokens": max_tokens + THOUGHT_TOKENS})
+        status, data = await calls.post(url, sent, headers)
+    check_status(status, data)
+    try:
+        choice = decode_object(data)["choices"][0]
+        text, reason = choice["message"]["content"], choice.get("finish_reason")
+        if isinstance(text, list):  # as Mistral's reasoning models
+            text = _join_text(text)
+    except (KeyError, IndexError, TypeError, AttributeError):
+        raise RunError("invalid", "The response is not a chat completion.") from None
+    return _checked(text, reason)
 
-    def __init__(self, calls: HttpCalls, keys: Keys) -> None:
-        self._calls = calls
-        self._keys = keys
 
-    async def replacement(self, run: CompactorRun, config: Summarize) -> list[NewMessage]:
-        """The summary of the run's messages. Raises `RunError`."""
-        wanted = run.result_tokens_max - HEADING_TOKENS
-        # A summary that is a little too long is still used.
-        most = max(16, round(run.result_tokens_max * TOLERANCE) - HEADING_TOKENS)
-        # In many languages a word has two tokens.
-        instructions = f"{config.prompt or PROMPT}\n\nWrite at most {max(10, wanted // 2)} words."
-        if len(run.messages) <= BYTES_AT_ONCE:
-            text = to_transcript(run.messages)
-        else:
-            text = await asyncio.to_thread(to_transcript, run.messages)
-        transcript = f"<transcript>\n{text}\n</transcript>\n\n{REMINDER}"
-        ask = self._ask_anthropic if config.api == "anthropic" else self._ask_openai
-        text = await ask(config, instructions, transcript, most)
-        if not text:
-            raise RunError("empty", "The model's answer is empty.")
-        first, last = run.covers
-        heading = f"[Summary of the earlier messages {first} to {last}, written by {config.model}]"
-        return [
-            NewMessage(
-                "user",
-                [{"type": "text", "text": f"{heading}\n\n{text}"}],
-                {"summary": {"policy": run.policy, "model": config.model}},
-            )
-        ]
-
-    async def _ask_openai(
-        self, config: Summarize, instructions: str, transcript: str, max_tokens: int
-    ) -> str:
-        # Many users copy the whole address of a request.
-        base = config.endpoint.rstrip("/").removesuffix("/chat/completions")
-        url = f"{base}/chat/completions"
-        headers = {} if config.key is None else {"Authorization": f"Bearer {self._key(config)}"}
-        body: dict[str, Any] = {
-            **config.parameters,
-            "stream": False,
-            "model": config.model,
-            "messages": [
-                {"role": "system", "content": instructions},
-                {"role": "user", "content": transcript},
-            ],
-        }
-        limit = {} if _LIMITS & config.parameters.keys() else {"max_tokens": max_tokens}
-        sent = _encode({**body, **limit})
-        status, data = await self._calls.post(url, sent, headers)
-        if status == 400 and limit and b"max_completion_tokens" in data:
-            # OpenAI's newer models refuse the old name, and other servers know only that one.
-            sent = _encode({**body, "max_completion_tokens": max_tokens + THOUGHT_TOKENS})
-            status, data = await self._calls.post(url, sent, headers)
-        check_status(status, data)
-        try:
-            choice = decode_object(data)["choices"][0]
-            text, reason = choice["message"]["content"], choice.get("finish_reason")
-            if isinstance(text, list):  # as Mistral's reasoning models
-                text = _join_text(text)
-        except (KeyError, IndexError, TypeError, AttributeError):
-            raise RunError("invalid", "The response is not a chat completion.") from None
-        return _checked(text, reason)
-
-    async def _ask_anthropic(
-        self, config: Summarize, instructions: str, transcript: str, max_tokens: int
-    ) -> str:
-        base = config.endpoint.rstrip("/").removesuffix("/messages").removesuffix("/v1")
-        url = f"{base}/v1/messages"
-        headers = {"anthropic-version": "2023-06-01"}
-        if config.key is not None:
-            headers["x-api-key"] = self._key(config)
-        body = {
-            "max_tokens": max_tokens,
-            **config.parameters,
-            "stream": False,
-            "model": config.model,
-            "system": instructions,
-            "messages": [{"role": "user", "content": transcript}],
-        }
-        status, data = await self._calls.post(url, _encode(body), headers)
-        check_status(status, data)
-        response = decode_object(data)
-        try:
-            text = _join_text(response["content"])
-        except (KeyError, TypeError):
-            raise RunError("invalid", "The response is not a message of Anthropic's API.") from None
-        return _checked(text, response.get("stop_reason"))
-
-    def _key(self, config: Summarize) -> str:
-        return self._keys.read(config.key or "")
+async def _ask_anthropic(
+    calls: HttpCalls, config: Summarize, instructions: str, transcript: str, max_tokens: int
+) -> str:
+    base = config.endpoint.rstrip("/").removesuffix("/messages").removesuffix("/v1")
+    url = f"{base}/v1/messages"
+    headers = {"anthropic-version": "2023-06-01"}
+    if config.key is not None:
+        headers["x-api-key"] = calls.key(config.key)
+    body = {
+        "max_tokens": max_tokens,
+        **config.parameters,
+        "stream": False,
+        "model": config.model,
+        "system": instructions,
+        "messages": [{"role": "user", "content": transcript}],
+    }
+    status, data = await calls.post(url, encode_json(body), headers)
+    check_status(status, data)
+    response = decode_object(data)
+    try:
+        text = _join_text(response["content"])
+    except (KeyError, TypeError):
+        raise RunError("invalid", "The response is not a message of Anthropic's API.") from None
+    return _checked(text, response.get("stop_reason"))
 
 
 def to_transcript(messages: bytes) -> str:

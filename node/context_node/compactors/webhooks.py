@@ -7,44 +7,31 @@ import asyncio
 import base64
 import binascii
 import hmac
-from collections.abc import Callable
 from typing import Any
 
 import msgspec
 
-from context_node.compactors.calls import HttpCalls, check_status, decode_object
-from context_node.compactors.errors import RunError
-from context_node.compactors.keys import Keys
+from context_node.compactors.calls import HttpCalls, RunError, check_status, decode_object
 from context_node.compactors.replacements import read_replacement
 from context_node.compactors.scheduler import CompactorRun
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.compaction.compactor_configs import Webhook
 from context_node.contexts.window.items import timestamp
+from context_node.messages.parts import encode_json
 
-_encode = msgspec.json.Encoder().encode
 
-
-class Webhooks:
-    """Calls the endpoints of `webhook` policies."""
-
-    def __init__(self, calls: HttpCalls, keys: Keys, now_ms: Callable[[], int]) -> None:
-        self._calls = calls
-        self._keys = keys
-        self._now_ms = now_ms
-
-    async def replacement(self, run: CompactorRun, config: Webhook) -> list[NewMessage]:
-        """The endpoint's messages for the range. Raises `RunError`."""
-        now_ms = self._now_ms()
-        body = _encode(build_request(run, now_ms))
-        headers = {"webhook-id": run.name, "webhook-timestamp": str(now_ms // 1000)}
-        if config.key is not None:
-            secret = decode_secret(self._keys.read(config.key))
-            headers["webhook-signature"] = signature(secret, run.name, now_ms // 1000, body)
-        status, data = await self._calls.post(config.url, body, headers)
-        check_status(status, data)
-        return await asyncio.to_thread(
-            lambda: read_replacement(decode_object(data).get("replacement"))
-        )
+async def webhook_replacement(
+    calls: HttpCalls, run: CompactorRun, config: Webhook, now_ms: int
+) -> list[NewMessage]:
+    """The messages of a `webhook` policy's endpoint for the range. Raises `RunError`."""
+    body = encode_json(build_request(run, now_ms))
+    headers = {"webhook-id": run.name, "webhook-timestamp": str(now_ms // 1000)}
+    if config.key is not None:
+        secret = decode_secret(calls.key(config.key))
+        headers["webhook-signature"] = signature(secret, run.name, now_ms // 1000, body)
+    status, data = await calls.post(config.url, body, headers)
+    check_status(status, data)
+    return await asyncio.to_thread(lambda: read_replacement(decode_object(data).get("replacement")))
 
 
 def build_request(run: CompactorRun, now_ms: int) -> dict[str, Any]:

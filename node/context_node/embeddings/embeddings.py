@@ -8,16 +8,15 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from context_node.compactors.errors import RunError
+from context_node.compactors.calls import RunError
 from context_node.contexts.api.searches import Coverage
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.context import ContextMeta
 from context_node.contexts.window.ranges import Range, merged
-from context_node.embeddings.endpoint import Endpoint
 from context_node.embeddings.indexer import Histories, Indexer, is_of
-from context_node.embeddings.local import LocalModel
 from context_node.embeddings.model import Model, Provider, model_input
 from context_node.embeddings.options import EmbeddingOptions
+from context_node.embeddings.providers import Endpoint, LocalModel
 from context_node.embeddings.store import VectorStore
 from context_node.embeddings.vectors import Floats, closeness, cosines, summed
 from context_node.replication.shard_directory import ShardDirectory

@@ -20,7 +20,7 @@ from typing import Final, Protocol, TypeVar, cast
 import apsw
 
 from context_node.backoff import Backoff
-from context_node.compactors.errors import RunError
+from context_node.compactors.calls import RunError
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.shard.context import BodyRow, Context, ContextMeta, read_meta
 from context_node.contexts.shard.lineage import Lineage, ancestor_mark

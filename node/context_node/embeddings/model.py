@@ -10,7 +10,7 @@ from contextlib import suppress
 from hashlib import blake2b
 from typing import Final, Protocol
 
-from context_node.compactors.errors import RunError
+from context_node.compactors.calls import RunError
 from context_node.embeddings.vectors import cosines
 
 TEXT_CHARS_MAX: Final = 2_000

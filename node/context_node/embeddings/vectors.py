@@ -10,7 +10,7 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from context_node.compactors.errors import RunError
+from context_node.compactors.calls import RunError
 
 DIMENSIONS_MAX: Final = 16_384
 

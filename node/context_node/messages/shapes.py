@@ -85,7 +85,7 @@ def decoded_object(text: str) -> dict[str, Any] | None:
         value = _decode_object(text)
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return None
-    return value if _is_plain(value) else None
+    return value if is_plain_json(value, DEPTH_MAX) else None
 
 
 _decode_object = msgspec.json.Decoder(dict[str, Any]).decode
@@ -95,13 +95,15 @@ DEPTH_MAX = 32
 _INTEGER_MIN, _INTEGER_MAX = -(2**63), 2**63 - 1
 
 
-def _is_plain(value: Any, depth: int = 0) -> bool:
+def is_plain_json(value: Any, depth: int) -> bool:
+    """Whether every replica and client can read decoded JSON: it has at most `depth` levels, and
+    integers of 64 bits. The decoder has refused infinite numbers and halves of characters."""
     if type(value) is int:
         return _INTEGER_MIN <= value <= _INTEGER_MAX
     if type(value) is dict:
-        return depth < DEPTH_MAX and all(_is_plain(one, depth + 1) for one in value.values())
+        return depth > 0 and all(is_plain_json(each, depth - 1) for each in value.values())
     if type(value) is list:
-        return depth < DEPTH_MAX and all(_is_plain(one, depth + 1) for one in value)
+        return depth > 0 and all(is_plain_json(each, depth - 1) for each in value)
     return True
 
 

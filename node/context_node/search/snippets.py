@@ -1,15 +1,17 @@
-"""Cuts the passage out of a text that has most of a query.
+"""Cuts the passage out of a text that has most of a query: a snippet for people, or an excerpt for
+a model.
 
 A snippet is plain text, and its matches are offsets. So no text of a message can pass for markup.
 """
 
 import re
 import unicodedata
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from functools import cache
 from typing import Final, NamedTuple
 
-from context_node.search.words import SINGLE, UNSPACED, stems, stems_with_offsets
+from context_node.search.words import SINGLE, UNSPACED, query_words, stems, stems_with_offsets
 
 SNIPPET_CHARS: Final = 200
 """Maximum length, without the `…` at each end that is cut."""
@@ -21,6 +23,10 @@ _LEAD_SHARE: Final = 5
 """A fifth of a snippet is before the first match."""
 _MATCHES_PER_WORD_MAX: Final = 50
 """In one chunk."""
+
+_SEGMENT = re.compile(r".{1,60}(?:\s|$)|.{1,60}", re.DOTALL)
+"""The unit in which a text is matched. It ends between two words if there are any."""
+_SEGMENT_CHARS = 60
 
 _Match = tuple[int, int, str]
 """(start, end, stem)."""
@@ -55,6 +61,35 @@ def snippet(text: str, weights: Mapping[str, float], chars: int = SNIPPET_CHARS)
             low, high = highlights[-1][0], max(high, highlights.pop()[1])
         highlights.append((low, high))
     return Snippet(shown, highlights)
+
+
+def excerpt(text: str, question: str, chars: int) -> str:
+    """The passage that a model needs for a question: at most `chars` characters of a text, and `…`
+    at each end that is cut. Unlike a snippet, it keeps its lines and has the best match in its
+    middle. A short text is returned itself. Words of the question count the more, the rarer they
+    are in the text. Without a match it is the beginning."""
+    if len(text) <= chars:
+        return text
+    wanted = set(query_words(question))
+    found = [
+        (each.start(), wanted.intersection(stems(each[0]))) for each in _SEGMENT.finditer(text)
+    ]
+    matches = [(start, words) for start, words in found if words]
+    counts = Counter(word for _, words in matches for word in words)
+    best, middle, end = 0.0, 0, 0
+    near: Counter[str] = Counter()
+    for position, (start, words) in enumerate(matches):
+        while end < len(matches) and matches[end][0] - start <= chars // 2:
+            near.update(matches[end][1])
+            end += 1
+        weight = sum(1 / counts[word] for word in sorted(+near))
+        if weight > best:
+            rarest = min(matches[position:end], key=lambda at: min(map(counts.__getitem__, at[1])))
+            best, middle = weight, rarest[0] + _SEGMENT_CHARS // 2
+        near.subtract(words)
+    first = max(0, min(middle - chars // 2, len(text) - chars))
+    last = first + chars
+    return f"{'…' if first else ''}{text[first:last].strip('…')}{'…' if last < len(text) else ''}"
 
 
 def _chunks(text: str, overlap: int) -> Iterator[tuple[int, str]]:

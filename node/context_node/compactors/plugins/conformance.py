@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 
 from context_node import tokens
-from context_node.compactors.errors import RunError
+from context_node.compactors.calls import RunError
 from context_node.compactors.plugins.process import call_plugin
 from context_node.compactors.replacements import read_replacement
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS

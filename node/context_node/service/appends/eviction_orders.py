@@ -18,7 +18,7 @@ from context_node.contexts.window.items import LIVE, Item
 from context_node.contexts.window.units import analyse
 from context_node.messages.parts import RESULT
 from context_node.messages.texts import message_text
-from context_node.search.relatedness import shared_words
+from context_node.search.ranking import shared_words
 
 if TYPE_CHECKING:
     from context_node.embeddings.embeddings import Embeddings

@@ -10,7 +10,7 @@ from context_node.contexts.shard.context import BodyRow, Config
 from context_node.contexts.window.blocks import CLOSING, OPENING, Quote, quote_line
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES
 from context_node.messages.texts import plain_text
-from context_node.search.excerpts import excerpt
+from context_node.search.snippets import excerpt
 
 QUOTE_DIVISOR = 4
 """One quote takes at most this fraction of a block, so that a long message leaves room for
