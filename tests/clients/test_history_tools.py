@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from context_node.formats.tools import write_tools
+from context_node.formats.preamble import write_tools
 from context_node.formats.turns import Omissions
 from contextstore import Context, Store, history_tools
 from support.nodes.contextstore_process import RunningNode

@@ -8,7 +8,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from context_node import formats, tokens
-from context_node.formats.tools import check_tools, definitions
+from context_node.formats.preamble import check_tools, definitions
 from context_node.messages.shapes import FormatError, ProviderWindow
 from formats import validators
 

@@ -37,7 +37,7 @@ def names() -> set[str]:
     known = {*TYPES, *media.MIME_FIELDS, *binary.ENCRYPTED_FIELDS, *binary.SIGNATURE_FIELDS}
     known.update(*({*row.id_fields, row.name_field} for row in parts.PART_TYPES.values()))
     for name, file in FILES.items():
-        if name.startswith(OWNERS) and name != "formats/tools.py":  # It has JSON Schema's names.
+        if name.startswith(OWNERS) and name != "formats/preamble.py":  # It has JSON Schema's names.
             found = strings(file.read_text("utf-8"))
             known.update(each for each in found if re.fullmatch(r"[a-z]+([A-Z][a-z]+)+", each))
     return {name for name in known if not re.fullmatch("[a-z]*", name)}

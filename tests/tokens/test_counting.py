@@ -8,16 +8,15 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from context_node.tokens import (
-    SLICE_CHARS_MAX,
     THREAD_CHARS_MIN,
     UnknownTokenizer,
-    count_json,
     count_outputs,
     count_parts,
     count_text,
     distribute,
     needs_thread,
 )
+from context_node.tokens.counting import SLICE_CHARS_MAX
 from context_node.tokens.encodings import encoding
 from context_node.tokens.vocabularies import VOCABULARIES
 from support.machine.effort import examples
@@ -300,7 +299,7 @@ def test_the_output_of_a_part_with_call_and_result_is_counted_alone() -> None:
         {"type": "tool-result", "toolCallId": "c", "output": output},
     ]
     assert count_outputs(O200K, parts) == {
-        1: count_json(O200K, output),
+        1: count_text(O200K, compact(output)),
         2: count_text(O200K, "no such"),
     }
 

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from context_node.formats.acceptance import model_named
 from context_node.messages.media import MEDIA_TYPES
+from context_node.messages.shapes import compact
 from context_node.tokens import (
-    count_json,
     count_outputs,
     count_parts,
     count_text,
@@ -396,4 +396,5 @@ def test_an_image_deep_in_a_tools_output_costs_an_image(image: dict[str, object]
 def test_a_list_of_files_in_a_tools_output_is_text() -> None:
     output = [{"type": "file", "name": "a.txt", "url": "https://example.com/a.txt"}]
     part = {"type": "tool_result", "tool_call_id": "c", "output": output}
-    assert cost(part) == count_json(O200K, {**part, "output": ""}) + count_json(O200K, output)
+    texts = compact({**part, "output": ""}), compact(output)
+    assert cost(part) == sum(count_text(O200K, text) for text in texts)

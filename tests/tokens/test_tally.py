@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from context_node import tokens
+from context_node.messages.shapes import compact
 from context_node.tokens import counting
 from support.machine.effort import EFFORT
 
@@ -41,8 +42,14 @@ def test_the_counts_are_those_of_the_whole_text(tokenizer: str) -> None:
         text += "ab" * 333 if is_endless else "".join(rng.choices(PIECES, k=rng.randint(0, 6)))
         value = {"text": text, "then": "more words " * 9}
         with tally.round():
-            counts = tokens.count_text(tokenizer, text), tokens.count_json(tokenizer, value)
-        assert counts == (tokens.count_text(tokenizer, text), tokens.count_json(tokenizer, value))
+            counts = (
+                tokens.count_text(tokenizer, text),
+                tokens.count_text(tokenizer, compact(value)),
+            )
+        assert counts == (
+            tokens.count_text(tokenizer, text),
+            tokens.count_text(tokenizer, compact(value)),
+        )
 
 
 def test_a_round_counts_little_more_than_the_new_text(monkeypatch: pytest.MonkeyPatch) -> None:

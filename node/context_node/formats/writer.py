@@ -28,10 +28,14 @@ from context_node.formats.arrangement import Target, arrange
 from context_node.formats.dialects import (
     anthropic,
 )
-from context_node.formats.instructions import instructions_message, take_instructions
 from context_node.formats.intake import Intake, Measure, Taken, as_model_reads
+from context_node.formats.preamble import (
+    count_marks,
+    instructions_message,
+    take_instructions,
+    write_tools,
+)
 from context_node.formats.registry import DIALECTS, LISTS, PARTS, find_dialect, sent_original
-from context_node.formats.tools import count_marks, write_tools
 from context_node.formats.turns import (
     Arrangement,
     ChangesWindow,

@@ -8,10 +8,8 @@ at its first use or by `preload`, which takes up to 0.5 s and 50 MiB.
 """
 
 from context_node.tokens.counting import (
-    SLICE_CHARS_MAX,
     THREAD_CHARS_MIN,
     Tally,
-    count_json,
     count_outputs,
     count_part,
     count_parts,
@@ -34,12 +32,10 @@ DEFAULT_TOKENIZER = TOKENIZERS[0]
 
 __all__ = [
     "DEFAULT_TOKENIZER",
-    "SLICE_CHARS_MAX",
     "THREAD_CHARS_MIN",
     "TOKENIZERS",
     "Tally",
     "UnknownTokenizer",
-    "count_json",
     "count_outputs",
     "count_part",
     "count_parts",

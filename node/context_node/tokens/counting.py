@@ -170,11 +170,6 @@ def _count_on(count: Callable[[str], int], known: _Counted, text: str) -> _Count
     return _Counted(text, tokens, shared, start, position, total)
 
 
-def count_json(tokenizer: str, value: Any) -> int:
-    """Tokens of the compact JSON of `value`. Raises UnknownTokenizer."""
-    return count_text(tokenizer, _compact_json(value))
-
-
 def count_parts(tokenizer: str, parts: Sequence[Mapping[str, Any]], model: str = "") -> list[int]:
     """The cost of each part of a message for `model`, in order. The first one that costs anything
     has what a chat template adds to the message. Raises UnknownTokenizer."""

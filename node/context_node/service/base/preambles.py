@@ -15,7 +15,7 @@ from context_node.contexts.shard.commands import CopyPolicy, PolicyRecord
 from context_node.contexts.shard.context import Context
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleChange, Sizes
-from context_node.formats.tools import definitions
+from context_node.formats.preamble import definitions
 from context_node.replication.replica import Replica
 
 

@@ -1,4 +1,6 @@
-"""The setting `tools`: definitions in the shape of any SDK in, those of a request out.
+"""The settings `instructions` and `tools` as the preamble of a request in each format.
+
+The instructions are its first system message. Tools come as definitions in the shape of any SDK.
 
     write_tools([{"name": "ping", "input_schema": {"type": "object"}}], "openai", omitted)
     # {"tools": [{"type": "function", "function": {"name": "ping", "parameters": {…}}}]}
@@ -17,8 +19,9 @@ from typing import Any
 import msgspec
 
 from context_node.formats.acceptance import tool_name
-from context_node.formats.turns import Omissions
-from context_node.messages.shapes import FormatError, object_or_empty
+from context_node.formats.turns import SYSTEM, Arrangement, Omissions
+from context_node.messages.parts import TEXT
+from context_node.messages.shapes import FormatError, Message, object_or_empty
 
 Json = dict[str, Any]
 
@@ -61,6 +64,43 @@ class Tool(msgspec.Struct, frozen=True):
     """Several in a group: Gemini's declarations, or OpenAI's namespace."""
     hosted: Json = {}
     """What is no function: a tool that only its provider knows."""
+
+
+def check_instructions(instructions: str | list[dict[str, Any]]) -> None:
+    """Raises `FormatError` unless they are a text or a list of text blocks."""
+    for position, block in enumerate([] if isinstance(instructions, str) else instructions):
+        if block.get("type", "text") != "text" or not isinstance(block.get("text"), str):
+            raise FormatError(
+                f'instructions[{position}] must be a text block: {{"type": "text", "text": "…"}}.'
+            )
+
+
+def instructions_message(instructions: str | list[dict[str, Any]]) -> Message:
+    """The instructions as a message of a window. Blocks are Anthropic's, with `cache_control`.
+    The message is arranged like a stored one, so the model's rules for system text apply to it."""
+    is_text = isinstance(instructions, str)
+    blocks = [{"text": instructions}] if isinstance(instructions, str) else instructions
+    return {
+        "seq": None,
+        "id": "instructions",
+        "setting": "instructions",
+        "role": SYSTEM,
+        "parts": [{"type": "text", **block} for block in blocks],
+        "metadata": {},
+        **({} if is_text else {"source": {"format": "anthropic"}}),
+    }
+
+
+def take_instructions(arranged: Arrangement) -> dict[str, str]:
+    """Take the instructions out of the turns, for a request with the field `instructions`. System
+    text that the arrangement has joined to them goes with them."""
+    pieces = arranged.turns[0].pieces if arranged.turns else []
+    if not pieces or "setting" not in pieces[0].message or any(p.kind != TEXT for p in pieces):
+        return {}
+    del arranged.turns[0]
+    if not arranged.turns:
+        arranged.seam.ends_with = ""
+    return {"instructions": "\n\n".join(piece.text for piece in pieces)}
 
 
 def unwrapped(tools: Any) -> Any:

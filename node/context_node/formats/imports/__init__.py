@@ -1,1 +1,0 @@
-"""Reads the exports of chat apps and data sets as conversations."""
