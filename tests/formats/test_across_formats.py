@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from context_node.formats import FORMATS, write_window
-from context_node.messages.parts import mark_part, to_pieces
+from context_node.messages.parts import MEDIA, mark_part, to_pieces
 from support.formats.stored_messages import stored
 
 Message = dict[str, Any]
@@ -297,3 +297,12 @@ def test_windows_and_writers_agree_that_a_result_is_an_error(failure: dict[str, 
     (piece,) = to_pieces({"parts": [part]})
 
     assert piece.is_error and mark_part(part, 9).fixed
+
+
+@pytest.mark.parametrize("part_type", ["image-data", "file-data", "media"])
+def test_what_is_counted_as_a_file_is_written_as_a_file(part_type: str) -> None:
+    part = {"type": part_type, "mediaType": "image/png", "data": "iVBORw0KGgoAAAANSUhEUg=="}
+
+    (piece,) = to_pieces({"parts": [part]})
+
+    assert piece.kind == mark_part(part, 9).kind == MEDIA

@@ -37,7 +37,6 @@ from context_node.messages.parts import (
     CALL,
     MEDIA,
     OTHER,
-    PROVIDER_SUMMARY,
     RESULT,
     TEXT,
     Piece,
@@ -545,8 +544,10 @@ def as_model_reads(
 def _newest_summary(messages: Sequence[Message]) -> tuple[int, int] | None:
     """The positions of its message and of its part."""
     for index in reversed(range(len(messages))):
-        parts = messages[index]["parts"]
-        for position in reversed(range(len(parts))):
-            if part_kind(parts[position]) == PROVIDER_SUMMARY:
-                return index, position
+        found = None
+        for position, part in enumerate(messages[index]["parts"]):
+            if (len(part) > 2 or part["type"] != "text") and summary_provider(part):
+                found = index, position
+        if found:
+            return found
     return None

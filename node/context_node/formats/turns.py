@@ -1,10 +1,9 @@
 """What the arrangement makes and the dialects write: turns, in which each call has its results.
 
-A window can be cut at seams, so that the messages on each side are written by themselves.
-A seam lies between two messages. The steps of the writer note in a `Seam` the little that later
-messages depend on. Invariant: a step that would change anything before the seam raises
-`CrossesSeam`. So `find_seams` only has to guess well: a bad guess costs time, never a wrong
-request.
+A window can be cut at a seam between two messages, so that the messages on each side are written by
+themselves. The steps of the writer note in a `Seam` the little that later messages depend on.
+Invariant: a step that would change anything before the seam raises `CrossesSeam`. So `find_seams`
+only has to guess well: a bad guess costs time, never a wrong request.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence

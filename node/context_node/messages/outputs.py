@@ -59,7 +59,6 @@ DATA_CHARS_MIN: Final = 32
 DEPTH_MAX: Final = 64
 """Deeper values stay text. JSON in a string has no other limit."""
 
-
 _BEGINNINGS = (*IMAGE_STARTS, PDF_START)
 _HINTS = [
     (letter, [hint for hint in (";base64,", *MIME_FIELDS, *_BEGINNINGS) if letter in hint])

@@ -25,7 +25,6 @@ from context_node.messages.shapes import (
     Part,
     object_or_empty,
     provider_options,
-    require_text,
     string_or_empty,
 )
 
@@ -206,23 +205,24 @@ class Piece(msgspec.Struct, gc=False):
 
 def part_kind(part: Mapping[str, Any]) -> int:
     """The kind of a part."""
-    return _type_of(part).kind
+    return TEXT if len(part) == 2 and part["type"] == "text" else _type_of(part).kind
 
 
 def _type_of(part: Mapping[str, Any]) -> PartType:
     name: str = part["type"]
     known = PART_TYPES.get(name)
-    if name == "text" and len(part) > 2 and summary_provider(part):
-        return PartType(PROVIDER_SUMMARY)
     # A UI part `tool-NAME` has a `state`, also if the tool is named `call` or `result`.
     if (known is None or "state" in part) and name.startswith("tool-"):
         return _UI_TOOL
-    if known is not None:
-        is_other = known.kind == PROVIDER_SUMMARY and not summary_provider(part)
-        return PartType(OTHER) if is_other else known
-    if name.startswith(("source-", "data-")):
-        return PartType(UNSEEN)
-    return PartType(HOSTED if name.endswith(("_call", "_tool_use", "_tool_result")) else OTHER)
+    if known is None:
+        if name.startswith(("source-", "data-")):
+            return PartType(UNSEEN)
+        return PartType(HOSTED if name.endswith(("_call", "_tool_use", "_tool_result")) else OTHER)
+    if known.kind == PROVIDER_SUMMARY and not summary_provider(part):
+        return PartType(OTHER)
+    if name == "text" and len(part) > 2 and summary_provider(part):
+        return PartType(PROVIDER_SUMMARY)
+    return known
 
 
 def summary_provider(part: Mapping[str, Any]) -> str:
@@ -247,7 +247,10 @@ def check_part(part: Mapping[str, Any], field: str = "part") -> None:
     Checks `type`, the text of a text part, and the ids and names of calls and results; all other
     content is free. Raises `FormatError` that names `field`.
     """
-    if require_text(part.get("type"), f"{field}.type") == "text":
+    part_type = part.get("type")
+    if not isinstance(part_type, str) or not part_type:
+        raise FormatError(f"{field}.type must be a non-empty string.", f"{field}.type")
+    if part_type == "text":
         if not isinstance(part.get("text"), str):
             raise FormatError(f"{field}.text must be a string.", f"{field}.text")
         return
@@ -258,7 +261,7 @@ def check_part(part: Mapping[str, Any], field: str = "part") -> None:
     for name in (_id_field(part, row), state, row.name_field):
         if name and not string_or_empty(part.get(name)):
             raise FormatError(
-                f"{field}.{name} must be a non-empty string in a part of type {part['type']!r}.",
+                f"{field}.{name} must be a non-empty string in a part of type {part_type!r}.",
                 f"{field}.{name}",
             )
 
@@ -407,17 +410,23 @@ def to_pieces(message: Message, blanks: Callable[[Piece], bool] | None = None) -
         first = made[0]
         if first.kind == UNSEEN:
             after_step = after_step or part["type"] == STEP_START
-        elif not _is_blank(first) or (blanks and blanks(first)):
-            first.after_step, after_step = after_step, False
-            pieces += made
+            continue
+        has_no_text = first.kind in (TEXT, REASONING) and (not first.text or first.text.isspace())
+        if has_no_text and not _is_bound(first) and not (blanks and blanks(first)):
+            continue
+        if after_step:
+            first.after_step, after_step = True, False
+        pieces += made
     return pieces
 
 
 def read_part(part: Part, message: Message, position: int) -> list[Piece]:
     """The piece of the part at a position of a message; two for a call with its result."""
     if part["type"] == "text":
-        signature = _signature(part) if len(part) > 2 else None
-        return [Piece(TEXT, part, message, position, part["text"], signature=signature)]
+        piece = Piece(TEXT, part, message, position, part["text"])
+        if len(part) > 2:
+            piece.signature = _signature(part)
+        return [piece]
     row = _type_of(part)
     if row.id_fields and part["type"] not in (APPROVAL_REQUEST, APPROVAL_RESPONSE):
         return _tool_pieces(part, row, message, position)
@@ -460,12 +469,10 @@ def _tool_pieces(part: Part, row: PartType, message: Message, position: int) -> 
     return pieces
 
 
-def _is_blank(piece: Piece) -> bool:
-    if piece.kind not in (TEXT, REASONING) or (piece.text and not piece.text.isspace()):
-        return False
-    return piece.kind == TEXT or not (
-        piece.signature or "id" in piece.part or "reasoning_details" in piece.part
-    )
+def _is_bound(piece: Piece) -> bool:
+    """Whether a piece is reasoning that its provider needs back, even without a text."""
+    is_named = "id" in piece.part or "reasoning_details" in piece.part
+    return piece.kind == REASONING and (piece.signature is not None or is_named)
 
 
 def _reference(part: Part) -> Signature | None:
