@@ -213,12 +213,14 @@ def test_a_transcript_has_calls_and_results_whole_with_ids_and_names() -> None:
         message("user", {"type": "text", "text": "The red bicycle."}, covers=[1, 8]),
         message("user", {"type": "text", "text": "Tyres?"}, {"type": "image", "url": "a.png"}),
         message("assistant", {"type": "reasoning", "text": "Let me see."}, call),
-        message("assistant", {"type": "text", "text": "Erased.", "providerMetadata": compaction}),
+        message("assistant", {"type": "text", "text": "In Oslo.", "providerMetadata": compaction}),
+        message("assistant", {"type": "compaction", "content": "By bike."}),
         message("tool", result),
     ]
     assert to_transcript(msgspec.json.encode(messages)) == (
         "[earlier summary]\nThe red bicycle.\n\n"
         "[user]\nTyres?\n[image]\n\n"
         '[assistant]\n[called find, id c1] {"q":"tyre"}\n\n'
+        "[assistant]\nIn Oslo.\n\n[assistant]\nBy bike.\n\n"
         "[tool]\n[result, id c1] 7 in stock"
     )

@@ -34,6 +34,7 @@ from context_node.messages.parts import (
     Piece,
     part_kind,
     read_part,
+    summary_provider,
 )
 from context_node.messages.shapes import Message, Part, as_text, compact
 
@@ -122,12 +123,12 @@ def message_text(body: bytes) -> str:
 
 def plain_text(message: Message, *, is_detailed: bool = False) -> str:
     """What a message says to a model, with a label before each call and result. A file is only
-    named. With `is_detailed`, the labels have the ids of calls, and files and opaque parts are
-    named by their types."""
-    lines = []
-    for kind, text, tool, piece in passages(message["parts"]):
+    named. With `is_detailed`, the labels have the ids of calls, files and opaque parts are
+    named by their types, and a provider's summary counts: what it stands for may have left."""
+    lines, kinds = [], OWN_KINDS | {PROVIDER_SUMMARY} if is_detailed else OWN_KINDS
+    for kind, text, tool, piece in passages(message["parts"], kinds):
         call_id = f", id {piece.call_id}" if is_detailed else ""
-        if kind == TEXT and text.strip():
+        if (kind == TEXT or summary_provider(piece.part)) and text.strip():
             lines.append(text)
         elif kind == CALL:
             lines.append(f"[called {tool}{call_id}] {text}")
