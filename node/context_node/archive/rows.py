@@ -176,7 +176,7 @@ def context_row(
         patched=patched,
         erasures=tuple(each for each in meta.erasures if each.revision > held_revision),
         last_message_at_ms=meta.last_message_at_ms if meta.last_seq else None,
-        preview=meta.preview,
+        preview=meta.preview.text,
         lineage=meta.lineage,
     )
 

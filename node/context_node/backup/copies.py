@@ -19,6 +19,7 @@ from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.context import (
     ContextMeta,
     IdRow,
+    Preview,
     WindowRecord,
     encode_record,
     read_record,
@@ -108,7 +109,6 @@ def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
 
 def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
     """The record of a context without its messages after `last_seq`, and with this head."""
-    has_preview = meta.preview_seq in meta.tree.branch(head)
     return replace(
         meta,
         last_seq=last_seq,
@@ -119,8 +119,7 @@ def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
         grown_seq=min(meta.grown_seq, last_seq),
         erasures=tuple(each for each in meta.erasures if each.seq <= last_seq),
         provider_summaries=tuple(seq for seq in meta.provider_summaries if seq <= last_seq),
-        preview=meta.preview if has_preview else "",
-        preview_seq=meta.preview_seq if has_preview else 0,
+        preview=meta.preview if meta.preview.seq in meta.tree.branch(head) else Preview(),
         open_revision=None,
         has_recorded_open=False,
         has_cut_bounds=False,

@@ -231,7 +231,7 @@ def _meta_problem(meta: ContextMeta) -> str:
         meta.recounted_seq,
         *(meta.patched_bytes, meta.patched_revision, meta.revision - meta.patched_revision),
         *(meta.history_bytes, meta.newest_bytes, meta.history_bytes - meta.newest_bytes),
-        *(abs(meta.history_tokens), meta.preview_seq, meta.lineage.seq if meta.lineage else 0),
+        *(abs(meta.history_tokens), meta.preview.seq, meta.lineage.seq if meta.lineage else 0),
     ):
         return "a counter is out of range"
     if any(abs(extra) > NUMBER_MAX for extra in meta.extras):

@@ -1,6 +1,7 @@
 """Appends messages to the history and the window, and compacts the window if necessary."""
 
 import dataclasses
+import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -32,14 +33,25 @@ from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import AppendMessages, FoundCall, PutConfig
 from context_node.contexts.shard.configuration import first_config
-from context_node.contexts.shard.context import HISTORY_TOKENS_MAX, Context, ContextMeta, IdRow
+from context_node.contexts.shard.context import (
+    HISTORY_TOKENS_MAX,
+    Context,
+    ContextMeta,
+    IdRow,
+    Preview,
+)
 from context_node.contexts.shard.idempotency import Found, first_result, known_rows, with_former
 from context_node.contexts.shard.prepared_messages import PreparedMessage
-from context_node.contexts.shard.previews import note_question
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
 from context_node.contexts.window.items import SYSTEM_ROLES, Info, Item, info_encoder, live_item
 from context_node.contexts.window.window import Window
 from context_node.messages.parts import PROVIDER_SUMMARY
+from context_node.messages.texts import said_text
+
+PREVIEW_CHARS_MAX = 100
+_PREVIEW_READ_CHARS_MAX = 4_096
+"""How much of a text is looked at."""
+_BLANKS = re.compile(r"[\s\x00-\x1f\x7f-\x9f]+")
 
 
 def append(
@@ -367,6 +379,20 @@ def _record_message(
     if message.id is not None:
         state.changes.put_id(context, message.id, IdRow(seq, meta.version, message.tokens, digest))
     return item
+
+
+def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
+    """Take the preview from this user message, if there is none or if the message is an edit of
+    the one that gave it. A message without text gives none."""
+    tree, former = meta.tree, meta.preview.seq
+    if former not in (0, seq) and not (tree.parents and tree.parent(seq) == tree.parent(former)):
+        return
+    said = said_text(msgspec.json.decode(body)["parts"])
+    text = _BLANKS.sub(" ", said[:_PREVIEW_READ_CHARS_MAX]).strip()
+    if len(text) > PREVIEW_CHARS_MAX:
+        text = text[: PREVIEW_CHARS_MAX - 1].rstrip() + "…"
+    if text or former == seq:
+        meta.preview = Preview(text, seq if text else 0)
 
 
 def _count_usage(meta: ContextMeta, message: PreparedMessage, is_replacement: bool) -> bytes:

@@ -7,7 +7,7 @@ first. Functions change nothing.
 
 from collections.abc import Iterator, Sequence
 from itertools import groupby
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
@@ -26,7 +26,6 @@ from context_node.contexts.window.extents import (
     Extent,
     Identifiers,
     Marker,
-    Recalled,
     Summary,
     Unchanged,
     held_ranges,
@@ -48,6 +47,16 @@ RETURNING_BYTES_MAX = 16 << 20
 """Size of messages at which no more return to a window, regardless of the budget."""
 
 ROWS_PER_READ = 16
+
+
+class Derived(Protocol):
+    """A text that was made from messages: a summary, a block of recalled messages, an entry of the
+    list of identifiers, or a preview."""
+
+    @property
+    def made_from(self) -> Sequence[Range]:
+        """The messages whose text it may have."""
+        ...
 
 
 class Loss(NamedTuple):
@@ -74,9 +83,9 @@ class Loss(NamedTuple):
             return None
         return Loss(self.seq, tuple(seq for seq in self.provider_summaries if seq in branch))
 
-    def is_in(self, summary: Summary) -> bool:
-        """Whether a summary covers one of `seqs`."""
-        return any(summary.first <= seq <= summary.last for seq in self.seqs)
+    def reaches(self, derived: Derived) -> bool:
+        """Whether a text was made from one of `seqs`. This is the one rule for all such texts."""
+        return any(first <= seq <= last for first, last in derived.made_from for seq in self.seqs)
 
     def left(self, message: StoredMessage) -> StoredMessage:
         """What is left of a message."""
@@ -97,21 +106,21 @@ def _without_derived(extents: Sequence[Extent], loss: Loss, is_discounted: bool)
     kept: list[Extent] = []
     for extent in extents:
         match extent:
-            case Summary() if loss.is_in(extent) or (is_discounted and not extent.tokens):
-                pass
-            case Recalled() if any(map(extent.depends_on, loss.seqs)):
-                pass
-            case Identifiers():
-                kept += extent.of_messages(lambda seq: seq != loss.seq)
-            case Marker(seq=loss.seq):
-                pass
             case Edited(seq=loss.seq):
                 kept.append(Unchanged(loss.seq, loss.seq))
             case Edited(counts=tuple(counts)) if is_discounted and (
                 extent.seq in loss.seqs or not all(counts[:1])
             ):
                 kept.append(replace(extent, counts=None, cut_tokens=()))
-            case _:
+            case Marker(seq=loss.seq):
+                pass
+            case Unchanged() | Edited() | Marker():  # They have no text of their own.
+                kept.append(extent)
+            case Identifiers():
+                kept += extent.with_entries(lambda entry: not loss.reaches(entry))
+            case Summary(tokens=0) if is_discounted:
+                pass
+            case _ if not loss.reaches(extent):  # A new kind of extent must be `Derived`.
                 kept.append(extent)
     return kept
 
@@ -238,7 +247,9 @@ class _History:
 def _earlier_summaries(context: Context, loss: Loss, rows: StoredRows) -> list[Item]:
     """Those that the lost summaries had replaced, and that do not cover the message. Of two for the
     same messages it takes the newer."""
-    lost = [each for each in context.window_extents() if type(each) is Summary and loss.is_in(each)]
+    lost = [
+        each for each in context.window_extents() if type(each) is Summary and loss.reaches(each)
+    ]
     if not lost:
         return []
     active = context.meta.branch
@@ -247,7 +258,7 @@ def _earlier_summaries(context: Context, loss: Loss, rows: StoredRows) -> list[I
         each
         for record in records
         for each in own_summaries(record)
-        if not loss.is_in(each)
+        if not loss.reaches(each)
         and each.last
         and any(one.first <= each.first and each.last <= one.last for one in lost)
     ]

@@ -25,10 +25,9 @@ from context_node.contexts.apply.patched_metadata import clear_row
 from context_node.contexts.apply.recounts import by_item, recounted_item, upper_bound
 from context_node.contexts.compaction.plan import compact
 from context_node.contexts.compaction.run_state import rewritten
-from context_node.contexts.shard import previews
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import EraseMessage, Recount, StoredMessage
-from context_node.contexts.shard.context import Context, ContextMeta
+from context_node.contexts.shard.context import Context, ContextMeta, Preview
 from context_node.contexts.shard.erasures import Erasure, all_left, erased_seqs
 from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.past_windows import encode_rewrite
@@ -72,8 +71,8 @@ def _note(meta: ContextMeta, loss: Loss) -> None:
     if loss.seq == meta.open_seq:
         meta.open_revision, meta.has_cut_bounds = None, False
     meta.tree = replace(meta.tree, pins=tuple(at for at in meta.tree.pins if at != loss.seq))
-    for seq in loss.seqs:
-        previews.forget(meta, seq)
+    if loss.reaches(meta.preview):
+        meta.preview = Preview()
     revision = meta.revision + 1
     # The open message is in no archive yet, and its next form is the client's to choose.
     sealed = [seq for seq in loss.seqs[1:] if seq != meta.open_seq]
@@ -103,7 +102,7 @@ def _erase_past_windows(
     for version, head, old in past_records(context, rows):
         if (lost := loss.on(context.meta.tree.branch(head))) is None:
             continue
-        versions.update(each.origin[0] for each in own_summaries(old) if lost.is_in(each))
+        versions.update(each.origin[0] for each in own_summaries(old) if lost.reaches(each))
         extents = extents_left(old.extents, lost)
         if extents != old.extents:
             ranges = merged([*old.uncovered, *uncovered(old.extents, lost)])

@@ -18,6 +18,7 @@ from context_node.contexts.api.errors import ContextExists, Stale, Unavailable, 
 from context_node.contexts.api.loads import ClusterRestore, ContextEnd, LoadPart
 from context_node.contexts.api.results import CommandResult, Done, Put
 from context_node.contexts.apply import rewrites
+from context_node.contexts.apply.appends import note_question
 from context_node.contexts.apply.erased_windows import RETURNING_BYTES_MAX, ROWS_PER_READ
 from context_node.contexts.apply.erasures import erase
 from context_node.contexts.apply.evicted_units import UNIT_REACH
@@ -25,7 +26,6 @@ from context_node.contexts.apply.files import end_upload
 from context_node.contexts.apply.patched_metadata import put_rows
 from context_node.contexts.apply.recounts import upper_bound
 from context_node.contexts.compaction.plan import NOTHING, compact
-from context_node.contexts.shard import previews
 from context_node.contexts.shard.changes import LoadedBatch
 from context_node.contexts.shard.commands import (
     EraseMessage,
@@ -44,6 +44,7 @@ from context_node.contexts.shard.policies import parse_policy
 from context_node.contexts.shard.retention import held
 from context_node.contexts.shard.shard_state import Event, ShardState
 from context_node.contexts.shard.stored_rows import StoredRows
+from context_node.contexts.window.items import LIVE
 from context_node.contexts.window.preambles import NO_PREAMBLE, decode_preamble
 
 INTERRUPTED = "The copy of the context was interrupted, and nothing was created; retry."
@@ -164,7 +165,9 @@ def _finish_fork(state: ShardState, context: Context, rules: Rules, base_version
     meta = context.meta
     meta.created_at_ms = meta.updated_at_ms = meta.last_message_at_ms = state.clock_ms
     meta.history_tokens = context.window.tokens
-    previews.find_question(meta, context.window.items)
+    for item in context.window.items:  # The source's preview may be of another branch.
+        if item.kind == LIVE and item.role == "user" and not meta.preview.seq:
+            note_question(meta, item.seq, item.original)
     outcome = compact(context.window, state.plan(context, rules))
     context.window.extents = None
     state.note_rewrite(context, outcome, "fork", base_version)

@@ -67,6 +67,19 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
     """Its own; see `retention.py`."""
 
 
+class Preview(msgspec.Struct, frozen=True, array_like=True):
+    """The start of a context's first question, as a name for a chat without a title. Without one,
+    as after its erasure, the next question gives it."""
+
+    text: str = ""
+    seq: int = 0
+    """The message that gave the text; 0 if none has."""
+
+    @property
+    def made_from(self) -> tuple[Range, ...]:
+        return ((self.seq, self.seq),)
+
+
 class ContextMeta(msgspec.Struct, array_like=True):
     """The part of a record that can be read without the window. Lists of contexts need no more."""
 
@@ -135,9 +148,7 @@ class ContextMeta(msgspec.Struct, array_like=True):
     """Size of its files, each counted once."""
     last_message_at_ms: int = 0
     """When a message was last appended or replaced; before that, when the context was created."""
-    preview: str = ""
-    preview_seq: int = 0
-    """The message that gave the preview; 0 if none has. See `previews`."""
+    preview: Preview = Preview()
     lineage: Lineage | None = None
     """If it is a fork: where it comes from."""
     file_changes: int = 0

@@ -66,6 +66,10 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, tag=2, forbid_unknow
     marks: tuple[Mark, ...]
     origin: tuple[int, int]
 
+    @property
+    def made_from(self) -> tuple[Range, ...]:
+        return ((self.first, self.last),)
+
 
 class Marker(msgspec.Struct, frozen=True, array_like=True, tag=3, forbid_unknown_fields=True):
     """The replacement for the missing result of a call in message `seq`."""
@@ -84,9 +88,9 @@ class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=4, forbid_unkno
     quoted: tuple[Range, ...]
     origin: tuple[int, int]
 
-    def depends_on(self, seq: int) -> bool:
-        """Whether message `seq` is its question or one that it quotes."""
-        return seq == self.seq or any(first <= seq <= last for first, last in self.quoted)
+    @property
+    def made_from(self) -> tuple[Range, ...]:
+        return *self.quoted, (self.seq, self.seq)
 
 
 class Identifiers(msgspec.Struct, frozen=True, array_like=True, tag=5, forbid_unknown_fields=True):
@@ -94,9 +98,9 @@ class Identifiers(msgspec.Struct, frozen=True, array_like=True, tag=5, forbid_un
 
     entries: tuple[Identifier, ...]
 
-    def of_messages(self, stays: Callable[[int], bool]) -> list["Identifiers"]:
-        """The list with the entries of the seqs that `stays` accepts; nothing if it shows none."""
-        kept = tuple([entry for entry in self.entries if stays(entry.seq)])
+    def with_entries(self, stays: Callable[[Identifier], bool]) -> list["Identifiers"]:
+        """The list with the entries that `stays` accepts; nothing if it shows none."""
+        kept = tuple(filter(stays, self.entries))
         return [Identifiers(kept)] if any(entry.is_shown for entry in kept) else []
 
 
@@ -231,7 +235,7 @@ def extents_upto(extents: Iterable[Extent], last_seq: int) -> list[Extent]:
             if extent.first <= last_seq:
                 kept.append(Unchanged(extent.first, min(extent.last, last_seq)))
         elif isinstance(extent, Identifiers):
-            kept += extent.of_messages(lambda seq: seq <= last_seq)
+            kept += extent.with_entries(lambda entry: entry.seq <= last_seq)
         elif (extent.last if isinstance(extent, Summary) else extent.seq) <= last_seq:
             kept.append(extent)
     return kept

@@ -64,6 +64,10 @@ class Identifier(msgspec.Struct, frozen=True, gc=False, array_like=True):
     is_shown: bool = True
     """If not, the window has the value elsewhere, or had no room for it. It may show later."""
 
+    @property
+    def made_from(self) -> tuple[tuple[int, int], ...]:
+        return ((self.seq, self.seq),)
+
 
 class Found(NamedTuple):
     """A value in a part."""

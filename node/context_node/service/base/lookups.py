@@ -137,7 +137,7 @@ def context_view(
         tools=own.tools,
         usage=meta.usage,
         last_message_at_ms=meta.last_message_at_ms,
-        preview=meta.preview,
+        preview=meta.preview.text,
         forked_from=None if meta.lineage is None else (meta.lineage.source_id, meta.lineage.seq),
         retention=config.retention,
         expires_at_ms=state.expires_at_ms(meta),
