@@ -40,7 +40,6 @@ from context_node.contexts.shard.commands import (
     PolicyRecord,
     PolicySpec,
     Purge,
-    PurgeEverywhere,
     PutConfig,
     PutPolicyCommand,
     RebuildWindow,
@@ -132,11 +131,7 @@ GOLDEN: list[tuple[Command, str]] = [
         "97a6637574732f31a1630194010203040203919e00a47465787405a0a0c2c200c2009000c0c400",
     ),
     (Tombstone("c", 1, RULES), ("94ab746f6d6273746f6e652f31a163019401020304")),
-    (Purge("c", 1, RULES), ("97a770757267652f31a16301940102030495a0a0a0a0a772657175657374c0c2")),
-    (
-        PurgeEverywhere("c", 1, RULES),
-        ("97af70757267652d617263686976652f31a16301940102030495a0a0a0a0a772657175657374c0c2"),
-    ),
+    (Purge("c", 1, RULES), ("98a770757267652f31a16301940102030495a0a0a0a0a772657175657374c0c2c2")),
     (
         NoteCall(1, AuditEvent(2, "a", Actor("i", "n", "p", "r"), "s", "t", "o", 3, 4, 5, 6)),
         "93a761756469742f31019a02a16195a169a16ea170a172a772657175657374a173a174a16f03040506",

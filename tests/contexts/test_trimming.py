@@ -16,7 +16,6 @@ from context_node.contexts.shard.commands import (
     Archived,
     NoteArchived,
     Purge,
-    PurgeEverywhere,
     UseArchive,
 )
 from context_node.contexts.shard.context import Context, ContextMeta, archived_upto
@@ -85,11 +84,11 @@ def test_a_mark_of_a_context_that_is_not_in_memory_is_stored(shard: StoredShard)
 
 def test_a_purge_is_remembered_until_the_archive_has_erased_it(shard: StoredShard) -> None:
     first = meta(shard).incarnation
-    assert shard.apply(PurgeEverywhere("c", shard.at_ms, RULES))[0] == Done()
-    assert isinstance(shard.apply(PurgeEverywhere("c", shard.at_ms, RULES))[0], ErrorResult)
+    assert shard.apply(Purge("c", shard.at_ms, RULES, is_archived=True))[0] == Done()
+    assert isinstance(shard.apply(Purge("c", shard.at_ms, RULES, is_archived=True))[0], ErrorResult)
     shard.put()
     second = meta(shard).incarnation
-    shard.apply(PurgeEverywhere("c", shard.at_ms, RULES))
+    shard.apply(Purge("c", shard.at_ms, RULES, is_archived=True))
     assert list(shard.machine.erasures) == [("c", first), ("c", second)]
     shard.apply(NoteArchived(shard.at_ms, erased=(("c", first), ("never", 1))))
     assert list(shard.machine.erasures) == [("c", second)]

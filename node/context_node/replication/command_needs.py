@@ -20,7 +20,6 @@ from context_node.contexts.shard.commands import (
     PinMessage,
     PolicyCommand,
     Purge,
-    PurgeEverywhere,
     RebuildWindow,
     RewriteWindow,
     StoredMessage,
@@ -41,7 +40,6 @@ from context_node.storage.state.state_store import StateStore
 MakesRoom = (
     Tombstone
     | Purge
-    | PurgeEverywhere
     | EraseMessage
     | NoteArchived
     | UseArchive
@@ -69,7 +67,7 @@ WithoutContext = (
 )
 """Commands that name no context."""
 
-WithoutKey = Tombstone | Purge | PurgeEverywhere | EraseMessage | PinMessage | BeginRun | FailRun
+WithoutKey = Tombstone | Purge | EraseMessage | PinMessage | BeginRun | FailRun
 """Commands for a context that have no idempotency key."""
 
 

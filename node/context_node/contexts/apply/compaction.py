@@ -19,21 +19,15 @@ from context_node.contexts.shard.commands import (
     RewriteWindow,
 )
 from context_node.contexts.shard.context import Context
-from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.shard_state import Event, ShardState, compaction_event
 
 _REASONS = {RewriteWindow: "compact", RebuildWindow: "rebuild", PinMessage: "pin"}
 
 
 def replace_messages(
-    state: ShardState, command: RewriteWindow, found: Found
+    state: ShardState, context: Context, command: RewriteWindow
 ) -> tuple[CommandResult, Event | None]:
     """Replace a range of the window, or all of it, by summaries or other messages."""
-    context = state.existing(command)
-    known = state.known_key(context, command.key, command.rules, found)
-    if known is not None:
-        return known, None
-    check_active(context)
     version = context.meta.version + 1
     if command.covers is not None:
         items = rewrites.replaced_range(
@@ -73,14 +67,9 @@ def replace_messages(
 
 
 def rebuild(
-    state: ShardState, command: RebuildWindow, found: Found
+    state: ShardState, context: Context, command: RebuildWindow
 ) -> tuple[CommandResult, Event | None]:
     """Build the window again from the history."""
-    context = state.existing(command)
-    known = state.known_key(context, command.key, command.rules, found)
-    if known is not None:
-        return known, None
-    check_active(context)
     check_version(context, command.if_version)
     plan = state.plan(context, command.rules)
     window = rewrites.rebuilt(context, command.messages, command.through_seq, plan)

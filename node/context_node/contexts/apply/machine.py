@@ -67,13 +67,13 @@ from context_node.contexts.shard.commands import (
     FailRun,
     FinishLoad,
     GrowMessage,
+    KeyedWrite,
     NoteArchived,
     PatchMessageMetadata,
     PatchMetadataCommand,
     PinMessage,
     PreparedCommand,
     Purge,
-    PurgeEverywhere,
     PutConfig,
     PutPolicyCommand,
     RebuildWindow,
@@ -146,9 +146,14 @@ class Machine(ShardState):
     def _apply_other(
         self, index: int, command: Command, found: Found
     ) -> tuple[CommandResult, Event | None]:
+        if isinstance(command, KeyedWrite):
+            context = self.existing(command)
+            if (known := self.known_key(context, command.key, command.rules, found)) is not None:
+                return known, None
+            check_active(context)
         match command:
             case SwitchBranch():
-                return switch_branch(self, command, found)
+                return switch_branch(self, context, command)
             case GrowMessage():
                 return grow(self, index, command, found)
             case CountCuts():
@@ -156,14 +161,14 @@ class Machine(ShardState):
             case PutConfig():
                 return self._put(index, command, found)
             case PatchMetadataCommand():
-                return self._patch(command, found)
+                return self._patch(context, command)
             case PatchMessageMetadata():
                 return patch_message(self, command, found)
             case ReportUsage():
-                return self._report_usage(command, found)
+                return self._report_usage(context, command)
             case Tombstone():
                 return self._tombstone(command)
-            case Purge() | PurgeEverywhere():
+            case Purge():
                 return self._purge(command)
             case EraseMessage():
                 return erase(self, command, found)
@@ -172,9 +177,9 @@ class Machine(ShardState):
             case NoteArchived():
                 return note_archived(self, command), Event("erased", "") if command.erased else None
             case RewriteWindow():
-                return replace_messages(self, command, found)
+                return replace_messages(self, context, command)
             case RebuildWindow():
-                return rebuild(self, command, found)
+                return rebuild(self, context, command)
             case PinMessage():
                 return self._pin(command)
             case BeginRun():
@@ -295,13 +300,8 @@ class Machine(ShardState):
         return True
 
     def _patch(
-        self, command: PatchMetadataCommand, found: Found
+        self, context: Context, command: PatchMetadataCommand
     ) -> tuple[CommandResult, Event | None]:
-        context = self.existing(command)
-        known = self.known_key(context, command.key, command.rules, found)
-        if known is not None:
-            return known, None
-        check_active(context)
         meta = context.meta
         metadata = checked_metadata(merge_patch(meta.metadata, command.patch), command.rules)
         event = None
@@ -315,13 +315,8 @@ class Machine(ShardState):
         return result, event
 
     def _report_usage(
-        self, command: ReportUsage, found: Found
+        self, context: Context, command: ReportUsage
     ) -> tuple[CommandResult, Event | None]:
-        context = self.existing(command)
-        known = self.known_key(context, command.key, command.rules, found)
-        if known is not None:
-            return known, None
-        check_active(context)
         meta = context.meta
         before = messages_budget(meta)
         meta.extras = (*meta.extras[1:], command.extra_tokens)
@@ -343,7 +338,7 @@ class Machine(ShardState):
         self.touch(context)
         return Done(), Event("tombstoned", context.id)
 
-    def _purge(self, command: Purge | PurgeEverywhere) -> tuple[CommandResult, Event | None]:
+    def _purge(self, command: Purge) -> tuple[CommandResult, Event | None]:
         context = self.existing(command)
         if command.incarnation not in (None, context.meta.incarnation):
             raise not_found(context.id)
@@ -353,7 +348,7 @@ class Machine(ShardState):
             if not self.has_expired(context.meta, command.at_ms):
                 raise conflict(context, "The context has not expired.")
         self.record_erasure(context, command.actor)
-        if type(command) is PurgeEverywhere:
+        if command.is_archived:
             self.erasures[context.id, context.meta.incarnation] = None
         self.follow(context.meta.config.tokenizer, context.meta.config.policy.ref, None)
         del self.contexts[context.id]
@@ -404,7 +399,7 @@ class Machine(ShardState):
 
 def _needs_open_shard(command: Command) -> bool:
     """Whether a running restore refuses the command. It repeats erasures itself."""
-    if isinstance(command, Purge | PurgeEverywhere | EraseMessage):
+    if isinstance(command, Purge | EraseMessage):
         return command.actor.cause != "restore"
     if isinstance(command, LoadRows):
         return command.start is not None

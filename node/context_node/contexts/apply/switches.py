@@ -11,13 +11,12 @@ from typing import NamedTuple
 from context_node.contexts.api.errors import Stale, Unprocessable
 from context_node.contexts.api.results import CommandResult, Rewritten
 from context_node.contexts.apply.archive_marks import bring_back
-from context_node.contexts.apply.checks import check_active, check_guards
+from context_node.contexts.apply.checks import check_guards
 from context_node.contexts.compaction.plan import Outcome, compact
 from context_node.contexts.compaction.run_state import rewritten
 from context_node.contexts.shard.branches import BRANCHES_MAX, seqs_in
 from context_node.contexts.shard.commands import NewHead, Rules, SwitchBranch
 from context_node.contexts.shard.context import Context, ContextMeta
-from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.shard_state import Event, ShardState, compaction_event
 from context_node.contexts.window.extents import (
     BodyWithInfo,
@@ -39,14 +38,9 @@ class Switch(NamedTuple):
 
 
 def switch_branch(
-    state: ShardState, command: SwitchBranch, found: Found
+    state: ShardState, context: Context, command: SwitchBranch
 ) -> tuple[CommandResult, Event | None]:
     """Apply a switch. Raises an `ApiError`; the state is then unchanged."""
-    context = state.existing(command)
-    known = state.known_key(context, command.key, command.rules, found)
-    if known is not None:
-        return known, None
-    check_active(context)
     check_guards(command, context.meta.version, context.meta.last_seq)
     switch = prepare_switch(state, context, command.head, command.rules)
     if switch is not None:

@@ -305,18 +305,9 @@ class Purge(msgspec.Struct, frozen=True, array_like=True, tag="purge/1"):
     incarnation: int | None = None
     if_expired: bool = False
     """Only if its retention has ended at `at_ms`."""
-
-
-class PurgeEverywhere(msgspec.Struct, frozen=True, array_like=True, tag="purge-archive/1"):
-    """`Purge`, and remember that the archive may hold the context too, until `NoteArchived` reports
-    its erasure there."""
-
-    context_id: str
-    at_ms: int
-    rules: Rules
-    actor: Actor = Actor()
-    incarnation: int | None = None
-    if_expired: bool = False
+    is_archived: bool = False
+    """Whether the archive may hold the context too. The shard then remembers that, until
+    `NoteArchived` reports its erasure there."""
 
 
 class EraseMessage(msgspec.Struct, frozen=True, array_like=True, tag="erase-message/1"):
@@ -513,7 +504,6 @@ ContextCommand = (
     | ReportUsage
     | Tombstone
     | Purge
-    | PurgeEverywhere
     | EraseMessage
     | RewriteWindow
     | RebuildWindow
@@ -533,6 +523,8 @@ PreparedCommand = (
     | PinMessage
 )
 """The commands with a `Basis`."""
+KeyedWrite = SwitchBranch | PatchMetadataCommand | ReportUsage | RewriteWindow | RebuildWindow
+"""The commands that need an active context, unless their idempotency key is known."""
 PolicyCommand = PutPolicyCommand | DeletePolicyCommand | CopyPolicy | RestorePolicies
 Command = (
     ContextCommand

@@ -4,15 +4,15 @@ from collections.abc import Sequence
 
 from context_node.admission.scheduler import gather_all
 from context_node.contexts.api.errors import ContextNotFound, VersionConflict, accepted
-from context_node.contexts.shard.commands import Purge, PurgeEverywhere
+from context_node.contexts.shard.commands import Purge
 from context_node.replication.replica import Replica
 
 
-async def purge_all(replica: Replica, commands: Sequence[Purge | PurgeEverywhere]) -> list[str]:
+async def purge_all(replica: Replica, commands: Sequence[Purge]) -> list[str]:
     """Returns the ids that these commands have purged: a context may be gone already, or a
     condition may fail. Raises an `ApiError` if any other may be left, after all have ended."""
 
-    async def purge(command: Purge | PurgeEverywhere) -> bool:
+    async def purge(command: Purge) -> bool:
         try:
             accepted(await replica.propose(command))
         except (ContextNotFound, VersionConflict):

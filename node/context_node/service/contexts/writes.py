@@ -32,7 +32,6 @@ from context_node.contexts.shard.commands import (
     PatchMetadataCommand,
     PinMessage,
     Purge,
-    PurgeEverywhere,
     PutConfig,
     RebuildWindow,
     ReportUsage,
@@ -236,12 +235,13 @@ class Writes:
 
     def purge_command(
         self, replica: Replica, context_id: str, actor: Actor, incarnation: int | None = None
-    ) -> Purge | PurgeEverywhere:
+    ) -> Purge:
         is_archived = self.has_archive or (
             (context := replica.context(context_id)) is not None and context.meta.archived_seq > 0
         )
-        kind = PurgeEverywhere if is_archived else Purge
-        return kind(context_id, self.now_ms(), self.rules, actor, incarnation)
+        return Purge(
+            context_id, self.now_ms(), self.rules, actor, incarnation, is_archived=is_archived
+        )
 
     @write(On.SHARD_LEADER)
     async def compact(self, context_id: str, request: Compact) -> Rewritten:

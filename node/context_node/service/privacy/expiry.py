@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 
 from context_node.contexts.api.errors import ApiError, accepted
 from context_node.contexts.shard.audit import Actor
-from context_node.contexts.shard.commands import Purge, PurgeEverywhere, Rules
+from context_node.contexts.shard.commands import Purge, Rules
 from context_node.contexts.shard.context import read_meta
 from context_node.contexts.shard.retention import (
     WATCH_MS,
@@ -160,8 +160,17 @@ class Expiry:
         for row in rows:
             meta = read_meta(row.record)
             if replica.machine.has_expired(meta, now_ms):
-                kind = PurgeEverywhere if self._has_archive or meta.archived_seq else Purge
-                commands.append(kind(row.id, now_ms, self._rules, _RETENTION, if_expired=True))
+                is_archived = self._has_archive or meta.archived_seq > 0
+                commands.append(
+                    Purge(
+                        row.id,
+                        now_ms,
+                        self._rules,
+                        _RETENTION,
+                        if_expired=True,
+                        is_archived=is_archived,
+                    )
+                )
         if commands:
             await purge_all(replica, commands)
             await replica.stored()  # or the next step would find them again
