@@ -22,12 +22,12 @@ from typing import Any
 import msgspec
 
 from bills import print_bills
+from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import ApiError, TooLarge
 from context_node.contexts.api.results import ErrorResult
 from context_node.contexts.shard.commands import AppendMessages, Defaults
 from context_node.formats import FORMATS
 from context_node.http.handlers.new_messages import new_messages
-from context_node.http.limits import HttpLimits
 from context_node.service.base.preparation import prepare_all
 from recordings import HOW_TO_GET, Exchange, Json, read_exchanges
 from support.contexts.window_messages import RULES

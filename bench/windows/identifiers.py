@@ -18,6 +18,7 @@ import msgspec
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
+from context_node.config.settings import HttpLimits
 from context_node.contexts.apply.machine import Machine
 from context_node.contexts.compaction.plan import Strategy
 from context_node.contexts.shard.commands import (
@@ -30,7 +31,6 @@ from context_node.contexts.shard.commands import (
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.window.items import Item
 from context_node.http.handlers.new_messages import new_messages
-from context_node.http.limits import HttpLimits
 from context_node.messages.compression import Compression
 from context_node.messages.parts import saved_tokens
 from context_node.service.base.preparation import prepare_all

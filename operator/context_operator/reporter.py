@@ -6,8 +6,7 @@ from collections.abc import Callable
 from difflib import get_close_matches
 
 from context_node import __version__
-from context_node.config.settings import Settings
-from context_node.config.sources import specs
+from context_node.config.settings import SPECS
 from context_operator.kube_client import KubeClient, KubeError
 from context_operator.planning import archive_health, machine_status, upgrade
 from context_operator.planning.health import RECOVERING, STALLING
@@ -82,7 +81,7 @@ class Reporter:
     async def _report_unknown_settings(self, cluster: Cluster) -> None:
         """An event for each name in `spec.config` that is no setting. It stops nothing, because a
         newer image may have the setting."""
-        known = [row.name for row in specs(Settings)]
+        known = [row.name for row in SPECS]
         for name in sorted(set(cluster.spec.config) - set(known)):
             near = get_close_matches(name, known, 1)
             hint = f" Did you mean {near[0]}?" if near else ""

@@ -13,11 +13,11 @@ from context_node.admission.fair_queue import (
     REJECTIONS_PER_S,
     RETRY_AFTER_S_MAX,
     SLICE_S,
-    AdmissionLimits,
     FairQueue,
     Lane,
     Ticket,
 )
+from context_node.config.settings import AdmissionLimits
 
 LIMITS = AdmissionLimits()
 TURN_S, REFUSAL_S = 0.00001, 0.0001

@@ -3,7 +3,7 @@
 import asyncio
 import threading
 
-from context_node.admission.fair_queue import MIB, SLICE_S, AdmissionLimits, Lane
+from context_node.admission.fair_queue import MIB, SLICE_S, Lane
 from context_node.admission.scheduler import (
     THREADS_PER_FLOW_MAX,
     Admission,
@@ -11,6 +11,7 @@ from context_node.admission.scheduler import (
     next_caller,
     next_slice,
 )
+from context_node.config.settings import AdmissionLimits
 from support.machine.waiting import until
 
 

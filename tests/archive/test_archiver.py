@@ -8,12 +8,13 @@ from typing import Any
 import pytest
 
 from context_node.archive import archiver as archiving
-from context_node.archive.archiver import BATCHES_AT_ONCE, Archiver, ArchiverOptions
+from context_node.archive.archiver import BATCHES_AT_ONCE, Archiver
 from context_node.archive.backlog import Backlog
 from context_node.archive.copier import LedShard, TurnResult
 from context_node.archive.errors import ArchiveError
 from context_node.archive.rows import ArchivedContext, ArchivedMessage
 from context_node.backoff import Backoff
+from context_node.config.settings import ArchiverOptions
 from context_node.contexts.shard.shard_state import Event
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.storage.state.audit import NumberedEvent

@@ -16,15 +16,15 @@ import pytest
 
 from context_node import formats
 from context_node.backup.destination import open_destination
+from context_node.config.settings import MaintenanceLimits
 from context_node.http.routes import all_routes
-from context_node.replication.maintenance.loop import MaintenanceLimits
 from context_node.service.transfer import backups
 from support.archive.archive_calls import rows_with
 from support.archive.postgres import PostgresServer
 from support.disks.stored_text import files_with
 from support.machine.effort import EFFORT
 from support.media import png
-from support.nodes.archived_nodes import archived_node, archiving
+from support.nodes.archived_nodes import ARCHIVE, archived_node, archiving
 from support.nodes.backed_up_nodes import backup_texts
 from support.nodes.clusters import TestCluster, until
 from support.nodes.contextstore_process import run_command
@@ -168,7 +168,7 @@ def test_h8_the_marker_of_an_erased_message_is_nowhere(
 
     async def check(stack: AsyncExitStack) -> None:
         cluster = TestCluster(
-            disks, shards=1, has_archive=True, bucket=bucket, maintenance=MAINTENANCE
+            disks, shards=1, archive=ARCHIVE, bucket=bucket, maintenance=MAINTENANCE
         )
         stack.push_async_callback(cluster.stop)
         await cluster.start(3)

@@ -66,7 +66,7 @@ def test_a_purge_leaves_no_byte_of_the_context(
             await _vacuum(own.dsn)
             assert files_with(own.data / "base", SECRET.encode()) == []
             registry = CollectorRegistry()
-            registry.register(NodeMetrics(node.life.node, memory_limit_bytes=2**30))
+            registry.register(NodeMetrics(node.life.node))
             registry.register(ArchiveMetrics(node.archiver, node.cold))
             assert SECRET not in generate_latest(registry).decode()
             assert node.cold._cache.bytes == 0

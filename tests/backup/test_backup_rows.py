@@ -8,7 +8,6 @@ from pathlib import Path
 
 import apsw
 import pytest
-from msgspec.structs import replace
 
 from context_node.backup import creation, layers, pages
 from context_node.backup.catalog import list_entries
@@ -96,7 +95,7 @@ async def test_b1_every_backup_of_a_series_has_the_rows_of_its_time(
     node: NodeLife, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(layers, "LAYERS_MAX", 3)
-    await node.restart(rules=replace(node.options.rules, keys_max=4))
+    await node.restart(idempotency_keys_max=4)
     rng, destination, made = random.Random(seed), in_memory(), []
 
     async def fail_at_times(_query: Query) -> None:
@@ -200,7 +199,7 @@ async def test_a_backup_that_failed_or_was_killed_is_continued(
 async def test_a_directory_from_a_volume_snapshot_is_not_taken_for_unchanged(
     node: NodeLife, tmp_path: Path
 ) -> None:
-    destination, directory = in_memory(), Path(node.options.data_dir)
+    destination, directory = in_memory(), node.options.data_dir
     await append(node.service, "c", "one")
     await node.stop()
     shutil.copytree(directory, tmp_path / "snapshot")

@@ -121,7 +121,7 @@ def test_the_newest_replica_counts_also_with_entries_that_are_not_committed(tmp_
         await leader.engine.settled()
         await leader.kill()
         assert pending.exception() is not None
-        old, newest = (Path(node.options.data_dir) for node in (behind, leader))
+        old, newest = (node.options.data_dir for node in (behind, leader))
 
         new, warnings = await rescued(tmp_path / "one", old)
         assert message_texts(await history(new.service, "chat")) == ["on three"]

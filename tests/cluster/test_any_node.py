@@ -116,13 +116,13 @@ def test_a_purge_removes_the_bytes_from_the_files_of_every_node(tmp_path: Path) 
         await until(cluster.is_quiet)
         for node in cluster.nodes:
             await node.vacuum()
-            assert files_with(Path(node.options.data_dir), phrase.encode())
+            assert files_with(node.options.data_dir, phrase.encode())
         await cluster.nodes[1].service.writes.purge_context("c")
         await until(cluster.is_quiet)
         for node in cluster.nodes:
             assert node.maintenance.vacuum.is_due
             await node.vacuum()
-            assert not files_with(Path(node.options.data_dir), phrase.encode())
+            assert not files_with(node.options.data_dir, phrase.encode())
         await cluster.stop()
 
     run(check())

@@ -151,7 +151,7 @@ def test_s4_a_downgraded_node_exits_if_the_feature_level_was_raised(tmp_path: Pa
         await old.kill()
 
         # As if the level had been raised only now: remove it from the disk.
-        log = old.options.data_dir + "/log.db"
+        log = str(old.options.data_dir / "log.db")
         connection = connect(log, REAL_DISK)
         connection.execute("DELETE FROM meta WHERE key='level'")
         connection.close()

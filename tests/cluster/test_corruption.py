@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from context_node.config.settings import ScrubOptions
 from context_node.contexts.api.errors import Unavailable
 from context_node.health.conditions import NodeCondition
 from context_node.raft import ConfState
-from context_node.replication.maintenance.scrub import ScrubOptions
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
 from support.disks.damage import change_text
@@ -37,7 +37,7 @@ async def has_three_voters(replica: Replica) -> bool:
 
 
 def falsify(node: NodeLife, pattern: str) -> Path:
-    return change_text(Path(node.options.data_dir), pattern, b"Pay 100", b"Pay 900")
+    return change_text(node.options.data_dir, pattern, b"Pay 100", b"Pay 900")
 
 
 async def stored(cluster: TestCluster) -> None:

@@ -11,9 +11,10 @@ import aiohttp
 import msgspec
 import pytest
 
-from context_node.admission.fair_queue import AdmissionLimits, Lane
+from context_node.admission.fair_queue import Lane
 from context_node.cluster import rpc
 from context_node.cluster.connections import MemberConnections
+from context_node.config.settings import AdmissionLimits, HttpLimits
 from context_node.contexts.api.errors import ApiError, OutcomeUnknown, Overloaded, Unavailable
 from context_node.contexts.api.requests import PutPolicy
 from context_node.http.app import build_app
@@ -116,12 +117,12 @@ def test_a_forwarded_write_is_unknown_after_an_error_and_refused_by_a_busy_leade
 
 def test_a_leader_admits_forwarded_calls_as_requests_of_their_client(tmp_path: Path) -> None:
     async def check() -> None:
-        limits = AdmissionLimits(queue_wait_s=0.01)
-        cluster = await TestCluster(tmp_path, shards=1, admission=limits).start(3)
+        limits = HttpLimits(admission=AdmissionLimits(queue_wait_s=0.01))
+        cluster = await TestCluster(tmp_path, shards=1, limits=limits).start(3)
         leader = await cluster.leader(0)
         other = next(node for node in cluster.nodes if node is not leader)
         heavy = await leader.node.admission.admit_call((("heavy", Lane.WRITES), True, None))
-        leader.node.admission.queue.hold(heavy.ticket, limits.in_flight_bytes_max // 2)
+        leader.node.admission.queue.hold(heavy.ticket, limits.admission.in_flight_bytes_max // 2)
 
         with await other.node.admission.admit(("heavy", Lane.WRITES)):
             with pytest.raises(Overloaded, match="nothing was written") as caught:

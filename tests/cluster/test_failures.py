@@ -2,7 +2,7 @@
 lost."""
 
 import asyncio
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
@@ -10,10 +10,10 @@ import pytest
 
 from context_node.cluster.connections import MemberConnections
 from context_node.cluster.rpc import RAFT
+from context_node.config.settings import MaintenanceLimits
 from context_node.contexts.api.errors import ApiError, Unavailable
 from context_node.contexts.api.requests import Append
 from context_node.raft import MessageKind, peek_message
-from context_node.replication.maintenance.loop import MaintenanceLimits
 from context_node.replication.shards import shard_for
 from context_node.storage.errors import DiskFull
 from context_node.transport.handshake import PeerIdentity
@@ -163,7 +163,7 @@ def test_s2_entries_kept_for_followers_never_fill_the_log(tmp_path: Path) -> Non
 
     async def check() -> None:
         limits = MaintenanceLimits(
-            interval_s=0.02, log_bytes_max=400_000, log_bytes_per_shard_max=400_000
+            interval_s=0.02, node_log_bytes_max=400_000, shard_log_bytes_max=400_000
         )
         cluster = await TestCluster(tmp_path, maintenance=limits).start(3)
         text = "a long message " * 2_000
@@ -175,7 +175,7 @@ def test_s2_entries_kept_for_followers_never_fill_the_log(tmp_path: Path) -> Non
             sizes = [
                 sum(replica.group.log_bytes for replica in node.replicas) for node in cluster.nodes
             ]
-            return max(sizes) <= 2 * limits.log_bytes_max and not any(
+            return max(sizes) <= 2 * limits.node_log_bytes_max and not any(
                 replica.is_behind for replica in replicas
             )
 
@@ -212,9 +212,7 @@ def test_a_stopping_node_refuses_requests_that_it_cannot_forward(tmp_path: Path)
         cluster = await TestCluster(tmp_path).start(3)
         leader = await cluster.leader(shard_for("c", SHARDS))
         stopping = next(node for node in cluster.nodes if node is not leader)
-        cluster_parts(stopping).connections.options = replace(
-            cluster_parts(stopping).connections.options, leader_wait_s=0.1
-        )
+        cluster_parts(stopping).endpoint.leader_wait_s = 0.1
         # The steps of `Node.stop` before it closes its stores.
         await stopping.node._end_tasks()
         await stopping.node._leave()

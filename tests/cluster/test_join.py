@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from context_node.cluster.membership import StoreRemoved
-from context_node.cluster.options import ClusterOptions
+from context_node.config.settings import ClusterOptions
 from context_node.contexts.api.errors import Unavailable, Unprocessable
 from context_node.contexts.api.requests import PutPolicy
 from context_node.storage.errors import StorageFailed
-from support.nodes.clusters import SECRETS, TestCluster, cluster_admin, free_port, until
+from support.nodes.clusters import SECRET, TestCluster, cluster_admin, free_port, until
 from support.nodes.running_nodes import NodeLife, append, history, life, message_texts, run
 
 FIRST, SECOND = "a" * 32, "b" * 32
@@ -25,12 +25,12 @@ def waiting_nodes(folder: Path, count: int, **changes: object) -> list[NodeLife]
     nodes = []
     for index, port in enumerate(ports):
         cluster = ClusterOptions(
-            host="127.0.0.1", port=port, secrets=SECRETS, join=join, tick_s=0.02, report_s=0.05
+            peer_port=port, cluster_secret=SECRET, join=join, raft_tick_s=0.02, report_s=0.05
         )
         nodes.append(
             life(
                 folder / f"n{index}",
-                name=f"n{index}",
+                node_name=f"n{index}",
                 cluster=replace(cluster, **changes),
                 shards=4,
             )
@@ -79,9 +79,7 @@ def test_a_node_starts_only_the_cluster_of_its_settings(tmp_path: Path) -> None:
         await start
         await append(node.service, "c", "kept")
         with pytest.raises(StorageFailed, match=f"belongs to cluster {FIRST}"):
-            assert node.options.cluster is not None
             await node.restart(cluster=replace(node.options.cluster, cluster_id=SECOND))
-        assert node.options.cluster is not None
         node.options = replace(
             node.options, cluster=replace(node.options.cluster, cluster_id=FIRST)
         )
@@ -134,9 +132,8 @@ def test_a_removed_node_exits_and_joins_with_a_new_store_if_allowed(tmp_path: Pa
         await cluster_admin(cluster.nodes[0]).mark_node(before.number, removed=True)
         with pytest.raises(StoreRemoved):
             await newcomer.start()
-        assert newcomer.options.cluster is not None
         newcomer.options = replace(
-            newcomer.options, cluster=replace(newcomer.options.cluster, renews=True)
+            newcomer.options, cluster=replace(newcomer.options.cluster, renew_removed=True)
         )
         await newcomer.start()
         after = cluster_admin(newcomer).describe_self()
@@ -151,8 +148,7 @@ def test_a_running_node_that_may_renew_exits_when_it_is_removed(tmp_path: Path) 
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(1)
         newcomer = await cluster.add()
-        assert newcomer.options.cluster is not None
-        await newcomer.restart(cluster=replace(newcomer.options.cluster, renews=True))
+        await newcomer.restart(cluster=replace(newcomer.options.cluster, renew_removed=True))
         before = cluster_admin(newcomer).describe_self()
         await cluster_admin(cluster.nodes[0]).mark_node(before.number, removed=True)
 

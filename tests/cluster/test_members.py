@@ -52,7 +52,7 @@ def test_a_member_does_not_start_with_another_number_of_shards(tmp_path: Path) -
         await node.stop()
         with pytest.raises(StorageFailed, match="holds 4 shards, not 8"):
             await life(
-                node.options.data_dir, cluster=node.options.cluster, name="n2", shards=8
+                node.options.data_dir, cluster=node.options.cluster, node_name="n2", shards=8
             ).start()
         await cluster.stop()
 
@@ -78,7 +78,6 @@ def test_s3_a_restarted_node_without_the_system_group_still_knows_the_members(
             0, replica_id_on(number, b"12345")
         )
         await newcomer.kill()
-        assert newcomer.options.cluster is not None
         newcomer.options = replace(
             newcomer.options, cluster=replace(newcomer.options.cluster, join=())
         )
@@ -205,7 +204,7 @@ def test_a_member_without_replicas_restarts_as_the_same_member(tmp_path: Path) -
         assert message_texts(await history(first.service, "c")) == ["kept"]
         await first.kill()
         with pytest.raises(StorageFailed, match="belongs to a cluster"):
-            await life(tmp_path / "n0", name="n0").start()
+            await life(tmp_path / "n0", node_name="n0").start()
         await cluster.stop()
 
     run(check())
@@ -220,7 +219,6 @@ def test_a_member_does_not_join_another_cluster(tmp_path: Path) -> None:
         member = await one.add("member")
         await member.kill()
         join = (f"127.0.0.1:{other.ports[0]}",)
-        assert member.options.cluster is not None
         member.options = replace(member.options, cluster=replace(member.options.cluster, join=join))
         # The node also asks the members of its own cluster. They must not respond.
         await one.nodes[0].stop()

@@ -13,7 +13,6 @@ from context_node.cluster.status import members_watch
 from context_node.contexts.api.errors import Unavailable
 from context_node.health.conditions import NodeCondition
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.security.cluster_secrets import ClusterSecrets
 from context_node.storage.errors import StorageFailed
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, free_port, until
 from support.nodes.running_nodes import NodeLife, life, run
@@ -126,10 +125,9 @@ def test_a_wrong_clock_and_a_wrong_secret_are_named(tmp_path: Path) -> None:
 
         await until(is_clock_named)
         assert "3:00:0" in (await cluster.get_cluster()).nodes[2].reason
-        assert options.cluster is not None
-        secrets = ClusterSecrets(None, "the secret of another cluster")
+        secret = "the secret of another cluster"
         third.clock = clock
-        await third.restart(cluster=replace(options.cluster, secrets=secrets))
+        await third.restart(cluster=replace(options.cluster, cluster_secret=secret))
 
         async def is_secret_named() -> bool:
             return all(
@@ -194,9 +192,8 @@ def test_a_second_node_with_a_name_or_a_copy_of_the_data_is_refused(tmp_path: Pa
         await second.stop()
         shutil.copytree(tmp_path / "n1", tmp_path / "copy")
         await second.start()
-        assert second.options.cluster is not None
-        elsewhere = replace(second.options.cluster, port=free_port())
-        copy = life(tmp_path / "copy", name="n1", cluster=elsewhere, shards=2)
+        elsewhere = replace(second.options.cluster, peer_port=free_port())
+        copy = life(tmp_path / "copy", node_name="n1", cluster=elsewhere, shards=2)
         with pytest.raises(StorageFailed, match="a copy of the data of n1"):
             await copy.start()
         await copy.kill()

@@ -14,9 +14,10 @@ import pytest
 from context_node.cluster import rpc
 from context_node.cluster.rpc import REPORT, Member, Report, ReportedShard
 from context_node.contexts.api.errors import ApiError
+from context_node.security.cluster_secrets import ClusterSecrets
 from context_node.transport.handshake import PeerIdentity
 from context_node.transport.mesh import Transport
-from support.nodes.clusters import SECRETS, TestCluster, cluster_admin, cluster_parts, until
+from support.nodes.clusters import SECRET, TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.running_nodes import NodeLife, append, run
 
 GET_CONTEXT = rpc.RemoteCall(
@@ -35,7 +36,7 @@ async def claiming(
     mine = cluster_parts(member)
     transport = Transport(
         PeerIdentity(mine.connections.transport.identity.cluster_id, number, store, "non_member"),
-        SECRETS,
+        ClusterSecrets(None, SECRET),
         random_bytes=os.urandom,
         on_message=lambda _peer, _payload: None,
         on_request=lambda _peer, _payload: asyncio.sleep(0, b""),

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 from context_node._native import sync_file
-from context_node.cluster.options import ClusterOptions
 from context_node.contexts.api.errors import OutcomeUnknown
 from context_node.replication.leadership import Loss
 from context_node.replication.stalls import SLOW_DISK_HELD_S, DiskWatch
@@ -82,12 +81,10 @@ def test_s3_a_slow_disk_moves_leaderships_unless_all_disks_are_slow(tmp_path: Pa
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)
         node = await cluster.leader(0)
-        options = node.options.cluster
-        assert isinstance(options, ClusterOptions)
         assert led_by(node) > 0
         for each in cluster.nodes:
             each.engine.disk._limit_s = 0.02
-        set_delays = {each.options.name: slow_down(each) for each in cluster.nodes}
+        set_delays = {each.options.node_name: slow_down(each) for each in cluster.nodes}
         for set_delay in set_delays.values():
             set_delay(0.05)
 
@@ -109,7 +106,7 @@ def test_s3_a_slow_disk_moves_leaderships_unless_all_disks_are_slow(tmp_path: Pa
         for each in cluster.nodes:
             each.engine.disk._slow_until = -1.0
             if each is not node:
-                set_delays[each.options.name](0.0)
+                set_delays[each.options.node_name](0.0)
                 each.engine.disk.mean_s = 0.0
                 each.engine.disk._limit_s = 10.0  # on a busy machine real commits exceed 20 ms
 
@@ -120,11 +117,13 @@ def test_s3_a_slow_disk_moves_leaderships_unless_all_disks_are_slow(tmp_path: Pa
         async def is_known() -> bool:
             await write(node)  # as a follower, the node still writes to its disk
             view = await cluster.get_cluster()
-            return [each.name for each in view.nodes if each.has_slow_disk] == [node.options.name]
+            return [each.name for each in view.nodes if each.has_slow_disk] == [
+                node.options.node_name
+            ]
 
         await until(is_handed_over)
         await until(is_known)
-        set_delays[node.options.name](0.0)
+        set_delays[node.options.node_name](0.0)
         await cluster.stop()
 
     run(check())

@@ -8,13 +8,8 @@ import pytest
 from click.testing import CliRunner
 
 from context_node.config.reference import documentation
-from context_node.config.settings import (
-    Settings,
-    SettingsError,
-    load_settings,
-    setting_options,
-)
-from context_node.config.sources import specs
+from context_node.config.settings import SPECS, Settings
+from context_node.config.sources import SettingsError, load_settings, setting_options
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 
@@ -37,7 +32,7 @@ def test_without_any_source_the_defaults_apply_and_are_in_range() -> None:
     assert loaded.origins == {} and loaded.warnings == ()
     as_text = {
         row.env: str(row.default)
-        for row in specs(Settings)
+        for row in SPECS
         if row.kind in (int, float) and row.default is not None
     }
     assert load_settings(env=as_text).settings == Settings()
@@ -89,7 +84,16 @@ def test_environment_variables_are_parsed_by_the_type_of_the_setting(
     name: str, raw: str, value: object
 ) -> None:
     loaded = load_settings(env={f"CONTEXTSTORE_{name}": raw})
-    assert getattr(loaded.settings, name.lower()) == value
+    assert (vars(loaded.settings) | dataclasses.asdict(loaded.settings.limits))[
+        name.lower()
+    ] == value
+
+
+def test_a_setting_reaches_the_class_of_its_part() -> None:
+    flags = {"queue_wait_s": "2", "archive_flush_s": "3", "wal_bytes_max": "9MiB"}
+    settings = load_settings(flags=flags, env={}).settings
+    assert (settings.limits.admission.queue_wait_s, settings.archive.flush_s) == (2, 3)
+    assert settings.wal_bytes_max == 9 << 20 != settings.maintenance.wal_bytes_max
 
 
 @pytest.mark.parametrize(
@@ -235,7 +239,7 @@ def command() -> click.Command:
         given = {name: value for name, value in flags.items() if value is not None}
         settings = load_settings(flags=flags, env={}, config=config).settings
         click.echo(
-            f"{sorted(given)} {settings.port} {settings.open} {settings.compression}"
+            f"{sorted(given)} {settings.port} {settings.open} {settings.limits.compression}"
             f" {settings.drain_s:g}"
         )
 
@@ -258,7 +262,7 @@ def test_help_shows_only_the_common_options() -> None:
 
 
 def test_every_setting_has_a_description_and_every_number_a_range() -> None:
-    for row in specs(Settings):
+    for row in SPECS:
         assert len(row.reason) > 20, row.name
         assert row.kind not in (int, float) or (row.low is not None and row.high is not None), (
             row.name

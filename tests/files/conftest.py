@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from context_node.config.settings import HttpLimits
 from context_node.service.transfer import backups
 from support.nodes.node_tests import call_with_node
 from support.nodes.running_nodes import BY_HAND, NodeLife, life
@@ -16,7 +17,8 @@ def unpaced(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def node(tmp_path: Path) -> NodeLife:
-    return life(tmp_path / "node", shards=1, maintenance=BY_HAND, upload_bytes_per_second=1 << 40)
+    limits = HttpLimits(upload_bytes_per_second=1 << 40)
+    return life(tmp_path / "node", shards=1, maintenance=BY_HAND, limits=limits)
 
 
 @pytest.hookimpl(tryfirst=True)

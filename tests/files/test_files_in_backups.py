@@ -106,7 +106,7 @@ async def test_a_backup_from_a_data_directory_has_stored_and_logged_files(
     await node.kill()
 
     (scratch := tmp_path / "scratch").mkdir()
-    with open_survivors([Path(node.options.data_dir)], scratch) as survivors:
+    with open_survivors([node.options.data_dir], scratch) as survivors:
         source = FileSource({shard: await survivors.recover(shard) for shard in survivors.groups})
         manifest = await Creation(destination, source, Origin("c", 1, 1)).run()
     await node.restart(hard=True, data_dir=str(tmp_path / "other"))

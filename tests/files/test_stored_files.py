@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from context_node.admission.fair_queue import Lane
+from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import (
     ApiError,
     FileNotFound,
@@ -41,7 +42,9 @@ async def test_a_content_is_stored_once_and_counts_for_each_context(node: NodeLi
 
 def test_an_upload_keeps_to_the_rate_of_its_node(tmp_path: Path) -> None:
     async def check() -> None:
-        settings = options(tmp_path, shards=1, upload_bytes_per_second=CHUNK_BYTES)
+        settings = options(
+            tmp_path, shards=1, limits=HttpLimits(upload_bytes_per_second=CHUNK_BYTES)
+        )
         node = await NodeLife(settings, make_worker=InlineWorker).start()
         virtual_s = asyncio.get_running_loop().time
         began_s = virtual_s()
@@ -69,7 +72,7 @@ async def test_a_file_leaves_the_disk_with_its_last_message(node: NodeLife) -> N
     await attach(node, "a", shared)
     await attach(node, "a", later)
     await node.service.forks.fork_context("a", Fork(1), "fork")
-    folder = Path(node.options.data_dir)
+    folder = node.options.data_dir
     assert await stored_bytes(node) and files_with(folder, later[1_000:1_032])
 
     await node.service.writes.purge_context("a")
@@ -89,7 +92,7 @@ async def test_a_refused_append_leaves_nothing(node: NodeLife) -> None:
 
     assert node.maintenance.vacuum.is_due
     assert await stored_bytes(node) == 0
-    assert not files_with(Path(node.options.data_dir), photo[1_000:1_032])
+    assert not files_with(node.options.data_dir, photo[1_000:1_032])
 
 
 async def test_files_count_for_the_storage_limit_together(node: NodeLife) -> None:

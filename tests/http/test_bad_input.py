@@ -11,7 +11,7 @@ import msgspec
 import pytest
 import zstandard
 
-from context_node.http.limits import HttpLimits
+from context_node.config.settings import HttpLimits
 from context_node.http.schema import parsing
 from support.nodes.controlled_service import ControlledService
 from support.nodes.http_api import JSON, Api, http_api

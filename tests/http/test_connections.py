@@ -9,10 +9,10 @@ import msgspec
 import pytest
 from aiohttp import WSMsgType
 
+from context_node.config.settings import HttpLimits
 from context_node.http import connections, server
 from context_node.http.connections import HEADERS_BYTES_MAX
-from context_node.http.limits import HttpLimits
-from context_node.server.options import CONNECTIONS_MIN, connections_within
+from context_node.server.assembly import CONNECTIONS_MIN, connections_within
 from support.machine.waiting import until
 from support.nodes.controlled_service import ControlledService
 from support.nodes.http_api import RAW_TIMEOUT_S, Api, has_responses, http_api

@@ -14,15 +14,15 @@ import msgspec
 import pytest
 
 from context_node import tokens
+from context_node.config.settings import HttpLimits
 from context_node.contexts.shard.commands import encode_command
 from context_node.contexts.window.items import info_decoder
 from context_node.contexts.window.window import Window
-from context_node.http.limits import HttpLimits
 from context_node.messages.cuts import all_cuts
 from context_node.replication.command_needs import id_rows, open_message
 from context_node.replication.replica import Replica
 from context_node.server.node import Node
-from context_node.server.node_options import NodeOptions
+from context_node.server.options import NodeOptions
 from context_node.service.appends import open_forms
 from context_node.service.appends.deltas import Deltas
 from context_node.service.base.history import hot_rows
@@ -54,7 +54,7 @@ async def running(folder: Path, **options: Any) -> AsyncIterator[tuple[Api, Repl
     """A node of one shard whose clock stands still."""
     failures: list[BaseException] = []
     node = Node(
-        NodeOptions(str(folder), shards=1),
+        NodeOptions(data_dir=folder, shards=1),
         now_ms=lambda: 1_700_000_000_000,
         random_bytes=os.urandom,
         on_fatal=failures.append,

@@ -9,12 +9,12 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from context_node.cluster.options import ClusterOptions
+from context_node.config.settings import ClusterOptions
 from context_node.http.routes import all_routes
 from context_node.http.routing import Route
 from context_node.http.schema import examples
 from context_node.http.schema.examples import Example
-from support.nodes.clusters import SECRETS, free_port
+from support.nodes.clusters import SECRET, free_port
 from support.nodes.http_api import Api, http_api
 from support.nodes.running_nodes import life
 
@@ -38,13 +38,12 @@ def test_every_route_has_an_example() -> None:
 
 async def test_every_example_works(tmp_path: Path) -> None:
     cluster = ClusterOptions(
-        host="127.0.0.1",
-        port=free_port(),
-        secrets=SECRETS,
+        peer_port=free_port(),
+        cluster_secret=SECRET,
         cluster_id="0123456789abcdef0123456789abcdef",
-        tick_s=0.02,
+        raft_tick_s=0.02,
     )
-    one = life(tmp_path, name="n1", shards=1, cluster=cluster, version="1.0.0")
+    one = life(tmp_path, node_name="n1", shards=1, cluster=cluster, version="1.0.0")
     one.clock = lambda: NOW_MS
     await one.start()
     found = []

@@ -12,10 +12,10 @@ import msgspec
 import pytest
 
 from context_node import formats
+from context_node.config.settings import HttpLimits
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.window import items
 from context_node.http.handlers import media
-from context_node.http.limits import HttpLimits
 from context_node.messages.file_stubs import SIGN
 from context_node.service.base.preparation import prepare_all
 from context_node.service.windows import window_reads

@@ -14,14 +14,14 @@ import schemathesis
 from hypothesis import HealthCheck, Phase, settings
 from schemathesis.checks import CHECKS, load_all_checks
 
+from context_node.config.settings import HttpLimits
 from context_node.contexts.api.requests import Append, NewMessage, PutPolicy
 from context_node.http import openapi
 from context_node.http.app import build_app
-from context_node.http.limits import HttpLimits
 from context_node.http.routes import all_routes
 from context_node.http.server import serve
 from context_node.server.node import Node
-from context_node.server.node_options import NodeOptions
+from context_node.server.options import NodeOptions
 
 ROUTES = all_routes()
 DOCUMENT: dict[str, Any] = msgspec.json.decode(openapi.document(ROUTES, "0.0.0"))
@@ -75,7 +75,7 @@ class RunningNode:
             self._ready.set()
 
     async def _serve(self) -> None:
-        options = NodeOptions(str(self._data_dir), shards=4)
+        options = NodeOptions(data_dir=self._data_dir, shards=4)
         node = Node(
             options,
             now_ms=lambda: time.time_ns() // 10**6,

@@ -15,16 +15,11 @@ import uvloop
 from prometheus_client import CollectorRegistry
 
 import context_node
-from context_node.admission.fair_queue import REQUEST_BYTES, AdmissionLimits
+from context_node.admission.fair_queue import REQUEST_BYTES
 from context_node.admission.scheduler import Admission
-from context_node.contexts.api.errors import (
-    ApiError,
-    Overloaded,
-    Unavailable,
-    VersionConflict,
-)
+from context_node.config.settings import MIB, AdmissionLimits, HttpLimits
+from context_node.contexts.api.errors import ApiError, Overloaded, Unavailable, VersionConflict
 from context_node.http import connections, responses
-from context_node.http.limits import MIB, HttpLimits
 from context_node.replication.shards import NotShardLeader
 from context_node.security.api_keys import KeyRing, keys_from_environment
 from context_node.telemetry.logs import ConsoleFormatter, JsonFormatter

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from context_node.http.limits import HttpLimits
+from context_node.config.settings import HttpLimits
 from context_node.service.windows.written import WrittenWindow
 from support.contexts.written_windows import patched
 from support.nodes.http_api import http_api

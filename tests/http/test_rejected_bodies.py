@@ -8,8 +8,8 @@ import re
 import msgspec
 import pytest
 
+from context_node.config.settings import HttpLimits
 from context_node.http import calls, connections
-from context_node.http.limits import HttpLimits
 from context_node.security.api_keys import KeyRing, keys_from_environment
 from support.nodes.http_api import RAW_TIMEOUT_S, Api, has_responses, http_api
 

@@ -10,14 +10,13 @@ from typing import Any
 import aiohttp
 import pytest
 
-from context_node.cluster.options import ClusterOptions
-from context_node.http.limits import HttpLimits
+from context_node.config.settings import ClusterOptions, HttpLimits
 from context_node.http.routes import all_routes
 from context_node.http.routing import Route
 from context_node.http.schema import examples
 from context_node.http.tickets import ACCESS_S
 from context_node.security.api_keys import KeyRing, keys_from_environment
-from support.nodes.clusters import SECRETS, free_port
+from support.nodes.clusters import SECRET, free_port
 from support.nodes.http_api import Api, http_api
 from support.nodes.running_nodes import life
 
@@ -72,9 +71,9 @@ async def node_with_keys(
 ) -> AsyncIterator[Api]:
     entries = [f"{key(one)['Authorization'].removeprefix('Bearer ')}={one}" for one in SCOPES]
     cluster = ClusterOptions(
-        host="127.0.0.1", port=free_port(), secrets=SECRETS, cluster_id="0" * 32, tick_s=0.02
+        peer_port=free_port(), cluster_secret=SECRET, cluster_id="0" * 32, raft_tick_s=0.02
     )
-    one = life(folder, name="n1", shards=1, cluster=cluster)
+    one = life(folder, node_name="n1", shards=1, cluster=cluster)
     await one.start()
     try:
         async with http_api(

@@ -9,7 +9,7 @@ import aiohttp
 import msgspec
 import pytest
 
-from context_node.http.limits import HttpLimits
+from context_node.config.settings import HttpLimits
 from support.machine.waiting import until
 from support.nodes.controlled_service import ControlledService
 from support.nodes.http_api import Api, http_api
@@ -172,7 +172,7 @@ async def test_a_delete_sends_an_event_and_a_purge_ends_the_stream() -> None:
 
 
 async def test_a_gap_event_is_passed_on_unchanged() -> None:
-    service = ControlledService(stream_lag_max=1)
+    service = ControlledService(stream_lag_messages_max=1)
     async with http_api(service) as api:
         await prepared(api, 1)
         async with websocket(api, "?cursor=1") as socket:

@@ -1,7 +1,6 @@
 """The custom resources and the objects built from them: the chart has the same CRDs, nodes accept
 their settings, pods are restricted."""
 
-import dataclasses
 import json
 import re
 import shutil
@@ -12,9 +11,9 @@ from typing import Any
 import pytest
 import yaml
 
-from context_node.config.settings import Settings
+from context_node.config.settings import SPECS, ClusterOptions, Settings
 from context_node.contexts.compaction.strategies import parse_strategy
-from context_node.server.options import client_url
+from context_node.server.assembly import client_url
 from context_operator.planning.observed import Desired, Observed
 from context_operator.planning.shortfall import QUORUM_RUNBOOK
 from context_operator.planning.status import build_status
@@ -90,7 +89,7 @@ def test_nodes_know_every_setting_from_the_operator() -> None:
         "config": {"wal_bytes_max": "8MiB"},
     }
     given = settings.settings(cluster(spec))
-    assert set(given) <= {field.name for field in dataclasses.fields(Settings)}
+    assert set(given) <= {row.name for row in SPECS}
     assert given["parts_max"] == "9"
     assert (given["default_policy"], given["default_model"]) == ("p", "gpt-5.2")
     assert given["wal_bytes_max"] == "8MiB"
@@ -105,7 +104,7 @@ def test_a_pod_advertises_its_dns_name_which_its_certificate_has() -> None:
     given = settings.settings(secured)
     node = Settings(
         host=given["host"],
-        peer_address=peer.replace("$(POD_NAMESPACE)", "apps"),
+        cluster=ClusterOptions(peer_address=peer.replace("$(POD_NAMESPACE)", "apps")),
         tls_cert_file=Path(given["tls_cert_file"]),
         tls_key_file=Path(given["tls_key_file"]),
         open=True,
@@ -243,7 +242,7 @@ def test_the_nodes_get_the_endpoint_of_embeddings_and_its_key_as_a_file() -> Non
     assert (given["embeddings_url"], given["embeddings_model"]) == tuple(asked.values())
     assert given["embeddings_key_file"] == f"{mounts['embeddings']}/{secret['items'][0]['path']}"
     assert secret["secretName"] == "a"
-    assert set(given) <= {field.name for field in dataclasses.fields(Settings)}
+    assert set(given) <= {row.name for row in SPECS}
     assert statefulset.restart_hash(one, "i") != statefulset.restart_hash(other, "i")
 
 
@@ -318,7 +317,7 @@ def test_the_uri_of_an_archive_is_an_optional_file() -> None:
         given["archive_postgres_file"]
         == f"{mount['mountPath']}/{volume['secret']['items'][0]['path']}"
     )
-    assert set(given) <= {field.name for field in dataclasses.fields(Settings)}
+    assert set(given) <= {row.name for row in SPECS}
     assert not [name for name in settings.settings(cluster()) if name.startswith("archive")]
 
 

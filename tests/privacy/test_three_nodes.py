@@ -8,7 +8,6 @@ import pytest
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.requests import Fork, PutContext
 from context_node.contexts.shard.audit import NO_ACTOR, AuditEvent, AuditFilter
-from context_node.contexts.shard.commands import Rules
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.privacy import expiry
 from context_node.service.privacy.selections import FIRST_PAGE, Selector
@@ -28,8 +27,10 @@ def test_w5_quiesced_shards_expire_alike_and_no_erasure_ends_without_quorum(
     monkeypatch.setattr(expiry, "KEY_SCANS_PER_TTL", 10_000)
 
     async def check() -> None:
-        clock, rules = Clock(), Rules(keys_ttl_ms=600_000)
-        cluster = TestCluster(tmp_path, clock=clock, shards=2, retention="10m", rules=rules)
+        clock = Clock()
+        cluster = TestCluster(
+            tmp_path, clock=clock, shards=2, retention="10m", idempotency_ttl_s=600
+        )
         await cluster.start(3)
         service = cluster.nodes[1].service
         replicas = [replica for node in cluster.nodes for replica in node.replicas]

@@ -6,22 +6,13 @@ from pathlib import Path
 import pytest
 
 from context_node import tokens
+from context_node.config.settings import MaintenanceLimits
 from context_node.contexts.api.errors import ApiError, Overloaded
 from context_node.contexts.api.requests import Append, PutContext, ReadWindow
 from context_node.replication.maintenance import context_cache
-from context_node.replication.maintenance.loop import MaintenanceLimits
 from context_node.storage.disk import REAL_DISK
-from context_node.storage.log.log_file import LogOptions
 from context_node.storage.sqlite import open_second_connection
-from support.nodes.running_nodes import (
-    BY_HAND,
-    append,
-    history,
-    life,
-    message,
-    message_texts,
-    run,
-)
+from support.nodes.running_nodes import BY_HAND, append, history, life, message, message_texts, run
 
 
 def test_s2_a_full_queue_refuses_writes_at_once_and_loses_none(tmp_path: Path) -> None:
@@ -32,7 +23,7 @@ def test_s2_a_full_queue_refuses_writes_at_once_and_loses_none(tmp_path: Path) -
 
     async def check() -> None:
         node = await life(
-            tmp_path, shards=1, maintenance=BY_HAND, queued_bytes_per_shard_max=20_000
+            tmp_path, shards=1, maintenance=BY_HAND, proposal_queue_bytes_max=20_000
         ).start()
         await node.service.writes.put_context("c", PutContext())
 
@@ -60,7 +51,7 @@ def test_s2_a_full_queue_refuses_writes_at_once_and_loses_none(tmp_path: Path) -
 
 def test_s2_a_message_larger_than_the_queue_is_accepted_alone(tmp_path: Path) -> None:
     async def check() -> None:
-        node = await life(tmp_path, shards=1, queued_bytes_per_shard_max=1_000).start()
+        node = await life(tmp_path, shards=1, proposal_queue_bytes_max=1_000).start()
         assert (await append(node.service, "c", "x" * 5_000)).last_seq == 1
         await node.stop()
 
@@ -89,11 +80,12 @@ def test_the_log_in_memory_and_on_disk_stays_bounded(tmp_path: Path) -> None:
 
     async def check() -> None:
         limits = MaintenanceLimits(
-            flush_age_s=0.0, log_bytes_per_shard_max=50_000, log_bytes_max=150_000, interval_s=0.001
+            dirty_age_s_max=0.0,
+            shard_log_bytes_max=50_000,
+            node_log_bytes_max=150_000,
+            interval_s=0.001,
         )
-        node = await life(
-            tmp_path, maintenance=limits, log=LogOptions(wal_bytes_max=1 << 20)
-        ).start()
+        node = await life(tmp_path, maintenance=limits, wal_bytes_max=1 << 20).start()
         refused = 0
 
         async def write(context_id: str) -> None:
@@ -135,7 +127,7 @@ def test_s2_writes_are_refused_while_the_disk_is_too_slow(tmp_path: Path) -> Non
 
     async def check() -> None:
         limits = MaintenanceLimits(
-            log_bytes_per_shard_max=20_000, log_bytes_max=20_000, interval_s=1e6
+            shard_log_bytes_max=20_000, node_log_bytes_max=20_000, interval_s=1e6
         )
         node = await life(tmp_path, shards=1, maintenance=limits).start()
         await append(node.service, "c")
@@ -165,9 +157,9 @@ def test_the_wal_of_a_state_database_stays_bounded(
 
     async def check() -> None:
         limits = MaintenanceLimits(
-            flush_age_s=0.0,
-            log_bytes_per_shard_max=1 << 30,
-            log_bytes_max=1 << 30,
+            dirty_age_s_max=0.0,
+            shard_log_bytes_max=1 << 30,
+            node_log_bytes_max=1 << 30,
             wal_bytes_max=1 << 20,
             interval_s=0.001,
         )
@@ -187,7 +179,7 @@ def test_the_wal_of_a_state_database_stays_bounded(
 
 def test_the_least_recently_used_contexts_are_dropped_from_memory(tmp_path: Path) -> None:
     async def check() -> None:
-        limits = MaintenanceLimits(flush_age_s=0.0, hot_bytes_max=400_000, interval_s=1e6)
+        limits = MaintenanceLimits(dirty_age_s_max=0.0, hot_bytes_max=400_000, interval_s=1e6)
         node = await life(tmp_path, maintenance=limits).start()
         ids = [f"c{number:03}" for number in range(300)]
         most = 0
@@ -212,7 +204,7 @@ def test_the_least_recently_used_contexts_are_dropped_from_memory(tmp_path: Path
 
 def test_windows_are_folded_before_contexts_are_dropped(tmp_path: Path) -> None:
     async def check() -> None:
-        limits = MaintenanceLimits(flush_age_s=1e6, hot_bytes_max=40_000, interval_s=1e6)
+        limits = MaintenanceLimits(dirty_age_s_max=1e6, hot_bytes_max=40_000, interval_s=1e6)
         node = await life(tmp_path, maintenance=limits).start()
         ids, cache = [f"c{number}" for number in range(8)], node.maintenance.cache
         for context_id in ids:
@@ -241,7 +233,7 @@ def test_windows_are_folded_before_contexts_are_dropped(tmp_path: Path) -> None:
 def test_windows_that_overfill_the_cache_are_stored_early(tmp_path: Path) -> None:
     async def check() -> None:
         limits = MaintenanceLimits(
-            flush_age_s=1e6, flush_bytes=300_000, hot_bytes_max=40_000, interval_s=1e6
+            dirty_age_s_max=1e6, flush_bytes=300_000, hot_bytes_max=40_000, interval_s=1e6
         )
         node = await life(tmp_path, maintenance=limits).start()
         for number in range(100):
@@ -280,7 +272,7 @@ def test_the_cache_measures_only_contexts_that_were_used(
 
 def test_contexts_with_changes_or_followers_stay_in_memory(tmp_path: Path) -> None:
     async def check() -> None:
-        limits = MaintenanceLimits(flush_age_s=1e6, hot_bytes_max=1, interval_s=1e6)
+        limits = MaintenanceLimits(dirty_age_s_max=1e6, hot_bytes_max=1, interval_s=1e6)
         node = await life(tmp_path, maintenance=limits).start()
         await append(node.service, "followed", "words")
         await node.flush_all()
@@ -307,7 +299,7 @@ def test_s2_the_unstored_changes_of_all_shards_are_bounded(tmp_path: Path) -> No
     shards are flushed, except one whose database is in use."""
 
     async def check() -> None:
-        limits = MaintenanceLimits(flush_age_s=1e6, dirty_bytes_max=60_000, interval_s=1e6)
+        limits = MaintenanceLimits(dirty_age_s_max=1e6, dirty_bytes_max=60_000, interval_s=1e6)
         node = await life(tmp_path, shards=4, maintenance=limits).start()
         maintenance, replicas = node.maintenance, [node.replicas[shard] for shard in range(4)]
         for number in range(40):

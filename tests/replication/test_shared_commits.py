@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from context_node.replication import log_writer
-from context_node.server.node_options import NodeOptions
+from context_node.server.options import NodeOptions
 from support.nodes.running_nodes import NodeLife, append, run
 
 
@@ -23,7 +23,7 @@ def test_each_batch_takes_one_deferrable_command(
     monkeypatch.setattr(log_writer, "GATHER_S", math.inf)
 
     async def check() -> None:
-        node = await NodeLife(NodeOptions(str(tmp_path), shards=4)).start()
+        node = await NodeLife(NodeOptions(data_dir=tmp_path, shards=4)).start()
         for name in ("chat", "deferrable-0", "deferrable-1"):
             await append(node.service, name, "first")
         deferrable = [
@@ -44,7 +44,7 @@ def test_each_batch_takes_one_deferrable_command(
 
 def test_a_deferrable_command_goes_alone_after_its_timeout(tmp_path: Path) -> None:
     async def check() -> None:
-        node = await NodeLife(NodeOptions(str(tmp_path), shards=4)).start()
+        node = await NodeLife(NodeOptions(data_dir=tmp_path, shards=4)).start()
         await node.node.store.next_batch(0.001)
         await append(node.service, "chat", "alone")
         await node.node.stop()

@@ -99,7 +99,7 @@ async def check_served(node: NodeLife, shards: Iterable[int], text: str) -> None
 async def check_report(node: NodeLife, hurt: int) -> None:
     samples = {
         sample.name: sample.value
-        for metric in NodeMetrics(node.node, memory_limit_bytes=2**30).collect()
+        for metric in NodeMetrics(node.node).collect()
         for sample in metric.samples
     }
     assert samples["contextstore_shards_stopped"] == 1
@@ -303,7 +303,7 @@ def test_maintenance_continues_if_a_group_stops_during_a_checkpoint(tmp_path: Pa
 
         maintenance.checkpoint = hurting  # type: ignore[method-assign]
         maintenance._limits = replace(
-            maintenance._limits, log_bytes_max=1, log_bytes_per_shard_max=1
+            maintenance._limits, node_log_bytes_max=1, shard_log_bytes_max=1
         )
         await maintenance._truncate_due()
         assert len(others) >= SHARDS - 1

@@ -3,25 +3,18 @@
 import asyncio
 import random
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from context_node.config.settings import MaintenanceLimits
 from context_node.contexts.api.requests import Append, PutContext
 from context_node.replication.maintenance import vacuum
-from context_node.replication.maintenance.loop import MaintenanceLimits
 from context_node.storage.log.log_store import LogStore
 from support.disks.stored_text import files_with, fragments_in, packed_rows
 from support.machine.waiting import until
-from support.nodes.running_nodes import (
-    BY_HAND,
-    append,
-    history,
-    life,
-    list_ids,
-    message,
-    run,
-)
+from support.nodes.running_nodes import BY_HAND, append, history, life, list_ids, message, run
 
 
 @pytest.mark.parametrize("late", [False, True])
@@ -62,7 +55,7 @@ def test_a_vacuum_removes_a_purged_context_from_every_file(tmp_path: Path, late:
 def test_maintenance_removes_purged_bytes_under_load(tmp_path: Path) -> None:
     async def check() -> None:
         marker = "find-me-" + "19ac40"
-        limits = MaintenanceLimits(flush_age_s=0.0, vacuum_delay_s=0.0, interval_s=0.001)
+        limits = MaintenanceLimits(dirty_age_s_max=0.0, vacuum_delay_s=0.0, interval_s=0.001)
         node = await life(tmp_path, maintenance=limits).start()
         await append(node.service, "secret", *[marker] * 50)
         await node.service.writes.purge_context("secret")
@@ -92,10 +85,8 @@ def test_purged_bytes_are_removed_after_a_crash(tmp_path: Path) -> None:
         await node.service.writes.purge_context("secret")
         await node.kill()
         assert files_with(tmp_path, marker.encode())
-        node.options = type(node.options)(
-            str(tmp_path),
-            shards=4,
-            maintenance=MaintenanceLimits(vacuum_delay_s=0.0, interval_s=0.001),
+        node.options = replace(
+            node.options, maintenance=MaintenanceLimits(vacuum_delay_s=0.0, interval_s=0.001)
         )
         await node.start()
         await until(lambda: not files_with(tmp_path, marker.encode()), "the bytes to be gone")
@@ -160,7 +151,7 @@ def test_concurrent_vacuums_run_one_after_the_other(
         node = await life(
             tmp_path,
             shards=4,
-            maintenance=MaintenanceLimits(flush_age_s=0.0, vacuum_delay_s=0.0, interval_s=1e6),
+            maintenance=MaintenanceLimits(dirty_age_s_max=0.0, vacuum_delay_s=0.0, interval_s=1e6),
         ).start()
         needed: list[int] = []
         log_job = node.engine.log_job
@@ -200,7 +191,7 @@ def test_a_vacuum_works_in_steps_between_flushes(
         node = await life(
             tmp_path,
             shards=4,
-            maintenance=MaintenanceLimits(flush_age_s=0.0, vacuum_delay_s=0.0, interval_s=1e6),
+            maintenance=MaintenanceLimits(dirty_age_s_max=0.0, vacuum_delay_s=0.0, interval_s=1e6),
         ).start()
         await append(node.service, "secret", marker)
         await node.service.writes.purge_context("secret")

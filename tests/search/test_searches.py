@@ -17,7 +17,6 @@ from context_node.messages.texts import message_text
 from context_node.search.words import stems
 from context_node.service.search import searches, word_matches
 from context_node.service.service import Service
-from context_node.storage.state.state_store import StateOptions
 from support.disks.stored_text import files_with
 from support.nodes.clusters import TestCluster
 from support.nodes.restored_nodes import back_up, folder, outcome, random_step, restore
@@ -170,14 +169,14 @@ async def test_h8_the_words_leave_the_files(tmp_path: Path, how: str) -> None:
         await node.vacuum()
         assert await seqs(node.service, name, SECRET) == [2]
         assert files_with(tmp_path, SECRET.encode())  # Only the index has it in lower case.
-        await node.restart(state=StateOptions(has_index="off" not in how))
+        await node.restart(search_index="off" not in how)
 
         await (
             node.service.writes.purge_context(name)
             if how == "purge"
             else node.service.erasures.erase_message(name, 2)
         )
-        await node.restart(hard=True, state=StateOptions())
+        await node.restart(hard=True, search_index=True)
         await node.vacuum()
 
         assert files_with(tmp_path, SECRET.encode()) == []
@@ -185,13 +184,13 @@ async def test_h8_the_words_leave_the_files(tmp_path: Path, how: str) -> None:
 
 
 async def test_an_index_that_was_off_gets_the_missing_messages(tmp_path: Path) -> None:
-    async with running(tmp_path, state=StateOptions(has_index=False)) as node:
+    async with running(tmp_path, search_index=False) as node:
         await append(
             node.service, "chat", SECRET.upper(), *["filler " * 50_000] * 2, SECRET.upper()
         )
         with pytest.raises(Unprocessable, match="--no-search-index"):
             await node.service.searches.search("chat", SECRET, 10)
-        await node.restart(state=StateOptions())
+        await node.restart(search_index=True)
         assert not files_with(tmp_path, SECRET.encode())
 
         await node.maintenance.round()

@@ -156,7 +156,7 @@ def test_a_node_whose_log_cannot_be_written_reads_through_the_others(tmp_path: P
 
         await until(has_new_leaders)
         nodes = (await cluster.get_cluster()).nodes
-        ill = next(one for one in nodes if one.name == full.options.name)
+        ill = next(one for one in nodes if one.name == full.options.node_name)
         assert ill.conditions == (NodeCondition.DISK_FULL,) and not ill.has_slow_disk
         await cluster.stop()
 

@@ -18,7 +18,6 @@ from context_node.contexts.api.errors import ApiError, OutcomeUnknown, Overloade
 from context_node.contexts.api.requests import Append, PutContext, PutPolicy, ReadWindow
 from context_node.server.node import PROBE_BYTES
 from context_node.storage.errors import DiskFull, StorageFailed
-from context_node.storage.state.state_store import StateOptions
 from support.disks.power_cut_vfs import PowerCutDisk
 from support.disks.small_disk import small_disk
 from support.machine.effort import seeds
@@ -180,7 +179,7 @@ def test_p10_a_full_disk_under_a_state_database_stops_writes_until_there_is_spac
                 "data",
                 shards=1,
                 disk=disk,
-                state=StateOptions(exclusive=True),
+                exclusive_state=True,
                 maintenance=EAGER,
                 retry_full_disk_s=0.02,
             ),

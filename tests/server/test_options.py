@@ -3,24 +3,25 @@
 import pytest
 
 from context_node import tokens
-from context_node.config.settings import TOKENIZERS, Settings
-from context_node.server.options import context_defaults, leader_wait_s
+from context_node.cluster.endpoint import leader_wait_s
+from context_node.config.settings import TOKENIZERS, ClusterOptions
+from context_node.server.options import NodeOptions
 
 
 @pytest.mark.parametrize(
-    ("settings", "expected"),
+    ("tick_s", "timeout_s", "expected"),
     [
-        (Settings(), 4.0),
-        (Settings(raft_tick_s=0.01), 3.0),
-        (Settings(raft_tick_s=0.2), 8.0),
-        (Settings(raft_tick_s=5.0), 15.0),
-        (Settings(request_timeout_s=1.0), 0.5),
+        (0.1, 30, 4.0),
+        (0.01, 30, 3.0),
+        (0.2, 30, 8.0),
+        (5.0, 30, 15.0),
+        (0.1, 1, 0.5),
     ],
 )
 def test_a_request_waits_for_two_elections_and_at_most_half_its_timeout(
-    settings: Settings, expected: float
+    tick_s: float, timeout_s: float, expected: float
 ) -> None:
-    assert leader_wait_s(settings) == pytest.approx(expected)
+    assert leader_wait_s(ClusterOptions(raft_tick_s=tick_s), timeout_s) == pytest.approx(expected)
 
 
 def test_every_tokenizer_can_be_a_default() -> None:
@@ -28,9 +29,9 @@ def test_every_tokenizer_can_be_a_default() -> None:
 
 
 def test_the_default_model_decides_what_other_settings_leave_open() -> None:
-    plain = context_defaults(Settings())
+    plain = NodeOptions().defaults
     assert (plain.model, plain.token_budget, plain.tokenizer) == ("", 8_192, "o200k_base")
-    model = context_defaults(Settings(default_model="gemini-3-pro"))
+    model = NodeOptions(default_model="gemini-3-pro").defaults
     assert (model.model, model.token_budget, model.tokenizer) == ("gemini-3-pro", 983_040, "gemma3")
-    bounded = context_defaults(Settings(default_model="gemini-3-pro", default_token_budget=9_000))
+    bounded = NodeOptions(default_model="gemini-3-pro", default_token_budget=9_000).defaults
     assert (bounded.token_budget, bounded.tokenizer) == (9_000, "gemma3")

@@ -100,7 +100,7 @@ def test_a_slow_consumer_gets_one_gap_and_continues_after_it(tmp_path: Path) -> 
     """One gap covers all skipped messages."""
 
     async def check() -> None:
-        node = await life(tmp_path, stream_lag_max=10).start()
+        node = await life(tmp_path, stream_lag_messages_max=10).start()
         await append(node.service, "c", "one")
         subscription = await node.service.streams.subscribe("c", 0)
         assert shape(await all_now(subscription)) == [1, "context"]
@@ -169,7 +169,7 @@ async def _grown(service: Service, times: int) -> str:
 
 def test_a_replay_of_any_length_has_no_gap(tmp_path: Path) -> None:
     async def check() -> None:
-        node = await life(tmp_path, stream_lag_max=10).start()
+        node = await life(tmp_path, stream_lag_messages_max=10).start()
         for _ in range(5):
             await append(node.service, "c", *["x"] * 500)
         subscription = await node.service.streams.subscribe("c", 0)
@@ -286,7 +286,7 @@ def test_h2_subscriptions_under_load_get_every_message_once(tmp_path: Path) -> N
     """H2: with concurrent writers, consumers that reconnect, flushes, evictions and truncation."""
 
     async def check() -> None:
-        node = await life(tmp_path, maintenance=EAGER, stream_lag_max=100_000).start()
+        node = await life(tmp_path, maintenance=EAGER, stream_lag_messages_max=100_000).start()
         contexts, appends = ("a", "b", "c"), 120
         for context_id in contexts:
             await node.service.writes.put_context(context_id, PutContext(token_budget=300))

@@ -4,6 +4,7 @@ import asyncio
 
 import msgspec
 
+from context_node.archive.batches import BatchLimits
 from context_node.contexts.api.errors import ApiError, ContextNotFound
 from context_node.contexts.api.requests import Append
 from context_node.contexts.shard.context import Context, read_meta, read_open_message
@@ -69,7 +70,7 @@ def _leaders(world: World) -> list[Replica]:
 
 
 def _behind(world: World) -> list[str]:
-    limits = world.archiving.limits
+    limits = BatchLimits(tail_keep=world.archiving.tail_keep)
     found = []
     leaders = _leaders(world)
     if len(leaders) < world.lives[0].options().shards:

@@ -70,7 +70,7 @@ class Faults:
         }
         if world.archive is not None:
             kinds["archive unreachable"] = (3, self._archive_unreachable)
-            if world.archiving.limits.tail_keep is None:
+            if world.archiving.tail_keep is None:
                 # Only without trimming: trimmed messages exist only in the archive.
                 kinds["archive goes back"] = (1, self._archive_goes_back)
         # Each run favours some kinds of faults and leaves out others.

@@ -10,25 +10,25 @@ import random
 from collections.abc import Callable
 from contextvars import copy_context
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from context_node import _native
-from context_node.archive.archiver import Archiver, ArchiverOptions
-from context_node.archive.batches import BatchLimits
+from context_node.archive.archiver import Archiver
 from context_node.archive.cold import ColdReads
-from context_node.cluster.options import ClusterOptions
 from context_node.cluster.rpc import RAFT
-from context_node.contexts.shard.commands import NEWEST, Defaults, NewerRevision, Rules
-from context_node.replication.maintenance.loop import MaintenanceLimits
-from context_node.replication.maintenance.scrub import ScrubOptions
+from context_node.config.settings import (
+    ArchiverOptions,
+    ClusterOptions,
+    MaintenanceLimits,
+    ScrubOptions,
+)
+from context_node.contexts.shard.commands import NEWEST, NewerRevision
 from context_node.replication.replica import Replica
-from context_node.security.cluster_secrets import ClusterSecrets
 from context_node.server.node import Node
-from context_node.server.node_options import NodeOptions
-from context_node.storage.log.log_file import LogOptions
-from context_node.storage.state.state_store import StateOptions
+from context_node.server.options import NodeOptions
 from context_node.storage.worker import Outcome, Worker
 from simulation.archive import SimulatedArchive, SimulatedPostgres
 from simulation.loop import OWNER, Process, SimulatedLoop
@@ -42,11 +42,11 @@ TICK_S = 0.05
 ELECTION_TICKS = 10
 PORT = 1
 MAINTENANCE = MaintenanceLimits(
-    flush_age_s=0.3,
+    dirty_age_s_max=0.3,
     flush_bytes=8_000,
     wal_bytes_max=100_000,
-    log_bytes_per_shard_max=30_000,
-    log_bytes_max=400_000,
+    shard_log_bytes_max=30_000,
+    node_log_bytes_max=400_000,
     hot_bytes_max=30_000,
     vacuum_delay_s=3.0,
     interval_s=0.2,
@@ -176,30 +176,28 @@ class Life:
 
     def options(self) -> NodeOptions:
         cluster = ClusterOptions(
-            host=self.host,
-            port=PORT,
-            secrets=ClusterSecrets(None, SECRET),
+            peer_host=self.host,
+            peer_port=PORT,
+            cluster_secret=SECRET,
             join=self.join,
-            tick_s=TICK_S,
+            raft_tick_s=TICK_S,
             election_ticks=ELECTION_TICKS,
             report_s=0.25,
             slow_disk_s=0.1,
         )
         return NodeOptions(
-            "data",
-            name=self.name,
+            data_dir=Path("data"),
+            node_name=self.name,
             shards=SHARDS,
-            rules=Rules(),
-            defaults=Defaults(),
             maintenance=MAINTENANCE,
             scrub=ScrubOptions(self.world.scrub_interval_s),
-            log=LogOptions(wal_bytes_max=100_000),
-            state=StateOptions(exclusive=True),
+            wal_bytes_max=100_000,
+            exclusive_state=True,
             disk=self.disk,
             retry_full_disk_s=0.2,
             cluster=cluster,
             revision=self.revision,
-            has_archive=self.world.archive is not None,
+            archive=self.world.archiving,
         )
 
     @property
@@ -366,13 +364,13 @@ class World:
         """Give a simulated Postgres to all nodes that start after this call."""
         self.archive = SimulatedPostgres(self.loop, self.validator, random)
         self.validator.noted = self.archive.noted
-        flush_s = random.choice((0.02, 0.3))
-        limits = BatchLimits(
-            random.choice((2, 7, 50)),
-            random.choice((300, 1 << 20)),
-            random.choice((None, 0, 2, 10)),
+        self.archiving = ArchiverOptions(
+            postgres="simulated",
+            flush_s=random.choice((0.02, 0.3)),
+            batch_messages=random.choice((2, 7, 50)),
+            batch_bytes=random.choice((300, 1 << 20)),
+            tail_keep=random.choice((None, 0, 2, 10)),
         )
-        self.archiving = ArchiverOptions(flush_s, limits)
 
     def retire(self, life: Life) -> None:
         """Keep a lost machine's objects until the run ends."""

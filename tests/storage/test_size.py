@@ -10,13 +10,12 @@ from collections.abc import Iterator
 from itertools import accumulate, islice, repeat
 from pathlib import Path
 
+from context_node.config.settings import MaintenanceLimits
 from context_node.contexts.api.requests import Append
 from context_node.messages.dictionary import DICTIONARY
-from context_node.replication.maintenance.loop import MaintenanceLimits
-from context_node.storage.state.state_store import StateOptions
 from support.nodes.running_nodes import life, message, run
 
-ONLY_WHEN_ASKED = MaintenanceLimits(flush_age_s=0.0, interval_s=3_600)
+ONLY_WHEN_ASKED = MaintenanceLimits(dirty_age_s_max=0.0, interval_s=3_600)
 
 
 def made_up_words(rng: random.Random, count: int) -> list[str]:
@@ -45,8 +44,9 @@ def stored_per_byte(folder: Path, texts: Iterator[str], rounds: int, *, has_inde
 
     async def fill() -> None:
         nonlocal stored
-        state = StateOptions(has_index=has_index)
-        node = await life(folder, shards=1, maintenance=ONLY_WHEN_ASKED, state=state).start()
+        node = await life(
+            folder, shards=1, maintenance=ONLY_WHEN_ASKED, search_index=has_index
+        ).start()
         for _ in range(rounds):
             await asyncio.gather(
                 *(node.service.appends.append(f"c{n}", request()) for n in range(30))

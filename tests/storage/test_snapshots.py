@@ -21,7 +21,6 @@ from context_node.storage.state.snapshots import (
     Snapshot,
     SnapshotRefused,
 )
-from context_node.storage.state.state_store import StateOptions
 from support.disks.power_cut_vfs import PowerCutDisk
 from support.disks.stored_text import files_with
 from support.machine.virtual_time import InlineWorker, run_virtually
@@ -339,9 +338,7 @@ def test_p6_a_power_cut_during_an_install_leaves_the_old_state_or_the_new_one() 
         await again.kill()
 
     def on(disk: PowerCutDisk, rng: random.Random) -> NodeLife:
-        chosen = options(
-            "data", shards=1, disk=disk, state=StateOptions(exclusive=True), maintenance=BY_HAND
-        )
+        chosen = options("data", shards=1, disk=disk, exclusive_state=True, maintenance=BY_HAND)
         return NodeLife(chosen, random_bytes=rng.randbytes, make_worker=InlineWorker)
 
     async def check() -> None:

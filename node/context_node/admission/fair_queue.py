@@ -14,6 +14,8 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from itertools import chain, islice
 
+from context_node.config.settings import AdmissionLimits
+
 KIB, MIB = 2**10, 2**20
 
 SLICE_S = 0.001
@@ -39,14 +41,6 @@ REQUEST_BYTES = 32 * KIB
 BUFFERED_BYTES_MAX = 256 * KIB
 """About how much of a body is read from its socket before its request starts."""
 IDLE_FLOWS_MAX = 1024
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AdmissionLimits:
-    """The settings of the same names; see docs/reference/settings.md."""
-
-    queue_wait_s: float = 0.5
-    in_flight_bytes_max: int = 64 * MIB
 
 
 class Lane(IntEnum):

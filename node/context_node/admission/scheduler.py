@@ -11,15 +11,9 @@ from contextvars import Context, ContextVar
 from typing import ParamSpec, TypeVar, cast
 from weakref import WeakValueDictionary
 
-from context_node.admission.fair_queue import (
-    REQUEST_BYTES,
-    AdmissionLimits,
-    FairQueue,
-    Flow,
-    FlowId,
-    Ticket,
-)
+from context_node.admission.fair_queue import REQUEST_BYTES, FairQueue, Flow, FlowId, Ticket
 from context_node.admission.rates import KeyRates
+from context_node.config.settings import AdmissionLimits
 from context_node.contexts.api.errors import Overloaded
 
 POLL_S = 0.05

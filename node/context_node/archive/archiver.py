@@ -10,7 +10,7 @@ import asyncio
 import logging
 import traceback
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from context_node.archive.backlog import Backlog
 from context_node.archive.batches import BatchLimits
@@ -18,6 +18,7 @@ from context_node.archive.copier import ArchiveCounters, ArchiveWriter, Copier, 
 from context_node.archive.errors import ArchiveError
 from context_node.backoff import Backoff
 from context_node.backup.destination import Destination
+from context_node.config.settings import ArchiverOptions
 from context_node.contexts.shard.shard_state import Event
 from context_node.health.cluster_view import ArchiveView
 from context_node.replication.replica import Replica
@@ -54,19 +55,6 @@ the next write."""
 LATE_ENDS_SHARE = 0.75
 """The archive stops being late at this share of `lag_warn_bytes`, so that a backlog near the limit
 does not repeat the warning."""
-
-
-@dataclass(frozen=True, slots=True)
-class ArchiverOptions:
-    """Options of the archiver."""
-
-    flush_s: float = 5.0
-    """Interval between copies."""
-    limits: BatchLimits = field(default_factory=BatchLimits)
-    lag_warn_bytes: int = 1 << 30
-    """Size of the backlog above which the archive is late, even if Postgres works."""
-    shards_at_once: int = 4
-    """Maximum number of shards that are copied in parallel."""
 
 
 @dataclass(slots=True)
@@ -110,7 +98,8 @@ class Archiver:
         self._retries: dict[int, _Retry] = {}
         self._free = asyncio.Semaphore(options.shards_at_once)
         self._loop = asyncio.get_running_loop()
-        self._copier = Copier(archive, self.counters, options.limits, now_ms, bucket)
+        self._limits = BatchLimits(options.batch_messages, options.batch_bytes, options.tail_keep)
+        self._copier = Copier(archive, self.counters, self._limits, now_ms, bucket)
         self._is_open = False
         self._has_more = False
         self._logged: set[str] = set()
@@ -337,7 +326,7 @@ class Archiver:
             known = self._led.get(replica.shard)
             if known is None or known.is_outdated or known.term != term:
                 former = None if known is None else known.reported_backlog
-                backlog = Backlog(self._now_ms, self._options.limits.is_behind)
+                backlog = Backlog(self._now_ms, self._limits.is_behind)
                 known = self._led[replica.shard] = LedShard(term, backlog, former_backlog=former)
             if not known.is_scanned:
                 try:

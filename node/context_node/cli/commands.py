@@ -9,8 +9,7 @@ import click
 
 from context_node import __version__
 from context_node.cli.command_group import CommandGroup, LazyCommand
-from context_node.config.settings import load_settings, setting_options
-from context_node.config.sources import SettingsError
+from context_node.config.sources import SettingsError, load_settings, setting_options
 from context_node.server.exits import CannotStart
 
 DEV_DEFAULTS = {"log_format": "console", "drain_s": 0.0}

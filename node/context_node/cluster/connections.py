@@ -10,8 +10,10 @@ import os
 from collections.abc import Callable, Iterable
 
 from context_node.cluster.members import Members, address
-from context_node.cluster.options import ClusterOptions
+from context_node.config.settings import ClusterOptions
 from context_node.replication.shards import NotShardLeader
+from context_node.security.cluster_secrets import ClusterSecrets
+from context_node.security.tls import Credentials
 from context_node.transport.frames import PeerLost, PeerRefused, PeerUnavailable
 from context_node.transport.handshake import PeerIdentity
 from context_node.transport.mesh import Absence, RequestHandler, Transport
@@ -30,20 +32,25 @@ class MemberConnections:
         self,
         members: Members,
         options: ClusterOptions,
+        tls: Credentials | None,
         random_bytes: Callable[[int], bytes],
         make_transport: Callable[..., Transport] = Transport,
     ) -> None:
+        """With `tls`, nodes prove their identity by certificate as well as by the secret. Raises
+        `SecretError`."""
         self.options = options
+        self.secrets = ClusterSecrets(options.cluster_secret_file, options.cluster_secret or "")
         self.advertised = ""
         """The address that other nodes dial, once this node listens."""
         self._members = members
+        self._tls = tls
         self._random_bytes = random_bytes
         self._make_transport = make_transport
         self._transport: Transport | None = None
         self._message_handlers: dict[bytes, MessageHandler] = {}
         self._handle_request: RequestHandler | None = None
         self._listeners: list[Callable[[int, bool], None]] = []
-        options.secrets.on_change(self._take_secrets)
+        self.secrets.on_change(self._take_secrets)
 
     def on_message(self, kind: bytes, handler: MessageHandler) -> None:
         """Call `handler` with the sender and the body of each message that begins with `kind`."""
@@ -61,7 +68,7 @@ class MemberConnections:
         """Listen for other nodes as the data directory `store`. Raises RuntimeError if the address
         cannot be used. May be called again after `stop`."""
         transport = self._new_transport(store)
-        host, port = self.options.host, self.options.port
+        host, port = self.options.peer_host, self.options.peer_port
         try:
             port = await transport.listen(host, port)
         except OSError as error:
@@ -73,17 +80,17 @@ class MemberConnections:
                 f"Cannot listen for other nodes on {host}:{port}: {why}. {what}"
             ) from error
         self._transport = transport
-        self.advertised = self.options.advertise or f"{host}:{port}"
+        self.advertised = self.options.peer_address or f"{host}:{port}"
 
     def _new_transport(self, store: str) -> Transport:
         return self._make_transport(
             PeerIdentity(self._members.cluster_id, self._members.number, store, self._members.name),
-            self.options.secrets,
+            self.secrets,
             random_bytes=self._random_bytes,
             on_message=self._on_message,
             on_request=self._handle_request,
             on_peer=self._on_peer,
-            tls=self.options.tls,
+            tls=self._tls,
         )
 
     async def ask_once(self, store: str, peers: Iterable[str], request: bytes) -> list[bytes]:

@@ -14,6 +14,7 @@ from context_node.cluster.connections import MemberConnections
 from context_node.cluster.members import Members
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import RemoteCall
+from context_node.config.settings import ClusterOptions
 from context_node.contexts.api.errors import ApiError, Overloaded, Unavailable, drop_tracebacks
 from context_node.replication.proposals import outcome_unknown
 from context_node.replication.replica import Replica
@@ -31,6 +32,17 @@ from context_node.transport.handshake import PeerIdentity
 Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")
 
+LEADER_WAIT_S_MIN = 3.0
+"""Minimum of `leader_wait_s`, unless the request timeout is too short for it."""
+
+
+def leader_wait_s(options: ClusterOptions, timeout_s: float) -> float:
+    """Maximum time that a request waits for a leader: two elections, since the first may split the
+    votes. At most half of the request timeout: after a timeout the client cannot know whether a
+    write was begun."""
+    election_s = 2 * options.raft_tick_s * options.election_ticks
+    return min(max(LEADER_WAIT_S_MIN, 2 * election_s), timeout_s / 2)
+
 
 class Endpoint:
     """This node's end of all calls: client and server."""
@@ -41,6 +53,7 @@ class Endpoint:
         members: Members,
         connections: MemberConnections,
         reports: Reports,
+        timeout_s: float,
     ) -> None:
         self._shards = shards
         self._members = members
@@ -51,8 +64,9 @@ class Endpoint:
         self._handlers: dict[object, Callable[..., Awaitable[Any]]] = {}
         """By call."""
         self._asked = 0
-        self.timeout_s = connections.options.call_timeout_s
+        self.timeout_s = timeout_s
         """Default maximum time for a call."""
+        self.leader_wait_s = leader_wait_s(connections.options, timeout_s)
         connections.on_request(self._handle)
         self.serve(rpc.leader, self._leader)
 
@@ -118,7 +132,7 @@ class Endpoint:
         ):
             raise Unavailable(held.write_error)  # no other node can lead the shard
         loop = asyncio.get_running_loop()
-        until = loop.time() + self._connections.options.leader_wait_s
+        until = loop.time() + self.leader_wait_s
         named = 0
         while True:
             leader = named or self._reports.find_leader(shard) or await self._ask_leader(shard)

@@ -39,7 +39,7 @@ class Heartbeat:
     ) -> None:
         """`conditions` returns those of this node."""
         options = connections.options
-        self.pauses = Pauses(options.tick_s * options.election_ticks)
+        self.pauses = Pauses(options.raft_tick_s * options.election_ticks)
         self._options = options
         self._store = store
         self._members = members
@@ -57,7 +57,7 @@ class Heartbeat:
         options = self._options
         due, ticks = loop.time(), 0
         while True:
-            due = max(due + options.tick_s, loop.time())
+            due = max(due + options.raft_tick_s, loop.time())
             await asyncio.sleep(due - loop.time())
             self.pauses.note(loop.time() - due)
             ticks += 1
@@ -98,7 +98,7 @@ class Heartbeat:
             asks = is_due and not self._members.holds_system()
             if asks or self._members.unknown:
                 await self._membership.ask_nodes()
-            if asks and self._options.renews and rounds % 16 == 0:
+            if asks and self._options.renew_removed and rounds % 16 == 0:
                 await self._membership.check_membership()
 
     def _led(self) -> Iterable[ReportedShard]:

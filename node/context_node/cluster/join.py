@@ -126,7 +126,7 @@ class ClusterBootstrap:
         if (
             not number
             or me is None
-            or me.peer in (f"{options.host}:{options.port}", options.advertise)
+            or me.peer in (f"{options.peer_host}:{options.peer_port}", options.peer_address)
         ):
             return
         for response in await self._connections.ask_once(store, [me.peer], rpc.describe.encode()):
@@ -151,7 +151,7 @@ class ClusterBootstrap:
                 return None
             welcome = joining.result()
             wanted = self._connections.options.cluster_id
-            if wanted not in ("", welcome.cluster_id):
+            if wanted not in (None, welcome.cluster_id):
                 raise self._failed(
                     "join",
                     f"the nodes of --join belong to cluster {welcome.cluster_id}, and this node to"
@@ -181,7 +181,7 @@ class ClusterBootstrap:
             raise Unavailable(
                 "The node is starting or stopping; try again shortly.", retry_after_s=1
             )
-        if wanted not in ("", cluster_id):
+        if wanted not in (None, cluster_id):
             raise Unprocessable(
                 f"This node may start only cluster {wanted}, not {cluster_id}.",
                 cluster_id=cluster_id,

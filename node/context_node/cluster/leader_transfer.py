@@ -83,7 +83,7 @@ class LeaderTransfers:
                 and engine.hand_over(leader, to)
             ):
                 # Pause between attempts for as long as one takes, so that writes get through.
-                asks, asks_at = asks + 1, now + 2 * options.tick_s * options.election_ticks
+                asks, asks_at = asks + 1, now + 2 * options.raft_tick_s * options.election_ticks
             await asyncio.sleep(0.01)
         if leader.failure is not None:
             raise NotShardLeader(

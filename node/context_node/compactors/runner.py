@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from pathlib import Path
 
 from context_node.backoff import Backoff
 from context_node.compactors.calls import HttpCalls, RunError
@@ -22,6 +21,7 @@ from context_node.compactors.replacements import check_size
 from context_node.compactors.scheduler import CompactorRun, Scheduler
 from context_node.compactors.summaries import summary
 from context_node.compactors.webhooks import webhook_replacement
+from context_node.config.settings import CompactorOptions
 from context_node.contexts.api.errors import (
     ApiError,
     ContextNotFound,
@@ -54,18 +54,6 @@ STOP_S = 2.0
 
 _LATE = VersionConflict, ContextNotFound, ContextTombstoned
 """Errors that reject a correct result because it has come too late."""
-
-
-@dataclass(frozen=True, slots=True)
-class CompactorOptions:
-    """Options of the compactors of a node."""
-
-    keys_dir: Path | None = None
-    runs_max: int = 8
-    """Maximum number of runs at a time."""
-    backoff_s: float = 5.0
-    """Pause after the first failure of a context. Each further one doubles it, and half of it is
-    random."""
 
 
 @dataclass(slots=True)
@@ -105,7 +93,7 @@ class Compactors:
         self._loop = asyncio.get_running_loop()
         self._busy: dict[Key, str] = {}
         """The contexts in work, with the address that each uses; empty until that is known."""
-        self._calls = HttpCalls(options.keys_dir)
+        self._calls = HttpCalls(options.compactor_keys_dir)
 
     def paused_count(self) -> int:
         """Number of configurations that are paused because they keep failing."""
@@ -118,7 +106,7 @@ class Compactors:
             async with asyncio.TaskGroup() as group:
                 while True:
                     for key in due.ready(self._now_ms(), is_for_worker=False):
-                        if len(self._busy) >= self._options.runs_max:
+                        if len(self._busy) >= self._options.compactions_max:
                             break
                         if key not in self._busy:
                             self._busy[key] = ""
@@ -158,7 +146,7 @@ class Compactors:
         is slow, the others go on."""
         address = compactor.address()
         users = sum(used == address for used in self._busy.values())
-        if users >= max(1, self._options.runs_max - 1):
+        if users >= max(1, self._options.compactions_max - 1):
             if (due := self._runs.due.get(key)) is not None:
                 due.address = address
             return FULL_MS

@@ -2,6 +2,6 @@
 
     loaded = load_settings(flags={"port": 4100}, config=Path("node.toml"))
 
-`settings` is the table of all settings. `sources` reads and validates them, and raises
-`SettingsError` with all that is wrong.
+`settings` is the table of all settings, declared with `specs`. `sources` reads and validates them,
+and raises `SettingsError` with all that is wrong.
 """

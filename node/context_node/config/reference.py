@@ -6,8 +6,9 @@
 import sys
 from pathlib import Path
 
-from context_node.config.settings import Settings
-from context_node.config.sources import Spec, range_text, specs, value_text
+from context_node.config.settings import SPECS
+from context_node.config.sources import range_text, value_text
+from context_node.config.specs import Spec
 
 INTRODUCTION = """# Settings
 
@@ -28,7 +29,7 @@ the file that `--config` or `CONTEXTSTORE_CONFIG` names.
 def documentation() -> str:
     """The page: a Markdown table for each group, in the order of the settings."""
     groups: dict[str, list[Spec]] = {}
-    for row in specs(Settings):
+    for row in SPECS:
         groups.setdefault(row.group, []).append(row)
     lines: list[str] = []
     for group, rows in groups.items():

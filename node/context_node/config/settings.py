@@ -1,32 +1,21 @@
 # ruff: noqa: RUF009 -- the rows of the table are calls of setting(), made once
 """The table of all settings of a node: name, type, default, unit, range and description.
 
+`Settings` has them all. The settings of one part of the node are a class of their own, such as
+`HttpLimits`, and that part gets only this class. A field without `setting()` is a constant that
+only tests change.
+
 `load_settings` returns an immutable `Settings` whose values are in range and consistent
 (`problems`). The page docs/reference/settings.md is generated from the table (`reference`).
 """
 
 import ipaddress
-from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
-from context_node.config import sources
-from context_node.config.sources import Loaded, SettingsError, setting
-
-__all__ = ["KNOWN_ENV", "Loaded", "Settings", "SettingsError", "load_settings", "setting_options"]
+from context_node.config.specs import nested, setting, specs
 
 KIB, MIB, GIB = 2**10, 2**20, 2**30
-
-KNOWN_ENV = (
-    "CONTEXTSTORE_CONFIG",
-    "CONTEXTSTORE_URL",
-    "CONTEXTSTORE_API_KEY",
-    "CONTEXTSTORE_PREFIX",
-    "CONTEXTSTORE_CA_CERT",
-)
-"""Environment variables with the prefix CONTEXTSTORE_ that are not settings. The command line reads
-them."""
 
 SERVER = "Server"
 CLUSTER = "Cluster"
@@ -39,7 +28,10 @@ COMPACTION = "Compaction"
 EMBEDDINGS = "Embeddings"
 ARCHIVE = "Archive"
 PROCESS = "Process"
-
+HEADINGS = (
+    *(SERVER, CLUSTER, ACCESS, LIMITS, CONTEXTS, STREAMS),
+    *(STORAGE, COMPACTION, EMBEDDINGS, ARCHIVE, PROCESS),
+)
 
 TOKENIZERS = (
     *("o200k_base", "cl100k_base", "mistral", "deepseek", "qwen", "qwen3.5", "gemma3"),
@@ -48,35 +40,11 @@ TOKENIZERS = (
 """The tokenizers of `context_node.tokens`."""
 
 
+# fmt: off
+# A compact layout, so that the tables can be read from top to bottom.
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Settings:
-    """All settings of one node."""
-
-    # fmt: off
-    # A compact layout, so that the table can be read from top to bottom.
-    host: str = setting(
-        "127.0.0.1", group=SERVER, low=1, high=255, advanced=False,
-        reason="address to listen on; other machines can reach the node only if it is not a "
-        "loopback address, and the node then needs API keys or `open`",
-    )
-    port: int = setting(
-        4000, group=SERVER, low=0, high=65535, advanced=False,
-        reason="port of the HTTP API; 0 selects a free port",
-    )
-    data_dir: Path = setting(
-        Path("data"), group=SERVER, advanced=False,
-        reason="directory for all data of the node; created if missing. Only one process can use "
-        "it at a time",
-    )
-    node_name: str = setting(
-        "node-0", group=SERVER, low=1, high=63, pattern=r"[a-z0-9]([a-z0-9.-]*[a-z0-9])?",
-        reason="name of the node in logs and in the headers X-Context-Node and X-Context-Leader",
-    )
-    shards: int = setting(
-        32, group=SERVER, unit="shards", low=1, high=1024,
-        reason="number of Raft groups; permanent once the data directory exists, because the hash "
-        "of a context's id selects its group; restore a backup to change it",
-    )
+class ClusterOptions:
+    """How a node takes part in a cluster."""
 
     cluster_secret_file: Path | None = setting(
         None, group=CLUSTER, advanced=False,
@@ -156,6 +124,313 @@ class Settings:
         reason="time after which the replicas of an unreachable node are copied to other nodes, if "
         "`rebalance` is auto; 0 disables this",
     )
+    heartbeat_ticks: int = 2
+    idle_ticks: int = 20
+    """Idle time after which a group stops ticking, in ticks; 0: never."""
+    report_s: float = 0.5
+    """Interval between reports to the other nodes."""
+
+    @property
+    def is_on(self) -> bool:
+        """Whether the node belongs to a cluster."""
+        return self.cluster_secret is not None or self.cluster_secret_file is not None
+
+
+@dataclass(frozen=True, slots=True)
+class AdmissionLimits:
+    """The limits at which requests wait, or are refused."""
+
+    queue_wait_s: float = setting(
+        0.5, group=LIMITS, unit="s", low=0.01, high=60,
+        reason="longest time that a client's requests may regularly wait to start; a burst may "
+        "wait four times as long. Above it, the node refuses the excess with 503 and Retry-After",
+    )
+    in_flight_bytes_max: int = setting(
+        64 * MIB, group=LIMITS, unit="bytes", low=MIB, high=16384 * MIB,
+        reason="maximum size of the requests in progress, each with 32 KiB beyond its body, and of "
+        "unsent responses; one client gets half at most, and further requests wait",
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HttpLimits:
+    """The limits of the HTTP API."""
+
+    id_bytes_max: int = setting(
+        256, group=LIMITS, unit="bytes", low=16, high=1024,
+        reason="maximum length of a context id, message id or idempotency key",
+    )
+    message_bytes_max: int = setting(
+        MIB, group=LIMITS, unit="bytes", low=KIB, high=16 * MIB,
+        reason="maximum size of a message without its files; larger messages take longer to count "
+        "and replicate",
+    )
+    file_bytes_max: int = setting(
+        32 * MIB, group=LIMITS, unit="bytes", low=KIB, high=128 * MIB,
+        reason="maximum size of a file in a message, such as an image; the body of an append may "
+        "exceed `batch_bytes_max` by the base64 of this size, and is held in memory",
+    )
+    upload_bytes_per_second: int = setting(
+        8 * MIB, group=LIMITS, unit="bytes", low=MIB, high=1024 * MIB,
+        reason="size of the files that a node takes in a second, for the shards that it leads; "
+        "with less, uploads take longer and delay other writes less",
+    )
+    batch_messages_max: int = setting(
+        1000, group=LIMITS, unit="messages", low=1, high=10_000,
+        reason="maximum number of messages in one append; they are applied in one step",
+    )
+    batch_bytes_max: int = setting(
+        8 * MIB, group=LIMITS, unit="bytes", low=KIB, high=64 * MIB,
+        reason="maximum size of a request body; an append is one log entry, and other writes wait "
+        "while it is written",
+    )
+    metadata_bytes_max: int = setting(
+        16 * KIB, group=LIMITS, unit="bytes", low=0, high=MIB,
+        reason="maximum size of the metadata of a context or a message; lists filter on it, so it "
+        "must stay small",
+    )
+    parts_max: int = setting(
+        256, group=LIMITS, unit="parts", low=1, high=4096,
+        reason="maximum number of parts in one message; each is counted, and can be removed from "
+        "the window on its own",
+    )
+    json_depth_max: int = setting(
+        64, group=LIMITS, unit="levels", low=8, high=256,
+        reason="maximum nesting of a body; checked before decoding",
+    )
+    request_timeout_s: float = setting(
+        30.0, group=LIMITS, unit="s", low=0.1, high=600,
+        reason="time after which a request fails with 503; a write may still succeed, so retry it "
+        "with an idempotency key",
+    )
+    admission: AdmissionLimits = nested(AdmissionLimits)
+    connections_max: int = setting(
+        8192, group=LIMITS, unit="connections", low=1, high=1_000_000,
+        reason="maximum number of open connections; above it, a new connection replaces the "
+        "longest idle one. If the limit of open files is too low, the node reduces this value and "
+        "logs a warning",
+    )
+    header_timeout_s: float = setting(
+        20.0, group=LIMITS, unit="s", low=0.1, high=600,
+        reason="time after which a new connection is closed if it has sent no complete request "
+        "headers; after a response the keep-alive timeout (75 s) applies",
+    )
+    page_messages_max: int = setting(
+        1000, group=LIMITS, unit="messages", low=1, high=10_000,
+        reason="maximum `limit` of a page",
+    )
+    streams_max: int = setting(
+        2048, group=STREAMS, unit="streams", low=0, high=100_000,
+        reason="maximum number of open streams; each uses a socket and a buffer",
+    )
+    heartbeat_s: float = setting(
+        15.0, group=STREAMS, unit="s", low=0.1, high=300,
+        reason="time without an event after which a stream sends a heartbeat; proxies close silent "
+        "connections after 30 to 60 s",
+    )
+    stream_buffer_bytes: int = setting(
+        256 * KIB, group=STREAMS, unit="bytes", low=4 * KIB, high=64 * MIB,
+        reason="amount of unread data in a stream's socket buffer at which the node stops sending",
+    )
+    compression: bool = setting(
+        True, group=PROCESS,
+        reason="compress responses with gzip or zstd if the client accepts it; streams are never "
+        "compressed, and windows only for public addresses and through proxies",
+    )
+    compression_bytes_min: int = setting(
+        KIB, group=PROCESS, unit="bytes", low=64, high=MIB,
+        reason="minimum size of a compressed response",
+    )
+    restore_bytes_max: int = 32 * MIB
+    """Maximum size of one request of a restore. It is larger than `batch_bytes_max` because the
+    record of a context, with the summaries in its window, cannot be split."""
+    stream_write_timeout_s: float = 30.0
+    """Time after which a stream is closed if its client does not read."""
+    ticket_ttl_s: float = 60.0
+    """Validity of a stream ticket."""
+
+    @property
+    def append_bytes_max(self) -> int:
+        """Maximum size of the body of an append, which has its files as base64."""
+        return self.batch_bytes_max + self.file_bytes_max * 4 // 3
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MaintenanceLimits:
+    """The thresholds at which changes are stored, and logs are truncated."""
+
+    dirty_bytes_max: int = setting(
+        32 * MIB, group=STORAGE, unit="bytes", low=MIB, high=4 * GIB,
+        reason="maximum size of applied changes that are not yet in the state databases; it limits "
+        "memory use and the replay after a crash",
+    )
+    dirty_age_s_max: float = setting(
+        5.0, group=STORAGE, unit="s", low=0.05, high=300,
+        reason="age at which applied changes are written to the state databases",
+    )
+    shard_log_bytes_max: int = setting(
+        16 * MIB, group=STORAGE, unit="bytes", low=256 * KIB, high=GIB,
+        reason="maximum size of a shard's log in memory; above it the shard is flushed and "
+        "checkpointed, and its log truncated",
+    )
+    node_log_bytes_max: int = setting(
+        64 * MIB, group=STORAGE, unit="bytes", low=MIB, high=16 * GIB,
+        reason="maximum size of the logs of all shards in memory; above it the largest are "
+        "truncated first",
+    )
+    flush_bytes: int = 512 << 10
+    """Size of one shard's changes at which they are flushed without waiting for their turn. A flush
+    of this size holds the event loop for some milliseconds."""
+    wal_bytes_max: int = 4 << 20
+    """WAL size of one state database at which it is checkpointed without waiting for its turn.
+    Small databases have a lower limit (`wal_limit`)."""
+    hot_bytes_max: int = 128 << 20
+    """Maximum estimated memory of loaded contexts. A node derives it from `memory_limit`."""
+    vacuum_delay_s: float = 60.0
+    """Time from a purge to the removal of its bytes from the files."""
+    interval_s: float = 0.1
+    """Time between two rounds."""
+
+
+@dataclass(frozen=True, slots=True)
+class ScrubOptions:
+    """The settings that begin with `scrub_`."""
+
+    interval_s: float = setting(
+        86_400.0, group=STORAGE, unit="s", low=0, high=365 * 86_400,
+        reason="time between two scrubs, which check all data and compare it with the other "
+        "replicas; the first begins 30 s after the start; 0 turns them off",
+    )
+    rate_bytes: int = setting(
+        8 * MIB, group=STORAGE, unit="bytes", low=MIB, high=GIB,
+        reason="maximum amount of data whose checksums a scrub checks in a second",
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class CompactorOptions:
+    """The options of the compactors that run outside the state machine."""
+
+    compactor_keys_dir: Path | None = setting(
+        None, group=COMPACTION, advanced=False,
+        reason="directory with a file for each key that `summarize` and `webhook` policies name. "
+        "Read for each call. Anyone with an `admin` key can send these keys to any address",
+    )
+    compactions_max: int = setting(
+        8, group=COMPACTION, unit="runs", low=1, high=1000,
+        reason="maximum number of summaries, webhooks and plugins that a node runs at a time",
+    )
+    backoff_s: float = 5.0
+    """Pause after the first failure of a context. Each further one doubles it, and half of it is
+    random."""
+
+
+@dataclass(frozen=True, slots=True)
+class EmbeddingOptions:
+    """The settings that begin with `embeddings_`."""
+
+    model: str | None = setting(
+        None, group=EMBEDDINGS, low=1, high=1024, advanced=False,
+        reason="model that lets search, recall and `semantic` compare meanings. Without "
+        "`embeddings_url`, a local ONNX model: a folder, or a name on the Hugging Face Hub such as "
+        "Xenova/all-MiniLM-L6-v2",
+    )
+    url: str | None = setting(
+        None, group=EMBEDDINGS, low=8, high=2048, pattern=r"https?://[^\s/@?#]+(/[^\s?#]*)?",
+        reason="base URL of an OpenAI-compatible API, such as https://api.openai.com/v1. It gets "
+        "the text of all messages and queries",
+    )
+    key_file: Path | None = setting(
+        None, group=EMBEDDINGS,
+        reason="file with the API key for `embeddings_url`. Read for each call",
+    )
+    timeout_s: float = setting(
+        0.5, group=EMBEDDINGS, unit="s", low=0.01, high=60,
+        reason="longest wait for the vector of a query; after it, keywords serve alone",
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ArchiverOptions:
+    """The settings that begin with `archive_`."""
+
+    postgres_file: Path | None = setting(
+        None, group=ARCHIVE, advanced=False,
+        reason="file with the connection URI of Postgres; it turns on the archive, an asynchronous "
+        "copy of the history. Read for each connection",
+    )
+    postgres: str | None = setting(
+        None, group=ARCHIVE, secret=True, low=1, high=4096,
+        reason="the URI itself (`postgresql://user:password@host/database?sslmode=verify-full`), "
+        "for secret stores that set environment variables; it has no flag",
+    )
+    schema: str = setting(
+        "contextstore", group=ARCHIVE, low=1, high=63,
+        pattern=r"(?!pg_|information_schema$)[a-z_][a-z0-9_]*",
+        reason="Postgres schema for the archive's tables, created if missing; each cluster needs "
+        "its own",
+    )
+    flush_s: float = setting(
+        5.0, group=ARCHIVE, unit="s", low=0.01, high=3600,
+        reason="time that messages wait to be copied in one batch; a shorter time loses less with "
+        "the cluster, but the additional transactions slow down writes",
+    )
+    batch_messages: int = setting(
+        1_000, group=ARCHIVE, unit="messages", low=1, high=10_000,
+        reason="maximum number of messages in one transaction; encoding blocks other work for "
+        "about 2 µs per message",
+    )
+    lag_warn_bytes: int = setting(
+        GIB, group=ARCHIVE, unit="bytes", low=MIB, high=1024 * GIB,
+        reason="size of the messages waiting for the archive above which the node reports it as "
+        "late; the disks fill while Postgres is unavailable",
+    )
+    tail_keep: int | None = setting(
+        None, group=ARCHIVE, unit="messages", low=0, high=1_000_000_000, advanced=False,
+        reason="number of a context's newest messages that stay on the nodes' disks; older ones "
+        "are removed there after the archive has confirmed them, and read from Postgres. If not "
+        "set, nothing is removed",
+    )
+    batch_bytes: int = 8 * MIB
+    """See `BatchLimits.bytes`."""
+    shards_at_once: int = 4
+    """Maximum number of shards that are copied in parallel."""
+
+    @property
+    def is_on(self) -> bool:
+        """Whether the node copies the history to Postgres."""
+        return self.postgres is not None or self.postgres_file is not None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Settings:
+    """All settings of one node."""
+
+    host: str = setting(
+        "127.0.0.1", group=SERVER, low=1, high=255, advanced=False,
+        reason="address to listen on; other machines can reach the node only if it is not a "
+        "loopback address, and the node then needs API keys or `open`",
+    )
+    port: int = setting(
+        4000, group=SERVER, low=0, high=65535, advanced=False,
+        reason="port of the HTTP API; 0 selects a free port",
+    )
+    data_dir: Path = setting(
+        Path("data"), group=SERVER, advanced=False,
+        reason="directory for all data of the node; created if missing. Only one process can use "
+        "it at a time",
+    )
+    node_name: str = setting(
+        "node-0", group=SERVER, low=1, high=63, pattern=r"[a-z0-9]([a-z0-9.-]*[a-z0-9])?",
+        reason="name of the node in logs and in the headers X-Context-Node and X-Context-Leader",
+    )
+    shards: int = setting(
+        32, group=SERVER, unit="shards", low=1, high=1024,
+        reason="number of Raft groups; permanent once the data directory exists, because the hash "
+        "of a context's id selects its group; restore a backup to change it",
+    )
+
+    cluster: ClusterOptions = nested(ClusterOptions)
 
     api_keys_file: Path | None = setting(
         None, group=ACCESS, advanced=False,
@@ -209,78 +484,25 @@ class Settings:
         "accepted. This protects against DNS rebinding by web pages",
     )
 
-    id_bytes_max: int = setting(
-        256, group=LIMITS, unit="bytes", low=16, high=1024,
-        reason="maximum length of a context id, message id or idempotency key",
+    log_format: str = setting(
+        "json", group=PROCESS, choices=("json", "console"), advanced=False,
+        reason="`json` for log collectors, `console` for a terminal",
     )
-    message_bytes_max: int = setting(
-        MIB, group=LIMITS, unit="bytes", low=KIB, high=16 * MIB,
-        reason="maximum size of a message without its files; larger messages take longer to count "
-        "and replicate",
+    log_level: str = setting(
+        "info", group=PROCESS, choices=("debug", "info", "warning", "error"), advanced=False,
+        reason="minimum level of logged events; message contents and keys are never logged",
     )
-    file_bytes_max: int = setting(
-        32 * MIB, group=LIMITS, unit="bytes", low=KIB, high=128 * MIB,
-        reason="maximum size of a file in a message, such as an image; the body of an append may "
-        "exceed `batch_bytes_max` by the base64 of this size, and is held in memory",
+    access_log: bool = setting(
+        False, group=PROCESS,
+        reason="log an event for each request; it costs about a tenth of the throughput",
     )
-    upload_bytes_per_second: int = setting(
-        8 * MIB, group=LIMITS, unit="bytes", low=MIB, high=1024 * MIB,
-        reason="size of the files that a node takes in a second, for the shards that it leads; "
-        "with less, uploads take longer and delay other writes less",
+    drain_s: float = setting(
+        5.0, group=PROCESS, unit="s", low=0, high=300,
+        reason="time after SIGTERM during which the node reports not ready but still serves, so "
+        "that load balancers can remove it",
     )
-    batch_messages_max: int = setting(
-        1000, group=LIMITS, unit="messages", low=1, high=10_000,
-        reason="maximum number of messages in one append; they are applied in one step",
-    )
-    batch_bytes_max: int = setting(
-        8 * MIB, group=LIMITS, unit="bytes", low=KIB, high=64 * MIB,
-        reason="maximum size of a request body; an append is one log entry, and other writes wait "
-        "while it is written",
-    )
-    metadata_bytes_max: int = setting(
-        16 * KIB, group=LIMITS, unit="bytes", low=0, high=MIB,
-        reason="maximum size of the metadata of a context or a message; lists filter on it, so it "
-        "must stay small",
-    )
-    parts_max: int = setting(
-        256, group=LIMITS, unit="parts", low=1, high=4096,
-        reason="maximum number of parts in one message; each is counted, and can be removed from "
-        "the window on its own",
-    )
-    json_depth_max: int = setting(
-        64, group=LIMITS, unit="levels", low=8, high=256,
-        reason="maximum nesting of a body; checked before decoding",
-    )
-    request_timeout_s: float = setting(
-        30.0, group=LIMITS, unit="s", low=0.1, high=600,
-        reason="time after which a request fails with 503; a write may still succeed, so retry it "
-        "with an idempotency key",
-    )
-    queue_wait_s: float = setting(
-        0.5, group=LIMITS, unit="s", low=0.01, high=60,
-        reason="longest time that a client's requests may regularly wait to start; a burst may "
-        "wait four times as long. Above it, the node refuses the excess with 503 and Retry-After",
-    )
-    in_flight_bytes_max: int = setting(
-        64 * MIB, group=LIMITS, unit="bytes", low=MIB, high=16384 * MIB,
-        reason="maximum size of the requests in progress, each with 32 KiB beyond its body, and of "
-        "unsent responses; one client gets half at most, and further requests wait",
-    )
-    connections_max: int = setting(
-        8192, group=LIMITS, unit="connections", low=1, high=1_000_000,
-        reason="maximum number of open connections; above it, a new connection replaces the "
-        "longest idle one. If the limit of open files is too low, the node reduces this value and "
-        "logs a warning",
-    )
-    header_timeout_s: float = setting(
-        20.0, group=LIMITS, unit="s", low=0.1, high=600,
-        reason="time after which a new connection is closed if it has sent no complete request "
-        "headers; after a response the keep-alive timeout (75 s) applies",
-    )
-    page_messages_max: int = setting(
-        1000, group=LIMITS, unit="messages", low=1, high=10_000,
-        reason="maximum `limit` of a page",
-    )
+
+    limits: HttpLimits = nested(HttpLimits)
 
     default_model: str | None = setting(
         None, group=CONTEXTS, low=1, high=200, advanced=False,
@@ -335,19 +557,6 @@ class Settings:
         "kept",
     )
 
-    streams_max: int = setting(
-        2048, group=STREAMS, unit="streams", low=0, high=100_000,
-        reason="maximum number of open streams; each uses a socket and a buffer",
-    )
-    heartbeat_s: float = setting(
-        15.0, group=STREAMS, unit="s", low=0.1, high=300,
-        reason="time without an event after which a stream sends a heartbeat; proxies close silent "
-        "connections after 30 to 60 s",
-    )
-    stream_buffer_bytes: int = setting(
-        256 * KIB, group=STREAMS, unit="bytes", low=4 * KIB, high=64 * MIB,
-        reason="amount of unread data in a stream's socket buffer at which the node stops sending",
-    )
     stream_lag_messages_max: int = setting(
         1000, group=STREAMS, unit="messages", low=1, high=1_000_000,
         reason="maximum number of messages that a client may be behind; above it the client gets a "
@@ -364,25 +573,7 @@ class Settings:
         reason="index the words of messages for search and recall; give all nodes the same value; "
         "when it is on again, the node indexes the messages that it has on its disk",
     )
-    dirty_bytes_max: int = setting(
-        32 * MIB, group=STORAGE, unit="bytes", low=MIB, high=4 * GIB,
-        reason="maximum size of applied changes that are not yet in the state databases; it limits "
-        "memory use and the replay after a crash",
-    )
-    dirty_age_s_max: float = setting(
-        5.0, group=STORAGE, unit="s", low=0.05, high=300,
-        reason="age at which applied changes are written to the state databases",
-    )
-    shard_log_bytes_max: int = setting(
-        16 * MIB, group=STORAGE, unit="bytes", low=256 * KIB, high=GIB,
-        reason="maximum size of a shard's log in memory; above it the shard is flushed and "
-        "checkpointed, and its log truncated",
-    )
-    node_log_bytes_max: int = setting(
-        64 * MIB, group=STORAGE, unit="bytes", low=MIB, high=16 * GIB,
-        reason="maximum size of the logs of all shards in memory; above it the largest are "
-        "truncated first",
-    )
+    maintenance: MaintenanceLimits = nested(MaintenanceLimits)
     wal_bytes_max: int = setting(
         4 * MIB, group=STORAGE, unit="bytes", low=MIB, high=GIB,
         reason="size at which the write-ahead file of the Raft log is checkpointed; a larger value "
@@ -398,15 +589,7 @@ class Settings:
         reason="free disk space below which the node takes only reads and deletions, so that it "
         "has room to work and to restart; at most a twentieth of the disk is reserved",
     )
-    scrub_interval_s: float = setting(
-        86_400.0, group=STORAGE, unit="s", low=0, high=365 * 86_400,
-        reason="time between two scrubs, which check all data and compare it with the other "
-        "replicas; the first begins 30 s after the start; 0 turns them off",
-    )
-    scrub_rate_bytes: int = setting(
-        8 * MIB, group=STORAGE, unit="bytes", low=MIB, high=GIB,
-        reason="maximum amount of data whose checksums a scrub checks in a second",
-    )
+    scrub: ScrubOptions = nested(ScrubOptions, "scrub_")
     files_url: str | None = setting(
         None, group=STORAGE, advanced=False, low=1, high=2048, pattern=r"(s3|gs|az|file)://.+",
         reason="object storage for the files of messages: `s3://BUCKET/PREFIX`, `gs://…`, "
@@ -414,100 +597,10 @@ class Settings:
         "environment, as for backups. If not set, files stay on the nodes' disks",
     )
 
-    compactor_keys_dir: Path | None = setting(
-        None, group=COMPACTION, advanced=False,
-        reason="directory with a file for each key that `summarize` and `webhook` policies name. "
-        "Read for each call. Anyone with an `admin` key can send these keys to any address",
-    )
-    compactions_max: int = setting(
-        8, group=COMPACTION, unit="runs", low=1, high=1000,
-        reason="maximum number of summaries, webhooks and plugins that a node runs at a time",
-    )
+    compactors: CompactorOptions = nested(CompactorOptions)
+    embeddings: EmbeddingOptions = nested(EmbeddingOptions, "embeddings_")
+    archive: ArchiverOptions = nested(ArchiverOptions, "archive_")
 
-    embeddings_model: str | None = setting(
-        None, group=EMBEDDINGS, low=1, high=1024, advanced=False,
-        reason="model that lets search, recall and `semantic` compare meanings. Without "
-        "`embeddings_url`, a local ONNX model: a folder, or a name on the Hugging Face Hub such as "
-        "Xenova/all-MiniLM-L6-v2",
-    )
-    embeddings_url: str | None = setting(
-        None, group=EMBEDDINGS, low=8, high=2048, pattern=r"https?://[^\s/@?#]+(/[^\s?#]*)?",
-        reason="base URL of an OpenAI-compatible API, such as https://api.openai.com/v1. It gets "
-        "the text of all messages and queries",
-    )
-    embeddings_key_file: Path | None = setting(
-        None, group=EMBEDDINGS,
-        reason="file with the API key for `embeddings_url`. Read for each call",
-    )
-    embeddings_timeout_s: float = setting(
-        0.5, group=EMBEDDINGS, unit="s", low=0.01, high=60,
-        reason="longest wait for the vector of a query; after it, keywords serve alone",
-    )
-
-    archive_postgres_file: Path | None = setting(
-        None, group=ARCHIVE, advanced=False,
-        reason="file with the connection URI of Postgres; it turns on the archive, an asynchronous "
-        "copy of the history. Read for each connection",
-    )
-    archive_postgres: str | None = setting(
-        None, group=ARCHIVE, secret=True, low=1, high=4096,
-        reason="the URI itself (`postgresql://user:password@host/database?sslmode=verify-full`), "
-        "for secret stores that set environment variables; it has no flag",
-    )
-    archive_schema: str = setting(
-        "contextstore", group=ARCHIVE, low=1, high=63,
-        pattern=r"(?!pg_|information_schema$)[a-z_][a-z0-9_]*",
-        reason="Postgres schema for the archive's tables, created if missing; each cluster needs "
-        "its own",
-    )
-    archive_flush_s: float = setting(
-        5.0, group=ARCHIVE, unit="s", low=0.01, high=3600,
-        reason="time that messages wait to be copied in one batch; a shorter time loses less with "
-        "the cluster, but the additional transactions slow down writes",
-    )
-    archive_batch_messages: int = setting(
-        1_000, group=ARCHIVE, unit="messages", low=1, high=10_000,
-        reason="maximum number of messages in one transaction; encoding blocks other work for "
-        "about 2 µs per message",
-    )
-    archive_lag_warn_bytes: int = setting(
-        GIB, group=ARCHIVE, unit="bytes", low=MIB, high=1024 * GIB,
-        reason="size of the messages waiting for the archive above which the node reports it as "
-        "late; the disks fill while Postgres is unavailable",
-    )
-    archive_tail_keep: int | None = setting(
-        None, group=ARCHIVE, unit="messages", low=0, high=1_000_000_000, advanced=False,
-        reason="number of a context's newest messages that stay on the nodes' disks; older ones "
-        "are removed there after the archive has confirmed them, and read from Postgres. If not "
-        "set, nothing is removed",
-    )
-
-    log_format: str = setting(
-        "json", group=PROCESS, choices=("json", "console"), advanced=False,
-        reason="`json` for log collectors, `console` for a terminal",
-    )
-    log_level: str = setting(
-        "info", group=PROCESS, choices=("debug", "info", "warning", "error"), advanced=False,
-        reason="minimum level of logged events; message contents and keys are never logged",
-    )
-    access_log: bool = setting(
-        False, group=PROCESS,
-        reason="log an event for each request; it costs about a tenth of the throughput",
-    )
-    drain_s: float = setting(
-        5.0, group=PROCESS, unit="s", low=0, high=300,
-        reason="time after SIGTERM during which the node reports not ready but still serves, so "
-        "that load balancers can remove it",
-    )
-    compression: bool = setting(
-        True, group=PROCESS,
-        reason="compress responses with gzip or zstd if the client accepts it; streams are never "
-        "compressed, and windows only for public addresses and through proxies",
-    )
-    compression_bytes_min: int = setting(
-        KIB, group=PROCESS, unit="bytes", low=64, high=MIB,
-        reason="minimum size of a compressed response",
-    )
     counting_threads: int = setting(
         2, group=PROCESS, unit="threads", low=1, high=64,
         reason="number of threads that count tokens of large texts; the limit prevents one client "
@@ -518,42 +611,29 @@ class Settings:
         reason="maximum time that a thread holds the Python interpreter while the event loop waits "
         "(Python's default is 0.005)",
     )
-    # fmt: on
 
     def problems(self) -> list[tuple[str, str]]:
         """The conflicts between settings, as pairs of a setting's name and a description."""
-        found = []
-        if self.batch_bytes_max < self.message_bytes_max:
-            found.append(
-                (
-                    "batch_bytes_max",
-                    f"must be at least message_bytes_max ({self.message_bytes_max})",
-                )
-            )
-        if self.proposal_queue_bytes_max < self.batch_bytes_max:
-            found.append(
-                (
-                    "proposal_queue_bytes_max",
-                    f"must be at least batch_bytes_max ({self.batch_bytes_max})",
-                )
-            )
-        if self.node_log_bytes_max < self.shard_log_bytes_max:
-            found.append(
-                (
-                    "node_log_bytes_max",
-                    f"must be at least shard_log_bytes_max ({self.shard_log_bytes_max})",
-                )
-            )
+        found, limits, logs = [], self.limits, self.maintenance
+        if limits.batch_bytes_max < limits.message_bytes_max:
+            sentence = f"must be at least message_bytes_max ({limits.message_bytes_max})"
+            found.append(("batch_bytes_max", sentence))
+        if self.proposal_queue_bytes_max < limits.batch_bytes_max:
+            sentence = f"must be at least batch_bytes_max ({limits.batch_bytes_max})"
+            found.append(("proposal_queue_bytes_max", sentence))
+        if logs.node_log_bytes_max < logs.shard_log_bytes_max:
+            sentence = f"must be at least shard_log_bytes_max ({logs.shard_log_bytes_max})"
+            found.append(("node_log_bytes_max", sentence))
         target, trigger = self.default_target_ratio, self.default_trigger_ratio
         if target is not None and trigger is not None and target >= trigger:
             found.append(
                 ("default_target_ratio", f"must be below default_trigger_ratio ({trigger:g})")
             )
-        if self.embeddings_url and not self.embeddings_model:
+        if self.embeddings.url and not self.embeddings.model:
             found.append(("embeddings_model", "is missing; embeddings_url needs a model's name"))
-        if self.embeddings_key_file and not self.embeddings_url:
+        if self.embeddings.key_file and not self.embeddings.url:
             found.append(("embeddings_url", "is missing; embeddings_key_file is for an endpoint"))
-        if self.join and not self.is_clustered:
+        if self.cluster.join and not self.cluster.is_on:
             found.append(("join", "needs the cluster secret; add --cluster-secret-file"))
         if (self.tls_cert_file is None) != (self.tls_key_file is None):
             missing = "tls_key_file" if self.tls_key_file is None else "tls_cert_file"
@@ -590,16 +670,6 @@ class Settings:
         return found
 
     @property
-    def has_archive(self) -> bool:
-        """Whether the node copies the history to Postgres."""
-        return self.archive_postgres is not None or self.archive_postgres_file is not None
-
-    @property
-    def is_clustered(self) -> bool:
-        """Whether the node belongs to a cluster."""
-        return self.cluster_secret is not None or self.cluster_secret_file is not None
-
-    @property
     def has_keys(self) -> bool:
         """Whether API keys are configured. An empty key file counts, so that it never opens the
         node."""
@@ -619,26 +689,8 @@ class Settings:
     def open_mode(self) -> bool:
         """Whether the node serves requests without an API key."""
         return self.open or (self.on_loopback and not self.has_keys)
+# fmt: on
 
 
-def load_settings(
-    *,
-    flags: Mapping[str, object] | None = None,
-    env: Mapping[str, str] | None = None,
-    config: Path | None = None,
-    defaults: Mapping[str, object] | None = None,
-) -> Loaded[Settings]:
-    """Load the settings from flags, environment variables, the TOML file `config` and defaults.
-
-    `env` defaults to the environment of the process. Raises `SettingsError`."""
-    return sources.load(
-        Settings, flags=flags, env=env, config=config, defaults=defaults, env_of_others=KNOWN_ENV
-    )
-
-
-def setting_options(
-    defaults: Mapping[str, object] | None = None,
-) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """A click decorator that adds an option for each setting. The command receives `flags` and
-    `config`, the arguments of `load_settings`."""
-    return sources.options(Settings, defaults=defaults)
+SPECS = sorted(specs(Settings), key=lambda row: HEADINGS.index(row.group))
+"""All settings, in the order of the documentation."""

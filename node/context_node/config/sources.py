@@ -1,7 +1,4 @@
-"""Declares settings, and reads them from flags, environment variables, a TOML file and defaults.
-
-A table of settings is a frozen dataclass whose fields are created by `setting()`. Names of flags
-and variables, parsing, ranges, errors, command-line options and documentation are derived from it.
+"""Reads the settings from flags, environment variables, a TOML file and defaults.
 
 Invariants:
 - Precedence: flag, environment variable, TOML file, default.
@@ -10,24 +7,31 @@ Invariants:
   environment variable is only a warning, because other programs share the environment.
 """
 
-import dataclasses
 import functools
 import math
 import os
 import re
 import tomllib
-import types
-import typing
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 import click
 
-T = TypeVar("T")
+from context_node.config.settings import SPECS, Settings
+from context_node.config.specs import ENV_PREFIX, Spec, filled
 
-ENV_PREFIX = "CONTEXTSTORE_"
+KNOWN_ENV = (
+    "CONTEXTSTORE_CONFIG",
+    "CONTEXTSTORE_URL",
+    "CONTEXTSTORE_API_KEY",
+    "CONTEXTSTORE_PREFIX",
+    "CONTEXTSTORE_CA_CERT",
+)
+"""Environment variables with the prefix CONTEXTSTORE_ that are not settings. The command line reads
+them."""
+
 BYTE_UNITS = {
     "": 1,
     "B": 1,
@@ -50,122 +54,36 @@ class SettingsError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Spec:
-    """One setting of a table."""
+class Loaded:
+    """The result of `load_settings`."""
 
-    name: str
-    group: str
-    """The heading in the documentation."""
-    kind: type
-    """bool, int, float, str, Path or tuple (of strings)."""
-    optional: bool
-    """Whether the value can be None."""
-    default: object
-    unit: str
-    reason: str
-    """The description in `--help` and in the documentation."""
-    low: float | None
-    """Minimum of a number, or minimum length of a string or tuple."""
-    high: float | None
-    """Maximum of a number, or maximum length of a string or tuple."""
-    choices: tuple[str, ...]
-    pattern: str
-    """A regular expression that a string must match."""
-    secret: bool
-    """Whether the value is never printed and has no flag, because the process list shows flags."""
-    advanced: bool
-    """Whether `--help` omits the flag."""
-
-    @property
-    def flag(self) -> str:
-        """Its option on the command line."""
-        return "--" + self.name.replace("_", "-")
-
-    @property
-    def env(self) -> str:
-        """Its environment variable."""
-        return ENV_PREFIX + self.name.upper()
-
-
-@dataclass(frozen=True, slots=True)
-class Loaded(Generic[T]):
-    """The result of `load`."""
-
-    settings: T
+    settings: Settings
     origins: Mapping[str, str]
     """The source of each setting that is not a default."""
     warnings: tuple[str, ...]
     """Messages that the caller should log."""
 
 
-def setting(
-    default: object,
-    *,
-    group: str,
-    reason: str,
-    unit: str = "",
-    low: float | None = None,
-    high: float | None = None,
-    choices: tuple[str, ...] = (),
-    pattern: str = "",
-    secret: bool = False,
-    advanced: bool = True,
-) -> Any:
-    """Declare a field of a settings class. `Spec` documents the arguments. The type comes from the
-    field's annotation."""
-    row = {
-        "group": group, "unit": unit, "reason": reason, "low": low, "high": high,
-        "choices": choices,
-        "pattern": pattern, "secret": secret, "advanced": advanced,
-    }  # fmt: skip
-    return dataclasses.field(default=default, metadata=row, repr=not secret)
-
-
-@functools.cache
-def specs(table: type) -> tuple[Spec, ...]:
-    """The settings of a table, in order of declaration."""
-    hints = typing.get_type_hints(table)
-    rows = []
-    for field in dataclasses.fields(table):
-        hint, optional = hints[field.name], False
-        if isinstance(hint, types.UnionType):
-            hint, optional = next(arm for arm in hint.__args__ if arm is not types.NoneType), True
-        kind = typing.get_origin(hint) or hint
-        rows.append(
-            Spec(
-                name=field.name,
-                kind=kind,
-                optional=optional,
-                default=field.default,
-                **field.metadata,
-            )
-        )
-    return tuple(rows)
-
-
-def load(
-    table: type[T],
+def load_settings(
     *,
     flags: Mapping[str, object] | None = None,
     env: Mapping[str, str] | None = None,
     config: Path | None = None,
     defaults: Mapping[str, object] | None = None,
-    env_of_others: Collection[str] = (),
-) -> Loaded[T]:
+) -> Loaded:
     """Read and validate all settings. Raises `SettingsError` with all problems, including those of
-    the table's `problems()`.
+    `Settings.problems`.
 
     `flags` has values by field name; None means not given. `config` is a TOML file. `defaults`
-    overrides defaults of the table, for a command that has its own. `env_of_others` are known
-    variables with the prefix CONTEXTSTORE_ that are not settings.
+    overrides defaults of the table, for a command that has its own. `env` defaults to the
+    environment of the process.
     """
     env = os.environ if env is None else env
     flags = flags or {}
-    rows = {row.name: row for row in specs(cast(type, table))}
+    rows = {row.name: row for row in SPECS}
     problems: list[str] = []
     warnings = [
-        f"{name} is not a setting of this version and is ignored"
-        for name in unknown_env(env, rows, env_of_others)
+        f"{name} is not a setting of this version and is ignored" for name in unknown_env(env)
     ]
     from_file = read_toml(config, rows, problems) if config else {}
     values: dict[str, object] = dict(defaults or {})
@@ -190,18 +108,16 @@ def load(
         except ValueError as error:
             problems.append(f"{origin}: {error}")
     if not problems:
-        settings = table(**values)
-        problems = [with_origin(problem, origins) for problem in cast(Any, settings).problems()]
+        settings = filled(Settings, values)
+        problems = [with_origin(problem, origins) for problem in settings.problems()]
         if not problems:
             return Loaded(settings, origins, tuple(warnings))
     raise SettingsError(problems)
 
 
-def unknown_env(
-    env: Mapping[str, str], rows: Mapping[str, Spec], others: Collection[str]
-) -> list[str]:
+def unknown_env(env: Mapping[str, str]) -> list[str]:
     """The variables with the prefix CONTEXTSTORE_ that nothing reads, probably by a typo."""
-    known = {row.env for row in rows.values()} | set(others)
+    known = {row.env for row in SPECS} | set(KNOWN_ENV)
     # For a Service named `contextstore`, Kubernetes also sets CONTEXTSTORE_SERVICE_… and
     # CONTEXTSTORE_PORT_4000_TCP…. These are not typos.
     link = re.compile(ENV_PREFIX + r"(SERVICE_|PORT_\d+_(TCP|UDP))")
@@ -366,16 +282,16 @@ def value_text(row: Spec, value: object) -> str:
     return number_text(value, row.unit) if isinstance(value, int | float) else str(value)
 
 
-def options(
-    table: type, *, defaults: Mapping[str, object] | None = None
+def setting_options(
+    defaults: Mapping[str, object] | None = None,
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """A decorator that adds `--config` and an option for each setting to a click command. Secrets
     get no option.
 
-    The command receives `flags` and `config`, the arguments of `load`. `load` converts all values,
-    so that every source has the same validation.
+    The command receives `flags` and `config`, the arguments of `load_settings`, which converts all
+    values, so that every source has the same validation.
     """
-    shown = [row for row in specs(table) if not row.secret]
+    shown = [row for row in SPECS if not row.secret]
 
     def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(command)

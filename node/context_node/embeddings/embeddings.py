@@ -9,13 +9,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from context_node.compactors.calls import RunError
+from context_node.config.settings import EmbeddingOptions
 from context_node.contexts.api.searches import Coverage
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.context import ContextMeta
 from context_node.contexts.window.ranges import Range, merged
 from context_node.embeddings.indexer import Histories, Indexer, is_of
 from context_node.embeddings.model import Model, Provider, model_input
-from context_node.embeddings.options import EmbeddingOptions
 from context_node.embeddings.providers import Endpoint, LocalModel
 from context_node.embeddings.store import VectorStore
 from context_node.embeddings.vectors import Floats, closeness, cosines, summed
@@ -48,6 +48,7 @@ class Embeddings:
         data_dir: str,
         jitter: Callable[[], float],
     ) -> None:
+        assert options.model is not None
         provider: Provider = (
             LocalModel(options.model) if options.url is None else Endpoint(options.url, options)
         )

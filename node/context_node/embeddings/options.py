@@ -1,4 +1,4 @@
-"""The options of embeddings, and their counters."""
+"""The counters of embeddings and their file, which a node without a model needs too."""
 
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -6,20 +6,6 @@ from typing import Final
 
 FILE_NAME: Final = "vectors.db"
 """In the data directory."""
-
-
-@dataclass(frozen=True, slots=True)
-class EmbeddingOptions:
-    """The model of a node."""
-
-    model: str
-    """Its name at the endpoint. Without `url`, a folder or a name on the Hugging Face Hub."""
-    url: str | None = None
-    """The base URL of an OpenAI-compatible API."""
-    key_file: Path | None = None
-    """Read for each call, so that a new key needs no restart."""
-    timeout_s: float = 0.5
-    """Longest wait for the vector of a query."""
 
 
 @dataclass(slots=True)

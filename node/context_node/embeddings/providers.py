@@ -17,8 +17,8 @@ from context_node.compactors.calls import (
     child_environment,
     read_key,
 )
+from context_node.config.settings import EmbeddingOptions
 from context_node.embeddings.model import Refused
-from context_node.embeddings.options import EmbeddingOptions
 from context_node.embeddings.vectors import DIMENSIONS_MAX, quantised
 
 # --- an endpoint --------------------------------------------------------------------------------

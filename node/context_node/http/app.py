@@ -13,11 +13,11 @@ from context_node.admission.scheduler import Admission
 from context_node.admission.storage_limits import StorageLimits
 from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.status.standalone import StandaloneStatus
+from context_node.config.settings import HttpLimits
 from context_node.http import openapi, pages
 from context_node.http.auth import Access, Hosts, KeyVerifier
 from context_node.http.connections import track_request
 from context_node.http.environment import ENVIRONMENT, Environment, OpenStreams
-from context_node.http.limits import HttpLimits
 from context_node.http.metrics import HttpMetrics
 from context_node.http.middlewares import Deadlines, Middlewares
 from context_node.http.routes import add_routes, all_routes

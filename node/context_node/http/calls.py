@@ -17,12 +17,12 @@ from aiohttp.typedefs import Handler
 
 from context_node.admission.scheduler import grow_body, hold_body, in_thread, take_turn
 from context_node.admission.storage_limits import Reserve
+from context_node.config.settings import MIB
 from context_node.contexts.api.errors import InvalidRequest, TooLarge
 from context_node.contexts.shard.audit import Actor, Cause
 from context_node.http import tenants
 from context_node.http.compression import REQUEST_CODINGS, decompress
 from context_node.http.environment import ENVIRONMENT
-from context_node.http.limits import MIB
 from context_node.http.responses import ExpectationFailed, UnsupportedMediaType
 from context_node.http.routing import JSON, MERGE_PATCH, MSGPACK, Route
 from context_node.http.schema import parsing

@@ -19,7 +19,7 @@ from aiohttp.typedefs import Handler
 
 from context_node.admission.fair_queue import Flow
 from context_node.admission.scheduler import Admission
-from context_node.http.limits import HttpLimits
+from context_node.config.settings import HttpLimits
 from context_node.http.metrics import HttpMetrics
 from context_node.http.responses import encode_error
 

@@ -17,6 +17,7 @@ from aiohttp.typedefs import Handler
 
 from context_node.admission.fair_queue import FlowId, Lane
 from context_node.admission.scheduler import Admitted
+from context_node.config.settings import KIB, HttpLimits
 from context_node.contexts.api.errors import (
     ApiError,
     OutcomeUnknown,
@@ -31,7 +32,6 @@ from context_node.http.calls import CONTEXT_ID, IDENTITY, REQUEST_ID, RESERVE, T
 from context_node.http.connections import ClientConnection
 from context_node.http.environment import ENVIRONMENT, Environment
 from context_node.http.handlers.streams import reconnect_response
-from context_node.http.limits import KIB, HttpLimits
 from context_node.http.responses import (
     ERROR_STATUS,
     InternalError,

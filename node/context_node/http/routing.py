@@ -23,7 +23,7 @@ from typing import Any, get_type_hints
 
 from aiohttp import web
 
-from context_node.http.limits import HttpLimits
+from context_node.config.settings import HttpLimits
 from context_node.security.key_format import Scope
 
 

@@ -6,14 +6,13 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from context_node.archive import uris
-from context_node.archive.archiver import Archiver, ArchiverOptions
-from context_node.archive.batches import BatchLimits
+from context_node.archive.archiver import Archiver
 from context_node.archive.cold import ColdReads
 from context_node.archive.postgres import Postgres, PostgresOptions
-from context_node.config.settings import Settings
+from context_node.config.settings import ArchiverOptions
+from context_node.server.memory import cache_shares
 from context_node.server.metrics import ArchiveMetrics
 from context_node.server.node import Node
-from context_node.server.options import cache_sizes
 
 logger = logging.getLogger("contextstore.process")
 
@@ -28,19 +27,16 @@ UNCHECKED = (
 )
 
 
-def connect_archive(
-    settings: Settings, node: Node, now_ms: Callable[[], int]
-) -> tuple[Archiver, ArchiveMetrics]:
+def connect_archive(node: Node, now_ms: Callable[[], int]) -> tuple[Archiver, ArchiveMetrics]:
     """Return the node's archiver and its metrics.
 
     The archiver gets every event from the start of the node, and copies only while it runs.
     """
-    postgres = _postgres_options(settings)
-    limits = BatchLimits(settings.archive_batch_messages, tail_keep=settings.archive_tail_keep)
+    postgres = _postgres_options(node.options.archive)
     archiver = Archiver(
         node.shards,
         Postgres(postgres),
-        ArchiverOptions(settings.archive_flush_s, limits, settings.archive_lag_warn_bytes),
+        node.options.archive,
         cluster_id=lambda: node.store.cluster_id,
         now_ms=now_ms,
         jitter=random.random,
@@ -49,20 +45,20 @@ def connect_archive(
     cold = ColdReads(
         Postgres(lambda: _for_reading(postgres())),
         lambda: node.store.cluster_id,
-        cache_bytes=cache_sizes(settings).archive,
+        cache_bytes=cache_shares(node.options.memory_bytes).archive,
     )
     node.use_archive(cold, archiver.note, archiver.health)
     return archiver, ArchiveMetrics(archiver, cold)
 
 
-def _postgres_options(settings: Settings) -> Callable[[], PostgresOptions]:
+def _postgres_options(archive: ArchiverOptions) -> Callable[[], PostgresOptions]:
     """A function that reads the options for each connection, because the file with the URI may
     change. It logs one warning for each host whose certificate is not verified."""
     warned: set[str] = set()
 
     def read() -> PostgresOptions:
-        path = settings.archive_postgres_file
-        dsn = uris.read_file(path) if path is not None else settings.archive_postgres or ""
+        path = archive.postgres_file
+        dsn = uris.read_file(path) if path is not None else archive.postgres or ""
         for host in uris.unchecked_hosts(dsn):
             if host not in warned:
                 warned.add(host)
@@ -70,7 +66,7 @@ def _postgres_options(settings: Settings) -> Callable[[], PostgresOptions]:
                     "the archive's host is not verified",
                     extra={"event": "archive_host_not_verified", "host": host, "reason": UNCHECKED},
                 )
-        return PostgresOptions(dsn, settings.archive_schema)
+        return PostgresOptions(dsn, archive.schema)
 
     return read
 

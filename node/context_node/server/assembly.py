@@ -1,96 +1,66 @@
-"""Creates the parts of a node from its settings: the node, its archiver and its HTTP API."""
+"""Creates the compactors and the HTTP API of a node."""
 
 import logging
 import random
+import resource
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from functools import cache
-from typing import TYPE_CHECKING
 
 from aiohttp import web
-from prometheus_client import CollectorRegistry, ProcessCollector
 
 from context_node import __version__
-from context_node.compactors.runner import CompactorOptions, Compactors
+from context_node.cluster.members import address
+from context_node.compactors.runner import Compactors
 from context_node.config.settings import Settings
 from context_node.http.app import build_app
 from context_node.security.api_keys import KeyRing
 from context_node.security.cluster_secrets import ClusterSecrets
 from context_node.security.ticket_key import ticket_key
-from context_node.server.embedding_metrics import EmbeddingMetrics
 from context_node.server.exits import CannotStart
-from context_node.server.key_metrics import KeyMetrics
-from context_node.server.memory import memory_limit
-from context_node.server.metrics import (
-    ArchiveMetrics,
-    CompactorMetrics,
-    HealthMetrics,
-    NodeMetrics,
-    ShardMetrics,
-)
+from context_node.server.metrics import ArchiveMetrics, node_registry
 from context_node.server.node import Node
-from context_node.server.options import (
-    client_url,
-    connections_within,
-    http_limits,
-    raise_files_limit,
-)
 from context_node.telemetry.tracing import TracingError, create_tracer
 
-if TYPE_CHECKING:
-    from context_node.archive.archiver import Archiver
-
 logger = logging.getLogger("contextstore.process")
+
+FILES_RESERVED = 160
+"""Open files reserved for the log, listening sockets, pipes, and connections that are being
+refused."""
+
+FILES_PER_SHARD = 3
+"""Open files of one shard: its state database, the write-ahead log and the index of that. With 32
+shards, 256 files are reserved in total."""
+
+CONNECTIONS_MIN = 16
+"""Minimum number of connections, regardless of the limit of open files."""
 
 
 def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def build_archiver(
-    settings: Settings, node: Node
-) -> "tuple[Archiver, ArchiveMetrics] | tuple[None, None]":
-    """Connect a node to its archive. Returns the archiver and its metrics; None without one."""
-    if settings.has_archive:
-        from context_node.server.archive import connect_archive
-
-        return connect_archive(settings, node, now_ms)
-    if settings.archive_tail_keep is not None:
-        reason = "archive_tail_keep has no effect without an archive; set archive_postgres_file"
-        logger.warning("a setting is ignored", extra={"event": "setting_ignored", "reason": reason})
-    return None, None
-
-
-def build_compactors(settings: Settings, node: Node) -> Compactors:
+def build_compactors(node: Node) -> Compactors:
     """The compactors that run outside the state machine."""
     return Compactors(
         node.runs,
         node.service.writes.compact,
         node.service.inlining.with_files,
-        CompactorOptions(settings.compactor_keys_dir, settings.compactions_max),
+        node.options.compactors,
         now_ms=now_ms,
         jitter=random.random,
     )
 
 
 def build_http_api(
-    settings: Settings,
     node: Node,
     keyring: KeyRing | None,
     secrets: ClusterSecrets | None,
     archive_metrics: ArchiveMetrics | None,
     compactors: Compactors,
 ) -> web.Application:
-    registry = CollectorRegistry()
-    ProcessCollector(registry=registry)
-    registry.register(NodeMetrics(node, settings.memory_limit or memory_limit()))
-    registry.register(ShardMetrics(node.shards))
-    registry.register(HealthMetrics(node))
-    registry.register(CompactorMetrics(compactors, node.runs.due))
-    registry.register(KeyMetrics(keyring, node.admission.rates, node.shards))
-    registry.register(EmbeddingMetrics(node.embeddings))
-    if archive_metrics is not None:
-        registry.register(archive_metrics)
+    settings = node.options
     try:
         tracer = create_tracer(settings.node_name, __version__)
     except TracingError as error:
@@ -99,11 +69,11 @@ def build_http_api(
         node.service,
         version=__version__,
         node_name=settings.node_name,
-        limits=http_limits(settings, connections_max(settings)),
+        limits=replace(settings.limits, connections_max=connections_max(settings)),
         admission=node.admission,
         keyring=keyring,
         open_mode=settings.open_mode,
-        registry=registry,
+        registry=node_registry(node, keyring, compactors, archive_metrics),
         cors_origins=settings.cors_origins,
         host=settings.host,
         allowed_hosts=allowed_hosts(settings),
@@ -115,9 +85,21 @@ def build_http_api(
     )
 
 
+def client_url(settings: Settings, port: int) -> str:
+    """The URL that a node advertises to clients. `port` is the one that it listens on."""
+    cluster = settings.cluster
+    if cluster.client_url is not None:
+        return cluster.client_url
+    host = settings.host
+    if host in ("0.0.0.0", "::"):
+        host = address(cluster.peer_address)[0] if cluster.peer_address else cluster.peer_host
+    scheme = "http" if settings.tls_cert_file is None else "https"
+    return f"{scheme}://[{host}]:{port}" if ":" in host else f"{scheme}://{host}:{port}"
+
+
 def allowed_hosts(settings: Settings) -> tuple[str, ...]:
     """The setting, and the host that a node of a cluster advertises."""
-    if not settings.is_clustered:
+    if not settings.cluster.is_on:
         return settings.allowed_hosts
     return (*settings.allowed_hosts, client_url(settings, settings.port).partition("://")[2])
 
@@ -137,15 +119,40 @@ def connections_max(settings: Settings) -> int:
     allow as many."""
     files_max = raise_files_limit()
     allowed = connections_within(files_max, settings.shards)
-    if allowed >= settings.connections_max:
-        return settings.connections_max
+    if allowed >= settings.limits.connections_max:
+        return settings.limits.connections_max
     logger.warning(
         "the limit of open files allows fewer connections",
         extra={
             "event": "connections_lowered",
             "connections_max": allowed,
-            "wished": settings.connections_max,
+            "wished": settings.limits.connections_max,
             "open_files_max": files_max,
         },
     )
     return allowed
+
+
+def raise_files_limit() -> int:
+    """Raise the soft limit of open files to the hard limit, which needs no privilege. Returns the
+    limit in force.
+
+    The soft limit is often 1024 for programs that use select(2); this program does not.
+    """
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    try:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    except (OSError, ValueError):
+        return soft  # some systems refuse a limit above the kernel's own (macOS: "unlimited")
+    return hard
+
+
+def connections_within(files_max: int, shards: int) -> int:
+    """The number of connections that a limit of `files_max` open files allows, at least
+    CONNECTIONS_MIN.
+
+    Files for the databases are reserved first: many clients must not make a write to disk fail.
+    """
+    if files_max == resource.RLIM_INFINITY:
+        return 2**31
+    return max(CONNECTIONS_MIN, files_max - FILES_RESERVED - FILES_PER_SHARD * shards)

@@ -13,7 +13,6 @@ from context_node.cluster.join import ClusterBootstrap
 from context_node.cluster.leader_transfer import LeaderTransfers
 from context_node.cluster.members import Members
 from context_node.cluster.membership import Membership
-from context_node.cluster.options import ClusterOptions
 from context_node.cluster.raft_messages import RaftMessages
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import NodeHealth
@@ -24,6 +23,7 @@ from context_node.cluster.status.reporter import StatusReporter
 from context_node.health.cluster_view import ArchiveView
 from context_node.health.conditions import NodeCondition, Readiness
 from context_node.replication.replica_store import ReplicaStore
+from context_node.server.options import NodeOptions
 from context_node.storage.worker import Worker
 from context_node.transport.mesh import Transport
 
@@ -36,12 +36,9 @@ class ClusterParts:
 
     def __init__(
         self,
-        options: ClusterOptions,
+        options: NodeOptions,
         store: ReplicaStore,
         *,
-        name: str,
-        version: str,
-        revision: int,
         now_ms: Callable[[], int],
         random_bytes: Callable[[int], bytes],
         worker: Worker,
@@ -56,12 +53,20 @@ class ClusterParts:
     ) -> None:
         """A task of `spawn` that fails ends the process; the failure of a task of `spawn_harmless`
         is only logged."""
-        self.options = options
-        self.members = Members(store, name, revision)
-        self.connections = MemberConnections(self.members, options, random_bytes, make_transport)
+        self.options = options.cluster
+        self.members = Members(store, options.node_name, options.revision)
+        self.connections = MemberConnections(
+            self.members, options.cluster, options.peer_tls, random_bytes, make_transport
+        )
         self.reports = Reports(store, self.members, self.connections, now_ms)
         self.raft_messages = RaftMessages(store, self.connections)
-        self.endpoint = Endpoint(store.shards, self.members, self.connections, self.reports)
+        self.endpoint = Endpoint(
+            store.shards,
+            self.members,
+            self.connections,
+            self.reports,
+            options.limits.request_timeout_s,
+        )
         self.membership = Membership(
             store, self.members, self.connections, self.reports, self.endpoint, now_ms
         )
@@ -91,7 +96,7 @@ class ClusterParts:
             self.connections,
             self.endpoint,
             self.bootstrap,
-            version,
+            options.version,
             ready,
             archive_health,
             policy_errors,

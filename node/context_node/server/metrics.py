@@ -1,33 +1,62 @@
 """Prometheus metrics of a node and its archive.
 
-A scrape reads only counters in memory, so its cost does not depend on the amount of data.
+Except for the sizes in `KeyMetrics`, a scrape reads only counters in memory, so its cost does not
+depend on the amount of data.
 """
 
+import time
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from context_node.admission.rates import KeyCounts, KeyRates
 from context_node.compactors.due import DueContexts
 from context_node.compactors.runner import Compactors
+from context_node.embeddings.options import EmbeddingCounters
 from context_node.replication.audit_log import erasure_counts
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD
+from context_node.security.api_keys import KeyRing
 from context_node.server.node import Node
+from context_node.storage.errors import StorageError
 
 if TYPE_CHECKING:
     from context_node.archive.archiver import Archiver
     from context_node.archive.cold import ColdReads
+    from context_node.embeddings.embeddings import Embeddings
+
+MEASURE_S_MAX = 0.2
+"""Time after which a scrape leaves out the sizes. Only the first look at a prefix in a shard takes
+long, so a later scrape has them."""
+
+
+def node_registry(
+    node: Node, keyring: KeyRing | None, compactors: Compactors, archive: "ArchiveMetrics | None"
+) -> CollectorRegistry:
+    """All metrics of a node."""
+    registry = CollectorRegistry()
+    ProcessCollector(registry=registry)
+    registry.register(NodeMetrics(node))
+    registry.register(ShardMetrics(node.shards))
+    registry.register(HealthMetrics(node))
+    registry.register(CompactorMetrics(compactors, node.runs.due))
+    registry.register(KeyMetrics(keyring, node.admission.rates, node.shards))
+    registry.register(EmbeddingMetrics(node.embeddings))
+    if archive is not None:
+        registry.register(archive)
+    return registry
 
 
 class NodeMetrics(Collector):
     """Metrics of one node. Without an engine (at the start and while the disk is full) it has only
     `ready`, `memory_limit_bytes` and `disk_full_recoveries`."""
 
-    def __init__(self, node: Node, memory_limit_bytes: int) -> None:
+    def __init__(self, node: Node) -> None:
         self._node = node
-        self._memory_limit_bytes = memory_limit_bytes
 
     def collect(self) -> Iterable[Metric]:
         node = self._node
@@ -35,7 +64,7 @@ class NodeMetrics(Collector):
         yield gauge(
             "memory_limit_bytes",
             "Memory that the process may use. It sizes its caches by this.",
-            self._memory_limit_bytes,
+            node.options.memory_bytes,
         )
         yield counter(
             "disk_full_recoveries",
@@ -359,6 +388,85 @@ class CompactorMetrics(Collector):
             "compactor_endpoints_paused",
             "Endpoints that are not called, because they kept failing.",
             self._compactors.paused_count(),
+        )
+
+
+class KeyMetrics(Collector):
+    """Metrics of the API keys that have a prefix or a limit. `/metrics` needs no key, so the label
+    is the key's id, and never its name or its prefix."""
+
+    def __init__(self, keyring: KeyRing | None, rates: KeyRates, shards: ShardDirectory) -> None:
+        self._keyring = keyring
+        self._rates = rates
+        self._shards = shards
+
+    def collect(self) -> Iterable[Metric]:
+        known = [] if self._keyring is None else self._keyring.identities()
+        keys = [key for key in known if key.is_restricted]
+        requests = CounterMetricFamily(
+            "contextstore_key_requests",
+            "Requests of a key, including refused ones.",
+            labels=["key"],
+        )
+        refused = CounterMetricFamily(
+            "contextstore_key_refused",
+            "Responses with status 429, by limit.",
+            labels=["key", "limit"],
+        )
+        limits = GaugeMetricFamily(
+            "contextstore_key_storage_limit_bytes", "The storage limit of a key.", labels=["key"]
+        )
+        for key in keys:
+            counts = self._rates.counts.get(key.key_id, KeyCounts())
+            requests.add_metric([key.key_id], counts.requests)
+            refused.add_metric([key.key_id, "rate"], counts.rate_limited)
+            refused.add_metric([key.key_id, "storage"], counts.storage_limited)
+            if key.storage_bytes is not None:
+                limits.add_metric([key.key_id], key.storage_bytes)
+        used = GaugeMetricFamily(
+            "contextstore_key_storage_bytes",
+            "Size of the contexts with a key's prefix in the shards that this node leads.",
+            labels=["key"],
+        )
+        with suppress(StorageError):
+            for key, size in zip(keys, self._sizes([key.prefix for key in keys]), strict=False):
+                used.add_metric([key.key_id], size)
+        return requests, refused, limits, used
+
+    def _sizes(self, prefixes: list[str]) -> list[int]:
+        """The size for each prefix; none after `MEASURE_S_MAX`."""
+        sizes, until_s = [0] * len(prefixes), time.monotonic() + MEASURE_S_MAX
+        for replica in self._shards.all():
+            if time.monotonic() > until_s:
+                return []
+            if replica.leads:
+                for position, totals in enumerate(replica.totals(prefixes)):
+                    sizes[position] += totals.bytes
+        return sizes
+
+
+class EmbeddingMetrics(Collector):
+    """Metrics of the embedding model and of its queue. They are 0 on a node without a model."""
+
+    def __init__(self, embeddings: "Embeddings | None") -> None:
+        self._embeddings = embeddings
+
+    def collect(self) -> Iterable[Metric]:
+        embeddings = self._embeddings
+        counters = EmbeddingCounters() if embeddings is None else embeddings.indexer.counters
+        queued = 0 if embeddings is None else embeddings.indexer.queued
+        yield gauge(
+            "embeddings_available",
+            "1 if the embedding model has responded since its last failure.",
+            embeddings is not None and embeddings.is_available,
+        )
+        yield gauge("embeddings_queued", "Contexts that wait for vectors.", queued)
+        yield counter("embeddings_done", "Messages that the model embedded.", counters.messages)
+        yield by_cause("embeddings_failed", "Failures of embedding, by cause.", counters.failures)
+        yield counter(
+            "embeddings_fallbacks",
+            "Searches of a context that only keywords served.",
+            counters.fallbacks,
         )
 
 

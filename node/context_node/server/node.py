@@ -5,7 +5,6 @@ After a failure of the log the node discards the engine and its memory, and read
 """
 
 import asyncio
-import sys
 import zlib
 from contextlib import suppress
 from functools import partial
@@ -35,12 +34,10 @@ class Node(NodeParts):
         `StoreRemoved` if the cluster removed this node, and RuntimeError if the node cannot listen
         for other nodes or join them.
         """
-        if self.options.switch_interval_s is not None:
-            sys.setswitchinterval(self.options.switch_interval_s)
         try:
             await self._open()
         except StoreRemoved:
-            if self.cluster is None or not self.cluster.options.renews:
+            if not self.options.cluster.renew_removed:
                 raise
             await self._open()
         if self.embeddings is not None:
@@ -48,7 +45,7 @@ class Node(NodeParts):
         else:
             # Erasures would no longer reach the vectors of an earlier run.
             with suppress(OSError):
-                remove_vectors(self.options.data_dir)
+                remove_vectors(str(self.options.data_dir))
 
     async def _open(self) -> None:
         try:
@@ -162,7 +159,7 @@ class Node(NodeParts):
         while True:
             await asyncio.sleep(self.options.retry_full_disk_s)
             if not await asyncio.to_thread(
-                self.options.disk.has_space, self.options.data_dir, PROBE_BYTES
+                self.options.disk.has_space, str(self.options.data_dir), PROBE_BYTES
             ):
                 continue
             self.shards.close("The node is recovering from a fault of its disk; try again shortly.")

@@ -8,7 +8,6 @@ from context_node.admission.scheduler import Admission
 from context_node.cluster.consistency_check import note_comparison
 from context_node.cluster.key_reports import share_rates
 from context_node.cluster.membership import StoreRemoved
-from context_node.cluster.options import ClusterOptions
 from context_node.cluster.status.standalone import StandaloneStatus
 from context_node.compactors.leases import Leases
 from context_node.compactors.scheduler import Scheduler
@@ -23,7 +22,7 @@ from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaOptions, ReplicaStore
 from context_node.server.cluster_parts import ClusterParts
 from context_node.server.health import HealthWatch
-from context_node.server.node_options import NodeOptions
+from context_node.server.options import NodeOptions
 from context_node.server.recovery import Recovery
 from context_node.server.tasks import Tasks
 from context_node.service.appends.open_forms import OpenForms
@@ -39,7 +38,9 @@ from context_node.service.service import NodeState, Service, ServiceParts
 from context_node.service.streams.subscriptions import notify_subscriptions
 from context_node.service.windows.cache import WindowCache
 from context_node.storage.data_directory import DataDirectory
+from context_node.storage.log.log_file import LogOptions
 from context_node.storage.log.log_store import LogStore
+from context_node.storage.state.state_store import StateOptions
 from context_node.storage.worker import Worker
 from context_node.transport.mesh import Transport
 
@@ -60,10 +61,10 @@ class NodeParts:
         make_worker: Callable[[asyncio.AbstractEventLoop, str], Worker] = Worker,
         make_transport: Callable[..., Transport] = Transport,
     ) -> None:
-        """`on_fatal` is called when the process must exit."""
+        """`on_fatal` is called when the process must exit. Raises `SecretError`."""
         self.options = options
         self._loop = asyncio.get_running_loop()
-        self.state = NodeState(options.name)
+        self.state = NodeState(options.node_name)
         self.maintenance: Maintenance | None = None
         self.scrub: Scrub | None = None
         self.tasks = Tasks(self._loop, self._task_failed)
@@ -85,9 +86,7 @@ class NodeParts:
         self.shards = self.store.shards
         self.health = self._make_health()
         """Measures while the caller runs it."""
-        self.cluster = (
-            None if options.cluster is None else self._make_cluster(options.cluster, make_transport)
-        )
+        self.cluster = self._make_cluster(make_transport) if options.cluster.is_on else None
         self.admin = None if self.cluster is None else self.cluster.admin
         self.overview = self.admin or self._make_overview()
         self.histories = HistoryReader()
@@ -96,13 +95,13 @@ class NodeParts:
         self.expiry = Expiry(
             self.shards,
             options.rules,
-            options.retention,
-            has_archive=options.has_archive,
+            options.retention or "",
+            has_archive=options.archive.is_on,
             now_ms=now_ms,
         )
         self.runs = Scheduler(self.store, options.rules, now_ms)
         """For the compactors, which the caller runs."""
-        self.admission = Admission(options.admission)
+        self.admission = Admission(options.limits.admission)
         if self.cluster is not None:
             members, connections = self.cluster.members, self.cluster.connections
             share_rates(self.admission.rates, members, connections, self.admission.clock)
@@ -116,30 +115,30 @@ class NodeParts:
         self._recovery = Recovery(self.store, self.cluster, self.health, options, now_ms)
 
     def _make_store(self) -> ReplicaStore:
-        options, cluster = self.options, self.options.cluster
-        of_raft = (
-            {}
-            if cluster is None
-            else {
-                "election_ticks": cluster.election_ticks,
-                "heartbeat_ticks": cluster.heartbeat_ticks,
-            }
+        options = self.options
+        log = LogOptions(wal_bytes_max=options.wal_bytes_max, synchronous=options.log_synchronous)
+        state = StateOptions(
+            synchronous=options.state_synchronous,
+            exclusive=options.exclusive_state,
+            has_index=options.search_index,
+        )
+        directory = DataDirectory(
+            str(options.data_dir),
+            options.shards,
+            log,
+            state,
+            options.disk,
+            options.state_cache_bytes,
         )
         return ReplicaStore(
-            DataDirectory(
-                options.data_dir,
-                options.shards,
-                options.log,
-                options.state,
-                options.disk,
-                options.state_cache_bytes,
-            ),
+            directory,
             options.shards,
             ReplicaOptions(
-                options.queued_bytes_per_shard_max,
-                options.revision,
+                queued_bytes_max=options.proposal_queue_bytes_max,
+                revision=options.revision,
+                election_ticks=options.cluster.election_ticks,
+                heartbeat_ticks=options.cluster.heartbeat_ticks,
                 disk_reserve_bytes=options.disk_reserve_bytes,
-                **of_raft,
             ),
             loop=self._loop,
             random_bytes=self._random_bytes,
@@ -154,7 +153,7 @@ class NodeParts:
         return HealthWatch(
             self.store,
             self.options.disk,
-            self.options.data_dir,
+            str(self.options.data_dir),
             self._now_ms,
             pauses=lambda: 0 if self.cluster is None else self.cluster.heartbeat.pauses.count,
             full_nodes=lambda: () if self.cluster is None else self.cluster.reports.full_nodes(),
@@ -162,7 +161,7 @@ class NodeParts:
         )
 
     def _make_embeddings(self) -> "Embeddings | None":
-        if self.options.embeddings is None:
+        if self.options.embeddings.model is None:
             return None
         from context_node.embeddings.embeddings import Embeddings  # It loads NumPy.
 
@@ -170,14 +169,14 @@ class NodeParts:
             self.options.embeddings,
             self.shards,
             self.histories,
-            data_dir=self.options.data_dir,
+            data_dir=str(self.options.data_dir),
             jitter=lambda: self._random_bytes(1)[0] / 256,
         )
 
     def _make_overview(self) -> StandaloneStatus:
         return StandaloneStatus(
             self.store,
-            self.options.name,
+            self.options.node_name,
             self.options.version,
             self.options.revision,
             self.state.ready,
@@ -185,15 +184,10 @@ class NodeParts:
             self.health.report,
         )
 
-    def _make_cluster(
-        self, options: ClusterOptions, make_transport: Callable[..., Transport]
-    ) -> ClusterParts:
+    def _make_cluster(self, make_transport: Callable[..., Transport]) -> ClusterParts:
         return ClusterParts(
-            options,
+            self.options,
             self.store,
-            name=self.options.name,
-            version=self.options.version,
-            revision=self.options.revision,
             now_ms=self._now_ms,
             random_bytes=self._random_bytes,
             worker=self._maintenance_worker,
@@ -214,7 +208,7 @@ class NodeParts:
                 self.shards, cluster.members, cluster.reports, cluster.endpoint, self.admission
             )
         preparer = MessagePreparer(options.counting_threads)
-        searcher = Searcher(is_on=options.state.has_index, embeddings=self.embeddings)
+        searcher = Searcher(is_on=options.search_index, embeddings=self.embeddings)
         parts = ServiceParts(
             shards=self.shards,
             histories=self.histories,
@@ -224,14 +218,14 @@ class NodeParts:
             leases=Leases(self.runs, self.shards),
             searcher=searcher,
             recaller=Recaller(
-                searcher, self.histories, preparer, self.recalls, options.recall_timeout_s
+                searcher, self.histories, preparer, self.recalls, options.recall_timeout_ms / 1000
             ),
             router=router,
             rules=options.rules,
             defaults=options.defaults,
-            stream_lag_max=options.stream_lag_max,
-            upload_bytes_per_second=options.upload_bytes_per_second,
-            has_archive=options.has_archive,
+            stream_lag_max=options.stream_lag_messages_max,
+            upload_bytes_per_second=options.limits.upload_bytes_per_second,
+            has_archive=options.archive.is_on,
             bucket=options.bucket,
             embeddings=self.embeddings,
             worker=self._maintenance_worker,
@@ -271,7 +265,7 @@ class NodeParts:
     def conditions(self) -> list[tuple[str, str]]:
         """The conditions of all nodes as this one knows them, each with the node's name."""
         if self.cluster is None:
-            return [(self.options.name, condition) for condition in self.health.conditions()]
+            return [(self.options.node_name, condition) for condition in self.health.conditions()]
         return [(node.name, condition) for node, condition in self.cluster.watch.conditions()]
 
     # --- events of replicas -------------------------------------------------------------------

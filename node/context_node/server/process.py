@@ -14,7 +14,8 @@ import gc
 import logging
 import os
 import signal
-from collections.abc import Collection, Iterable, Iterator
+import sys
+from collections.abc import Collection, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -32,13 +33,13 @@ from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.api.requests import ListContexts
 from context_node.http.server import HttpServer, serve
 from context_node.security.api_keys import KeyRing
-from context_node.security.cluster_secrets import ClusterSecrets
+from context_node.security.cluster_secrets import ClusterSecrets, SecretError
 from context_node.security.tls import Credentials
-from context_node.server import options
-from context_node.server.assembly import build_archiver, build_compactors, build_http_api, now_ms
+from context_node.server.assembly import build_compactors, build_http_api, client_url, now_ms
 from context_node.server.exits import WORK_FAILED, CannotStart, stopped_by
 from context_node.server.node import Node
-from context_node.server.reload import Reloaded, reload_all, watch_files
+from context_node.server.options import node_options
+from context_node.server.reload import Reloaded, credentials, key_ring, reload_all, watch_files
 from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError
 from context_node.telemetry.logs import configure_logging
 from context_node.tokens import preload
@@ -78,8 +79,13 @@ class Shutdown:
             logger.critical("the node failed", extra={"event": "node_failed", "reason": reason})
         self.requested.set()
 
-    def task_ended(self, task: "asyncio.Task[None]") -> None:
-        """Stop the process if one of its tasks failed."""
+    def watch(self, work: Coroutine[Any, Any, None], name: str) -> "asyncio.Task[None]":
+        """Start a task whose failure stops the process."""
+        task = asyncio.create_task(work, name=name)
+        task.add_done_callback(self._task_ended)
+        return task
+
+    def _task_ended(self, task: "asyncio.Task[None]") -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             self.failed(error)
 
@@ -87,6 +93,10 @@ class Shutdown:
 def run_process(settings: Settings, *, warnings: Iterable[str] = (), is_dev: bool) -> int:
     """Run a node until a signal or a fatal error. Returns the exit code. Raises CannotStart."""
     configure_logging(settings.log_format, settings.log_level)
+    sys.setswitchinterval(settings.switch_interval_s)
+    if settings.archive.tail_keep is not None and not settings.archive.is_on:
+        unused = "archive_tail_keep has no effect without an archive; set archive_postgres_file"
+        warnings = (*warnings, unused)
     for warning in warnings:
         logger.warning(
             "a setting is ignored", extra={"event": "setting_ignored", "reason": warning}
@@ -109,12 +119,17 @@ def log_internal_error(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]
 async def run(settings: Settings, *, is_dev: bool) -> int:
     """As `run_process`, in the running event loop."""
     shutdown = Shutdown()
-    client_tls = options.credentials(settings.tls_cert_file, settings.tls_key_file)
-    peer_tls = options.credentials(
+    client_tls = credentials(settings.tls_cert_file, settings.tls_key_file)
+    peer_tls = credentials(
         settings.peer_tls_cert_file, settings.peer_tls_key_file, settings.peer_tls_ca_file
     )
-    secrets = options.cluster_secrets(settings)
-    keyring = options.key_ring(settings, secrets)
+    try:
+        options = node_options(settings, peer_tls)
+        node = Node(options, now_ms=now_ms, random_bytes=os.urandom, on_fatal=shutdown.failed)
+    except SecretError as error:
+        raise CannotStart(f"{error}.") from error
+    secrets = None if node.cluster is None else node.cluster.connections.secrets
+    keyring = key_ring(settings, secrets)
     # `is not None`, as an empty key ring is false but its file must be watched too.
     named: list[tuple[str, KeyRing | Credentials | ClusterSecrets | None]] = [
         ("keys", keyring),
@@ -124,22 +139,19 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
     ]
     files = [Reloaded(name, one) for name, one in named if one is not None]
     listen_to_signals(shutdown, files)
-    node = Node(
-        options.node_options(settings, secrets, peer_tls),
-        now_ms=now_ms,
-        random_bytes=os.urandom,
-        on_fatal=shutdown.failed,
-    )
-    archiver, archive_metrics = build_archiver(settings, node)
-    compactors = build_compactors(settings, node)
-    http_api = build_http_api(settings, node, keyring, secrets, archive_metrics, compactors)
+    archiver, archive_metrics = None, None
+    if settings.archive.is_on:
+        from context_node.server.archive import connect_archive  # It loads asyncpg.
+
+        archiver, archive_metrics = connect_archive(node, now_ms)
+    compactors = build_compactors(node)
+    http_api = build_http_api(node, keyring, secrets, archive_metrics, compactors)
     # Listen before the node is ready, so that probes find a live process and clients get the reason
     # for the wait.
     server = await listen(http_api, settings, client_tls)
     if node.cluster is not None:
-        node.cluster.membership.advertise(options.client_url(settings, server.port))
-    files_watch = asyncio.create_task(watch_files(files), name="files")
-    files_watch.add_done_callback(shutdown.task_ended)
+        node.cluster.membership.advertise(client_url(settings, server.port))
+    files_watch = shutdown.watch(watch_files(files), "files")
     node.health.use(
         lambda: server.environment.metrics.refused_overload,
         compactors.paused_count,
@@ -151,20 +163,16 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
             if node.cluster is not None:
                 # At the first write, loading the vocabulary would slow all other requests, just
                 # when the node has received leaderships. A single node can wait until it is used.
-                await asyncio.to_thread(preload, options.context_defaults(settings).tokenizer)
+                await asyncio.to_thread(preload, options.defaults.tokenizer)
             await start_or_stop(node, shutdown)
         if not shutdown.requested.is_set():
-            if node.admin is not None and settings.rebalance == "auto":
-                balancing = balancer.run(node.admin, repair_after_s=settings.repair_after_s)
-                services.append(asyncio.create_task(balancing, name="balancer"))
-                services[-1].add_done_callback(shutdown.task_ended)
+            if node.admin is not None and settings.cluster.rebalance == "auto":
+                balancing = balancer.run(node.admin, repair_after_s=settings.cluster.repair_after_s)
+                services.append(shutdown.watch(balancing, "balancer"))
             if archiver is not None:
-                services.append(asyncio.create_task(archiver.run(), name="archive"))
-                services[-1].add_done_callback(shutdown.task_ended)
-            services.append(asyncio.create_task(compactors.run(), name="compactors"))
-            services[-1].add_done_callback(shutdown.task_ended)
-            services.append(asyncio.create_task(node.health.run(node.conditions), name="health"))
-            services[-1].add_done_callback(shutdown.task_ended)
+                services.append(shutdown.watch(archiver.run(), "archive"))
+            services.append(shutdown.watch(compactors.run(), "compactors"))
+            services.append(shutdown.watch(node.health.run(node.conditions), "health"))
             relieve_collector()
             await report_ready(settings, node, server, is_dev)
             await shutdown.requested.wait()
@@ -185,16 +193,11 @@ def listen_to_signals(shutdown: Shutdown, files: Collection[Reloaded]) -> None:
     loop.add_signal_handler(signal.SIGHUP, reload_all, files)
 
 
-async def listen(
-    app: web.Application, settings: Settings, credentials: Credentials | None
-) -> HttpServer:
+async def listen(app: web.Application, settings: Settings, tls: Credentials | None) -> HttpServer:
     """Start the HTTP server. Raises CannotStart if it cannot listen on the address."""
     try:
         return await serve(
-            app,
-            settings.host,
-            settings.port,
-            credentials.listening if credentials is not None else None,
+            app, settings.host, settings.port, None if tls is None else tls.listening
         )
     except OSError as error:
         where = f"{settings.host}:{settings.port}"
@@ -341,7 +344,9 @@ async def stop(settings: Settings, node: Node, server: HttpServer, shutdown: Shu
         node.health.note_stop()
     node.state.close("The node is stopping.")
     try:
-        async with asyncio.timeout(settings.drain_s + STOP_TIMEOUT_S + settings.request_timeout_s):
+        async with asyncio.timeout(
+            settings.drain_s + STOP_TIMEOUT_S + settings.limits.request_timeout_s
+        ):
             await server.stop(settings.drain_s if was_ready and shutdown.fatal is None else 0.0)
             await node.stop(shutdown.fatal)
     except TimeoutError:

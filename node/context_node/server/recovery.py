@@ -15,7 +15,7 @@ from context_node.replication.engine import Engine
 from context_node.replication.replica_store import ReplicaStore
 from context_node.server.cluster_parts import ClusterParts
 from context_node.server.health import HealthWatch
-from context_node.server.node_options import NodeOptions
+from context_node.server.options import NodeOptions
 from context_node.storage.errors import StorageCorrupt, StorageError, StorageFailed
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.metadata import LogNotes
@@ -57,7 +57,7 @@ class Recovery:
         now_ms = self._now_ms()
         log = store.open_log(now_ms)
         try:
-            if log.notes.is_removed and cluster is not None and cluster.options.renews:
+            if log.notes.is_removed and cluster is not None and cluster.options.renew_removed:
                 log = store.clear(self._now_ms())
             if is_process_start:
                 await self._note_start(log, now_ms)
@@ -108,7 +108,7 @@ class Recovery:
                 raise engine.failure or AssertionError("an engine fails with a reason")
             for replica in waiting:
                 if replica.failure is not None:
-                    stopped = StorageFailed(self._options.data_dir, "start", replica.failure)
+                    stopped = StorageFailed(str(self._options.data_dir), "start", replica.failure)
                     raise replica.store.corruption or stopped
                 if not replica.leads:
                     replica.group.campaign()
@@ -125,7 +125,7 @@ class Recovery:
             replica.is_only_voter for replica in replicas.values()
         ):
             self._store.close()
-            raise StorageFailed(self._options.data_dir, "start", BELONGS)
+            raise StorageFailed(str(self._options.data_dir), "start", BELONGS)
 
     async def report_failure(self, error: BaseException) -> None:
         """Tell the other nodes why this one ends."""
@@ -155,7 +155,7 @@ class Recovery:
                 recovered = store.bootstrap(log)
         elif not recovered and cluster is None:
             # A member stays a member after all its replicas have moved away.
-            raise StorageFailed(self._options.data_dir, "start", BELONGS)
+            raise StorageFailed(str(self._options.data_dir), "start", BELONGS)
         store.check(log, recovered)
         if cluster is None and log.notes.level < self._options.revision:
             # Without other nodes, no agreement on the feature level is needed.

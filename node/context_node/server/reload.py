@@ -1,18 +1,50 @@
-"""Reads API keys, certificates and cluster secrets again when their files change."""
+"""Reads API keys and certificates. Reads them and the cluster secret again when files change."""
 
 import asyncio
 import logging
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from pathlib import Path
 
-from context_node.security.api_keys import KeyFileError, KeyRing
+from context_node.config.settings import Settings
+from context_node.security.api_keys import KeyFileError, KeyRing, keys_from_environment
 from context_node.security.cluster_secrets import ClusterSecrets, SecretError
-from context_node.security.tls import Credentials, TlsError
+from context_node.security.tls import Credentials, TlsError, TlsFiles
+from context_node.server.exits import CannotStart
 
 logger = logging.getLogger("contextstore.process")
 
 FILES_POLL_S = 1.0
 """Interval between checks for changed files."""
+
+
+def credentials(
+    certificate: Path | None, key: Path | None, authority: Path | None = None
+) -> Credentials | None:
+    """The certificate of a port; None without TLS. Raises CannotStart if the files are not
+    valid."""
+    if certificate is None or key is None:
+        return None
+    try:
+        return Credentials(TlsFiles(certificate, key, authority))
+    except TlsError as error:
+        raise CannotStart(f"{error}.") from error
+
+
+def key_ring(settings: Settings, secrets: ClusterSecrets | None) -> KeyRing | None:
+    """The node's API keys, also those of the cluster secrets; None in open mode. Raises CannotStart
+    if the file or a key is not valid."""
+    if settings.open_mode:
+        return None
+    try:
+        given = keys_from_environment(settings.api_keys)
+        derived = tuple if secrets is None else secrets.api_keys
+        ring = KeyRing(settings.api_keys_file, given, derived)
+    except (KeyFileError, ValueError) as error:
+        raise CannotStart(f"{error}.") from error
+    if secrets is not None:
+        secrets.on_change(ring.refresh)
+    return ring
 
 
 @dataclass(slots=True)

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from context_node.config.settings import HttpLimits
 from context_node.contexts.api.results import ErrorResult
 from context_node.contexts.compaction.plan import Strategy
 from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY, parse_strategy
@@ -15,7 +16,6 @@ from context_node.contexts.render import render_window
 from context_node.contexts.shard.commands import AppendMessages, Defaults, RewriteWindow
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.http.handlers.new_messages import new_messages
-from context_node.http.limits import HttpLimits
 from context_node.service.base.models import defaults_for
 from context_node.service.base.preambles import preamble_change
 from context_node.service.base.preparation import prepare_all

@@ -9,9 +9,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from context_node.compactors.runner import CompactorOptions, Compactors
+from context_node.compactors.runner import Compactors
+from context_node.config.settings import CompactorOptions
 from context_node.server.node import Node
-from context_node.server.node_options import NodeOptions
+from context_node.server.options import NodeOptions
 from support.nodes.http_api import Api, http_api
 
 
@@ -93,7 +94,7 @@ async def compacting_node(
     """Run a node until the test ends. A fatal error of the node fails the test."""
     failures: list[BaseException] = []
     node = Node(
-        NodeOptions(str(data_dir), shards=2),
+        NodeOptions(data_dir=data_dir, shards=2),
         now_ms=now_ms,
         random_bytes=os.urandom,
         on_fatal=failures.append,

@@ -17,11 +17,10 @@ from typing import Any
 import msgspec
 
 from context_node.admin import balancer
+from context_node.config.settings import MaintenanceLimits, ScrubOptions
 from context_node.contexts.api.errors import ApiError, Unavailable
 from context_node.contexts.api.requests import ReadWindow
 from context_node.placement.planner import MOVES_MAX
-from context_node.replication.maintenance.loop import MaintenanceLimits
-from context_node.replication.maintenance.scrub import ScrubOptions
 from context_node.storage.disk import DiskAccess
 from context_node.storage.errors import CORRUPT, StorageCorrupt
 from support.disks.damage import KINDS, damage
@@ -30,8 +29,8 @@ from support.nodes.running_nodes import NodeLife, append, everything, history, l
 
 OPTIONS: dict[str, Any] = {
     "shards": 2,
-    "maintenance": MaintenanceLimits(flush_age_s=0.05, interval_s=0.02),
-    "scrub": ScrubOptions(interval_s=0, bytes_per_s=1 << 30),  # the run starts each scrub
+    "maintenance": MaintenanceLimits(dirty_age_s_max=0.05, interval_s=0.02),
+    "scrub": ScrubOptions(interval_s=0, rate_bytes=1 << 30),  # the run starts each scrub
     "retry_full_disk_s": 0.05,
 }
 FILES = {
@@ -135,7 +134,7 @@ async def scrub(node: NodeLife) -> bool:
 
 def databases(node: NodeLife, pattern: str = "**/*.db") -> set[Path]:
     """The paths of a node's databases."""
-    return set(Path(node.options.data_dir).glob(pattern))
+    return set(node.options.data_dir.glob(pattern))
 
 
 class _SnapshotDisk(DiskAccess):
@@ -242,7 +241,7 @@ async def _outcome_alone(node: NodeLife, expected: dict[str, Any]) -> str:
 def _damage_a_file(node: NodeLife, rng: random.Random) -> str:
     while True:
         (file,) = rng.choices(list(FILES), (4, 6, 5, 5, 1, 1))
-        if paths := sorted(Path(node.options.data_dir).glob(FILES[file])):
+        if paths := sorted(node.options.data_dir.glob(FILES[file])):
             with suppress(FileNotFoundError):  # a running node has just removed it
                 damage(rng.choice(paths), rng.choice(("bit", *KINDS)), rng)
                 return file

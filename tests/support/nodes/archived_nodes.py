@@ -9,12 +9,16 @@ from typing import Any
 
 import msgspec
 
-from context_node.archive.archiver import Archiver, ArchiverOptions
+from context_node.archive.archiver import Archiver
 from context_node.archive.batches import BatchLimits
 from context_node.archive.cold import ColdReads
 from context_node.archive.postgres import Postgres, PostgresOptions
+from context_node.config.settings import ArchiverOptions
 from support.machine.waiting import until
 from support.nodes.running_nodes import NodeLife, life
+
+ARCHIVE = ArchiverOptions(postgres="postgresql://")
+"""Tells a node that it has an archive. The test runs the archiver."""
 
 
 @dataclass
@@ -73,7 +77,7 @@ async def archived_node(
     **options: Any,
 ) -> AsyncIterator[ArchivedNode]:
     """Run a node that copies its history to `dsn` with almost no delay."""
-    made = life(data_dir, has_archive=True, **options)
+    made = life(data_dir, archive=ARCHIVE, **options)
     made.clock = clock or made.clock
     await made.start()
     try:
@@ -96,11 +100,10 @@ async def archiving(
     def cluster_id() -> str:
         return node.store.cluster_id
 
-    limits = BatchLimits(tail_keep=tail_keep)
     archiver = Archiver(
         node.shards,
         connection(),
-        ArchiverOptions(0.01, limits),
+        ArchiverOptions(flush_s=0.01, tail_keep=tail_keep),
         cluster_id=cluster_id,
         now_ms=made.clock,
         jitter=lambda: 0.0,
@@ -109,7 +112,7 @@ async def archiving(
     node.use_archive(cold, archiver.note)
     running = asyncio.create_task(archiver.run())
     try:
-        yield ArchivedNode(made, archiver, cold, limits)
+        yield ArchivedNode(made, archiver, cold, BatchLimits(tail_keep=tail_keep))
     finally:
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)

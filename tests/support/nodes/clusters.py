@@ -12,16 +12,15 @@ from pathlib import Path
 from typing import Any
 
 from context_node.cluster.admin import ClusterAdmin
-from context_node.cluster.options import ClusterOptions
+from context_node.config.settings import ClusterOptions
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.requests import Append
 from context_node.health.cluster_view import ClusterView
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.security.cluster_secrets import ClusterSecrets
 from context_node.server.cluster_parts import ClusterParts
 from support.nodes.running_nodes import NodeLife, life, message
 
-SECRETS = ClusterSecrets(None, "a secret of all nodes of the test")
+SECRET = "a secret of all nodes of the test"
 DEADLINE_S = 30.0
 
 
@@ -93,17 +92,17 @@ class TestCluster:
         index = len(self.nodes)
         port = free_port()
         cluster = ClusterOptions(
-            host="127.0.0.1",
-            port=port,
-            secrets=SECRETS,
+            peer_port=port,
+            cluster_secret=SECRET,
             machine=machine,
             join=tuple(f"127.0.0.1:{each}" for each in self.ports),
-            tick_s=0.02,
+            raft_tick_s=0.02,
             report_s=0.05,
         )
         name = name or f"n{index}"
         node = life(
-            self.folder / (folder or name), **{"name": name, "cluster": cluster, **self.changes}
+            self.folder / (folder or name),
+            **{"node_name": name, "cluster": cluster, **self.changes},
         )
         node.clock = self.clock or node.clock
         self.nodes.append(node)
@@ -208,12 +207,11 @@ class TestCluster:
         nodes."""
         index = self.nodes.index(node)
         cluster = node.options.cluster
-        assert cluster is not None
         others = tuple(
             f"127.0.0.1:{port}" for other, port in enumerate(self.ports) if other != index
         )
         node.options = replace(
-            node.options, data_dir=str(self.folder / folder), cluster=replace(cluster, join=others)
+            node.options, data_dir=self.folder / folder, cluster=replace(cluster, join=others)
         )
 
     def move(self, node: NodeLife, *, join: tuple[int, ...] = ()) -> None:
@@ -222,10 +220,9 @@ class TestCluster:
         index = self.nodes.index(node)
         self.ports[index] = free_port()
         cluster = node.options.cluster
-        assert cluster is not None
         others = tuple(f"127.0.0.1:{self.ports[other]}" for other in join)
         node.options = replace(
-            node.options, cluster=replace(cluster, port=self.ports[index], join=others)
+            node.options, cluster=replace(cluster, peer_port=self.ports[index], join=others)
         )
 
     async def stop(self) -> None:

@@ -4,11 +4,12 @@ import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import is_dataclass
+from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 from context_node.server.node import Node
-from context_node.server.node_options import NodeOptions
+from context_node.server.options import NodeOptions
 from support.nodes.running_nodes import NodeLife
 
 
@@ -26,7 +27,9 @@ class ControlledService:
     async def running(self) -> AsyncIterator[None]:
         """Run the node on an empty data directory."""
         with TemporaryDirectory() as folder:
-            life = await NodeLife(NodeOptions(folder, shards=1, **self._options)).start()
+            life = await NodeLife(
+                NodeOptions(data_dir=Path(folder), shards=1, **self._options)
+            ).start()
             self.node = life.node
             try:
                 yield

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 
 from aiohttp import web
 
+from context_node.config.settings import EmbeddingOptions
 from context_node.embeddings.model import PROBES
-from context_node.embeddings.options import EmbeddingOptions
 from support.compactors.endpoints import Asked, endpoint
 
 TOPICS = (

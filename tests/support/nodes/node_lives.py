@@ -17,10 +17,12 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import Any
 
 import apsw
 
+from context_node.config.settings import MaintenanceLimits
 from context_node.contexts.api.errors import ApiError, ContextNotFound
 from context_node.contexts.api.requests import (
     Append,
@@ -34,13 +36,10 @@ from context_node.contexts.api.requests import (
     Usage,
 )
 from context_node.replication.engine import Engine
-from context_node.replication.maintenance.loop import MaintenanceLimits
-from context_node.server.node_options import NodeOptions
+from context_node.server.options import NodeOptions
 from context_node.service.service import Service
 from context_node.storage.errors import StorageError
-from context_node.storage.log.log_file import LogOptions
 from context_node.storage.sqlite import Synchronous
-from context_node.storage.state.state_store import StateOptions
 from support.disks.power_cut_vfs import PowerCutDisk
 from support.machine.virtual_time import InlineWorker, UnsyncedWorker, run_virtually
 from support.nodes.running_nodes import Clock, NodeLife, history, message
@@ -50,11 +49,11 @@ CLIENTS = 4
 SHARDS = 3
 RANDOM_IDS = ("wild-0", "wild-1", "wild-2")
 MAINTENANCE = MaintenanceLimits(
-    flush_age_s=0.002,
+    dirty_age_s_max=0.002,
     flush_bytes=4_000,
     wal_bytes_max=60_000,
-    log_bytes_per_shard_max=12_000,
-    log_bytes_max=24_000,
+    shard_log_bytes_max=12_000,
+    node_log_bytes_max=24_000,
     vacuum_delay_s=0.05,
     interval_s=0.003,
 )
@@ -147,11 +146,13 @@ class Fleet:
         self.fatal: list[BaseException] = []
         self._fail_sync_after: int | None = None
         self.options = NodeOptions(
-            "data",
+            data_dir=Path("data"),
             shards=SHARDS,
             maintenance=MAINTENANCE,
-            log=LogOptions(wal_bytes_max=60_000, synchronous=log),
-            state=StateOptions(exclusive=True, synchronous=state),
+            wal_bytes_max=60_000,
+            log_synchronous=log,
+            state_synchronous=state,
+            exclusive_state=True,
         )
 
     async def live(
@@ -166,7 +167,7 @@ class Fleet:
         self.figures.lives += 1
         engine: Engine | None = None
         syncs_before = commits_before = records_before = 0
-        make_worker = InlineWorker if self.options.log.synchronous == "FULL" else UnsyncedWorker
+        make_worker = InlineWorker if self.options.log_synchronous == "FULL" else UnsyncedWorker
         node = NodeLife(
             replace(self.options, disk=self.disk),
             clock=self.clock,

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from context_node.server.node import Node
-from context_node.server.node_options import NodeOptions
+from context_node.server.options import NodeOptions
 from support.nodes.http_api import Api, http_api
 from support.nodes.running_nodes import SHARDS
 
@@ -18,7 +18,7 @@ async def node_api(data_dir: Path, *, shards: int = SHARDS, **options: Any) -> A
     """Run a node with an HTTP server on a free port. A fatal error of the node fails the test."""
     failures: list[BaseException] = []
     node = Node(
-        NodeOptions(str(data_dir), shards=shards),
+        NodeOptions(data_dir=data_dir, shards=shards),
         now_ms=lambda: time.time_ns() // 10**6,
         random_bytes=os.urandom,
         on_fatal=failures.append,

@@ -16,14 +16,15 @@ from typing import Any
 import msgspec
 import uvloop
 
+from context_node.config.settings import MaintenanceLimits
 from context_node.contexts.api.errors import ContextNotFound
 from context_node.contexts.api.requests import Append, ListContexts, NewMessage, ReadWindow
 from context_node.contexts.api.results import Appended
 from context_node.replication.engine import Engine
-from context_node.replication.maintenance.loop import Maintenance, MaintenanceLimits
+from context_node.replication.maintenance.loop import Maintenance
 from context_node.replication.replica import Replica
 from context_node.server.node import Node
-from context_node.server.node_options import NodeOptions
+from context_node.server.options import NodeOptions
 from context_node.service.service import Service
 from context_node.storage.sqlite import abandon
 from context_node.storage.worker import Worker
@@ -37,10 +38,10 @@ BY_HAND = MaintenanceLimits(interval_s=1e6)
 """Limits under which maintenance runs only when a test starts it."""
 
 EAGER = MaintenanceLimits(
-    flush_age_s=0.0,
+    dirty_age_s_max=0.0,
     flush_bytes=2_000,
-    log_bytes_per_shard_max=10_000,
-    log_bytes_max=50_000,
+    shard_log_bytes_max=10_000,
+    node_log_bytes_max=50_000,
     interval_s=0.001,
 )
 """Limits under which maintenance flushes and truncates all the time."""
@@ -197,7 +198,7 @@ async def kill(node: Node) -> None:
 
 def options(data_dir: Path | str, **changes: Any) -> NodeOptions:
     """Options for a small node, with these `changes`."""
-    return NodeOptions(str(data_dir), **{"shards": SHARDS, **changes})
+    return NodeOptions(data_dir=Path(data_dir), **{"shards": SHARDS, **changes})
 
 
 def life(data_dir: Path | str, **changes: Any) -> NodeLife:

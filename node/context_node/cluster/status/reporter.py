@@ -70,7 +70,7 @@ class StatusReporter:
             self._members.revision,
             self._store.has_slow_disk,
             self._archive_health(),
-            self._connections.options.secrets.names,
+            self._connections.secrets.names,
             self._health(),
             last_backup=self._store.shards.last_backup,
             unreachable_s=self._unreachable_s(),

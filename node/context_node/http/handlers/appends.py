@@ -7,6 +7,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET
 
+from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import ApiError, InvalidRequest
 from context_node.contexts.api.recall import RecallResult
 from context_node.contexts.api.requests import Append, Delta, NewMessage, NewText, ReadWindow
@@ -15,7 +16,6 @@ from context_node.http.auth import require
 from context_node.http.calls import Call
 from context_node.http.handlers.media import window_with_files
 from context_node.http.handlers.new_messages import Upload, read_upload
-from context_node.http.limits import HttpLimits
 from context_node.http.routing import CONTEXT, PATH, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import AppendBody, DeltaBody, WindowBody

@@ -18,13 +18,13 @@ import msgspec
 
 from context_node import formats
 from context_node.admission.scheduler import in_slices, in_thread, next_slice
+from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import FileNotFound, InvalidRequest, TooLarge, Unprocessable
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.api.usage import COUNT_MAX, MODEL_CHARACTERS_MAX, TokenUsage
 from context_node.formats.originals import message_members
 from context_node.formats.usage import read_counts
 from context_node.http.calls import Call, check_content_type, read_body
-from context_node.http.limits import HttpLimits
 from context_node.http.routing import JSON
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import MessageBody

@@ -5,9 +5,9 @@ from typing import Any
 
 import msgspec
 
+from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import InvalidRequest, TooLarge
 from context_node.formats.preamble import check_instructions, check_tools, unwrapped
-from context_node.http.limits import HttpLimits
 from context_node.messages.parts import encode_json
 from context_node.messages.shapes import FormatError
 

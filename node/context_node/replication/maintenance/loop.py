@@ -10,9 +10,9 @@ Invariant: a log is truncated only below an index that the state database has fs
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 
+from context_node.config.settings import MaintenanceLimits
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.shard.file_state import CHUNK_BYTES
 from context_node.replication.engine import Engine
@@ -47,33 +47,6 @@ IDLE_INTERVALS = 5
 """Intervals between two rounds of an idle node. Waking up costs it more than the round."""
 
 
-@dataclass(frozen=True, slots=True)
-class MaintenanceLimits:
-    """Thresholds of the maintenance."""
-
-    flush_age_s: float = 5.0
-    """Maximum time that a change waits in memory."""
-    flush_bytes: int = 512 << 10
-    """Size of one shard's changes at which they are flushed without waiting for their turn. A flush
-    of this size holds the event loop for some milliseconds."""
-    wal_bytes_max: int = 4 << 20
-    """WAL size of one state database at which it is checkpointed without waiting for its turn.
-    Small databases have a lower limit (`wal_limit`)."""
-    dirty_bytes_max: int = 128 << 20
-    """Size of all shards' changes above which all shards are flushed."""
-    log_bytes_per_shard_max: int = 4 << 20
-    """Size of one shard's Raft log in memory above which its state is checkpointed and the log
-    truncated."""
-    log_bytes_max: int = 64 << 20
-    """The same for all shards together. Above twice this size, writes are refused."""
-    hot_bytes_max: int = 128 << 20
-    """Maximum estimated memory of loaded contexts."""
-    vacuum_delay_s: float = 60.0
-    """Time from a purge to the removal of its bytes from the files."""
-    interval_s: float = 0.1
-    """Time between two rounds."""
-
-
 class Maintenance:
     """The maintenance of one node. `on_error` is called if a state database fails. `phase`: see
     `CheckpointSchedule`."""
@@ -98,7 +71,7 @@ class Maintenance:
         self._worker = worker
         self._loop = loop
         self._on_error = on_error
-        self._flush_schedule = FlushSchedule(limits.flush_age_s, limits.flush_bytes)
+        self._flush_schedule = FlushSchedule(limits.dirty_age_s_max, limits.flush_bytes)
         self._checkpoint_schedule = CheckpointSchedule(phase)
         self._mark_synced_at = loop.time()
         self._has_uploads = False
@@ -252,11 +225,11 @@ class Maintenance:
             if replica.failure is not None:
                 continue  # It failed during the checkpoint of another replica.
             kept_max = self._kept_max(total)
-            is_long = size > limits.log_bytes_per_shard_max and would_shrink(
+            is_long = size > limits.shard_log_bytes_max and would_shrink(
                 replica, kept_max, replica.applied_index
             )
             has_new_members = replica.durable_index < replica.members_index
-            if is_long or total > limits.log_bytes_max or has_new_members:
+            if is_long or total > limits.node_log_bytes_max or has_new_members:
                 if has_new_members or not would_shrink(replica, kept_max, replica.durable_index):
                     await self.checkpoint(replica)
                 else:
@@ -268,7 +241,7 @@ class Maintenance:
         writes are refused (S2)."""
         replicas = self._engine.replicas.values()
         total = sum(replica.log_bytes for replica in replicas)
-        is_behind = total > 2 * self._limits.log_bytes_max
+        is_behind = total > 2 * self._limits.node_log_bytes_max
         for replica in replicas:
             replica.note_backlog(is_behind)
         return total
@@ -321,9 +294,9 @@ class Maintenance:
         snapshots forever. But these entries must not fill the log until writes are refused.
         """
         limits = self._limits
-        if total <= limits.log_bytes_max * 3 // 4:
-            return limits.log_bytes_max // 2
+        if total <= limits.node_log_bytes_max * 3 // 4:
+            return limits.node_log_bytes_max // 2
         return min(
-            limits.log_bytes_per_shard_max,
-            limits.log_bytes_max // max(1, len(self._engine.replicas)),
+            limits.shard_log_bytes_max,
+            limits.node_log_bytes_max // max(1, len(self._engine.replicas)),
         )

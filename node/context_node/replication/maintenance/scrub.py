@@ -8,9 +8,9 @@ become the last copy (Schwarz et al., "Disk Scrubbing in Large Archival Storage 
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 
+from context_node.config.settings import ScrubOptions
 from context_node.replication.engine import Engine
 from context_node.replication.replica import Replica
 from context_node.storage.errors import StorageCorrupt, StorageError
@@ -25,14 +25,6 @@ RETRY_S, RETRIES_MAX = 60.0, 10
 
 STEP_PAGES = 256
 """Pages that one job of the worker reads. Checkpoints wait for it."""
-
-
-@dataclass(frozen=True, slots=True)
-class ScrubOptions:
-    interval_s: float = 86_400.0
-    """Time between two scrubs; 0: never."""
-    bytes_per_s: int = 8 << 20
-    """Maximum rate at which pages are checked."""
 
 
 class Scrub:
@@ -96,5 +88,5 @@ class Scrub:
             if pages is None:
                 return False
             page += STEP_PAGES
-            await asyncio.sleep(STEP_PAGES * PAGE_BYTES / self._options.bytes_per_s)
+            await asyncio.sleep(STEP_PAGES * PAGE_BYTES / self._options.rate_bytes)
         return not (replica.is_healthy and replica.has_peers) or await self._compare(replica)

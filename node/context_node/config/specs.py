@@ -1,0 +1,113 @@
+"""Declares settings.
+
+A table of settings is a frozen dataclass whose fields are created by `setting()`. Names of flags
+and variables, parsing, ranges, errors, command-line options and documentation are derived from it.
+A field that is created by `nested()` is a table itself. Other fields are no settings.
+"""
+
+import dataclasses
+import types
+import typing
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+ENV_PREFIX = "CONTEXTSTORE_"
+
+
+@dataclass(frozen=True, slots=True)
+class Spec:
+    """One setting of a table."""
+
+    name: str
+    group: str
+    """The heading in the documentation."""
+    kind: type
+    """bool, int, float, str, Path or tuple (of strings)."""
+    optional: bool
+    """Whether the value can be None."""
+    default: object
+    unit: str
+    reason: str
+    """The description in `--help` and in the documentation."""
+    low: float | None
+    """Minimum of a number, or minimum length of a string or tuple."""
+    high: float | None
+    """Maximum of a number, or maximum length of a string or tuple."""
+    choices: tuple[str, ...]
+    pattern: str
+    """A regular expression that a string must match."""
+    secret: bool
+    """Whether the value is never printed and has no flag, because the process list shows flags."""
+    advanced: bool
+    """Whether `--help` omits the flag."""
+
+    @property
+    def flag(self) -> str:
+        """Its option on the command line."""
+        return "--" + self.name.replace("_", "-")
+
+    @property
+    def env(self) -> str:
+        """Its environment variable."""
+        return ENV_PREFIX + self.name.upper()
+
+
+def setting(
+    default: object,
+    *,
+    group: str,
+    reason: str,
+    unit: str = "",
+    low: float | None = None,
+    high: float | None = None,
+    choices: tuple[str, ...] = (),
+    pattern: str = "",
+    secret: bool = False,
+    advanced: bool = True,
+) -> Any:
+    """Declare a field of a settings class. `Spec` documents the arguments. The type comes from the
+    field's annotation."""
+    row = {
+        "group": group, "unit": unit, "reason": reason, "low": low, "high": high,
+        "choices": choices,
+        "pattern": pattern, "secret": secret, "advanced": advanced,
+    }  # fmt: skip
+    return dataclasses.field(default=default, metadata=row, repr=not secret)
+
+
+def nested(table: type[T], prefix: str = "") -> T:
+    """Declare a field that holds a table. The names of its settings are those of its fields, with
+    `prefix` before them."""
+    return dataclasses.field(default_factory=table, metadata={"table": table, "prefix": prefix})
+
+
+def specs(table: Any, prefix: str = "") -> Iterator[Spec]:
+    """The settings of a table and of the tables in it, in order of declaration."""
+    for field in dataclasses.fields(table):
+        if "table" in field.metadata:
+            yield from specs(field.metadata["table"], field.metadata["prefix"])
+        elif field.metadata:
+            hint: Any = field.type
+            optional = isinstance(hint, types.UnionType)
+            hint = typing.get_args(hint)[0] if optional else hint
+            yield Spec(
+                name=prefix + field.name,
+                kind=typing.get_origin(hint) or hint,
+                optional=optional,
+                default=field.default,
+                **field.metadata,
+            )
+
+
+def filled(table: type[T], values: Mapping[str, object], prefix: str = "") -> T:
+    """A table with `values`, which are given by the names of the settings."""
+    given = {}
+    for field in dataclasses.fields(typing.cast(Any, table)):
+        if "table" in field.metadata:
+            given[field.name] = filled(field.metadata["table"], values, field.metadata["prefix"])
+        elif field.metadata and prefix + field.name in values:
+            given[field.name] = values[prefix + field.name]
+    return table(**given)
