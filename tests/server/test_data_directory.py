@@ -5,7 +5,7 @@ from pathlib import Path
 import apsw
 import pytest
 
-from context_node.storage.errors import StorageFailed
+from context_node.storage.errors import StorageCorrupt, StorageFailed
 from support.nodes.running_nodes import (
     NodeLife,
     append,
@@ -92,7 +92,7 @@ def test_h1_a_node_does_not_start_without_one_of_its_state_databases(tmp_path: P
         content = victim.read_bytes()
         victim.unlink()
         for _ in range(2):
-            with pytest.raises(StorageFailed, match="the file is missing"):
+            with pytest.raises(StorageCorrupt, match="the file is missing"):
                 await node.start()
         victim.write_bytes(content)
         await node.start()
@@ -120,7 +120,7 @@ def test_h1_a_node_does_not_start_with_an_older_copy_of_a_state_database(tmp_pat
             await append(node.service, f"c{number}", "two")
         await node.stop()
         path.write_bytes(old)
-        with pytest.raises(StorageFailed, match="it is an older copy"):
+        with pytest.raises(StorageCorrupt, match="it is an older copy"):
             await node.start()
 
     run(check())

@@ -7,7 +7,7 @@ import pytest
 from context_node._native import sync_file
 from context_node.raft import HardState
 from context_node.storage.disk import REAL_DISK
-from context_node.storage.errors import StorageFailed, StoreInUse
+from context_node.storage.errors import StorageCorrupt, StorageFailed, StoreInUse
 from context_node.storage.log.batch_format import BatchDamaged, pack_batch, unpack_batch
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.records import LogIdentity
@@ -331,7 +331,7 @@ def test_a_damaged_batch_stops_the_start_with_its_number(tmp_path: Path) -> None
     database.execute("UPDATE batches SET records=? WHERE batch=2", (bytes(row),))
     database.close()
     damaged = open_log(tmp_path)
-    with pytest.raises(StorageFailed, match="batch 2"):
+    with pytest.raises(StorageCorrupt, match="batch 2"):
         damaged.recover()
     damaged.close()
 
@@ -346,7 +346,7 @@ def test_a_missing_batch_stops_the_start(tmp_path: Path) -> None:
     database.execute("DELETE FROM batches WHERE batch=2")
     database.close()
     damaged = open_log(tmp_path)
-    with pytest.raises(StorageFailed, match="batch 3, shard 1"):
+    with pytest.raises(StorageCorrupt, match="batch 3, shard 1"):
         damaged.recover()
     damaged.close()
 
@@ -358,7 +358,7 @@ def test_i1_two_votes_in_one_term_stop_the_start(tmp_path: Path) -> None:
     store.commit()
     store.close()
     damaged = open_log(tmp_path)
-    with pytest.raises(StorageFailed, match="two votes in term 5"):
+    with pytest.raises(StorageCorrupt, match="two votes in term 5"):
         damaged.recover()
     damaged.close()
 

@@ -7,7 +7,7 @@ import apsw
 import pytest
 
 from context_node.storage.disk import DiskAccess
-from context_node.storage.errors import DiskFull, StorageFailed, storage_error
+from context_node.storage.errors import DiskFull, StorageCorrupt, StorageFailed, storage_error
 from context_node.storage.sqlite import (
     CACHE_BYTES_MIN,
     CacheBudget,
@@ -70,7 +70,7 @@ def test_a_database_is_opened_with_its_options(tmp_path: Path) -> None:
 def test_a_file_that_is_not_a_database_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "a.db"
     path.write_bytes(b"this is text and no database " * 200)
-    with pytest.raises(StorageFailed, match="is corrupt"):
+    with pytest.raises(StorageCorrupt, match="is corrupt"):
         open_database(str(path), DatabaseOptions(synchronous="FULL"))
 
 
@@ -107,4 +107,4 @@ def test_a_full_disk_has_its_own_error() -> None:
     assert isinstance(storage_error("a", "write", apsw.FullError("full")), DiskFull)
     assert isinstance(storage_error("a", "write", OSError(errno.ENOSPC, "full")), DiskFull)
     assert isinstance(storage_error("a", "write", OSError(errno.EIO, "broken")), StorageFailed)
-    assert isinstance(storage_error("a", "write", apsw.CorruptError("broken")), StorageFailed)
+    assert isinstance(storage_error("a", "write", apsw.CorruptError("broken")), StorageCorrupt)

@@ -17,6 +17,14 @@ _UNREADABLE = (apsw.SQLITE_IOERR_DATA, apsw.SQLITE_IOERR_SHORT_READ, apsw.SQLITE
 class StorageError(Exception):
     """`operation` failed on the file `path`. `cause` is the original error or a description."""
 
+    path: str
+    operation: str
+    cause: BaseException | str
+
+
+class _OperationFailed(StorageError):
+    """Has the constructor, because `StorageCorrupt` needs a base without one."""
+
     def __init__(self, path: str, operation: str, cause: BaseException | str) -> None:
         super().__init__(f"{operation} failed on {path}: {cause}")
         self.path = path
@@ -24,23 +32,25 @@ class StorageError(Exception):
         self.cause = cause
 
 
-class DiskFull(StorageError):
+class DiskFull(_OperationFailed):
     """No space is left. Committed data is intact, and the operation may succeed once there is
     space."""
 
 
-class StorageFailed(StorageError):
-    """The disk or file cannot be trusted (I/O error, corruption), or its lock is held elsewhere."""
+class StorageFailed(_OperationFailed):
+    """The disk or file cannot be trusted (I/O error), or its lock is held elsewhere."""
 
 
-class StorageCorrupt(StorageFailed, Unavailable):
+class StorageCorrupt(Unavailable, StorageError):
     """A file does not hold what was written to it. A request that needs the data ends with this
     error, whose `message` names no path."""
 
     def __init__(self, path: str, operation: str, cause: BaseException | str) -> None:
-        super().__init__(path, operation, cause)
+        super().__init__(CORRUPT, why="data_corrupt", retry_after_s=1)
         self.args = (f"{path} is corrupt ({operation}): {cause}",)
-        self.message, self.details = CORRUPT, {"why": "data_corrupt", "retry_after_s": 1}
+        self.path = path
+        self.operation = operation
+        self.cause = cause
 
 
 class StoreInUse(RuntimeError):

@@ -74,7 +74,7 @@ class LogStore:
     def recover(self) -> dict[int, RecoveredShard]:
         """Return all shards as they are on the disk. Call this once, before any other method.
 
-        Raises `StorageFailed` with the number of the batch if a row is damaged or entries are
+        Raises `StorageCorrupt` with the number of the batch if a row is damaged or entries are
         missing.
         """
         self._file.check_usable()
