@@ -1,12 +1,13 @@
 """What the commands add to the Python client: the node's URL, and errors that end a command."""
 
 import asyncio
+from collections.abc import AsyncIterator
 
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from context_node.cli.remote.client import connected, context_path, find_context
+from context_node.cli.remote.client import connected, context_path, find_context, lines
 from context_node.cli.remote.options import base_url
 from context_node.server.exits import CannotStart, WorkFailed
 
@@ -49,6 +50,34 @@ def test_a_proxy_in_the_environment_gets_no_key(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setenv("http_proxy", "http://127.0.0.1:9")
     monkeypatch.setenv("no_proxy", "")
     assert find_after(web.json_response({"id": "a"})) == {"id": "a"}
+
+
+def test_a_download_begins_again_after_a_lost_connection() -> None:
+    attempts = []
+
+    async def handler(request: web.BaseRequest) -> web.StreamResponse:
+        response = web.StreamResponse()
+        await response.prepare(request)
+        await response.write(b"a\n")
+        if request.path == "/lines":
+            attempts.append(request)
+            if len(attempts) == 1:
+                request.transport.close()
+            else:
+                await response.write(b"b\n")
+        return response
+
+    async def read(chunks: AsyncIterator[bytes]) -> list[bytes]:
+        return [line async for line in lines(chunks)]
+
+    async def scenario() -> None:
+        async with (
+            RawTestServer(handler) as server,
+            connected(f"http://127.0.0.1:{server.port}", None) as client,
+        ):
+            assert await client.download("/lines", read) == [b"a", b"b"]
+
+    asyncio.run(scenario())
 
 
 def test_the_error_for_an_unreachable_node_explains_how_to_start_one() -> None:

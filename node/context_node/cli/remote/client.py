@@ -14,6 +14,7 @@ import httpx
 
 from context_node.cli.remote.options import interruptible, node_options
 from context_node.cli.remote.own_node import own_key, trusted
+from context_node.cli.remote.transport import AiohttpTransport
 from context_node.server.exits import CannotStart, WorkFailed
 from contextstore import (
     AccessDenied,
@@ -68,24 +69,22 @@ async def connected(url: str, key: str | None) -> AsyncIterator[AsyncStore]:
 async def open_client(url: str, key: str | None) -> AsyncIterator[AsyncStore]:
     """A client of the node at `url`. Raises `CannotStart` if no node responds."""
     secret_key = None if key else own_key(url)
-    # The key of the cluster secret stays on this machine: it goes to no proxy and no other node.
-    limits = httpx.Limits(max_connections=None)
-    http = httpx.AsyncClient(verify=trusted(url), trust_env=False, limits=limits)
-    try:
-        client = AsyncStore(
-            url,
-            key or secret_key,
-            prefix="",
-            timeout_s=TIMEOUT_S,
-            retry_s=RETRY_S,
-            discover=secret_key is None,
-            http=http,
-        )
-    except ValueError as error:
-        raise CannotStart(str(error)) from error
-    async with client:
+    async with httpx.AsyncClient(transport=AiohttpTransport(trusted(url))) as http:
+        try:
+            client = AsyncStore(
+                url,
+                key or secret_key,
+                prefix="",
+                timeout_s=TIMEOUT_S,
+                retry_s=RETRY_S,
+                discover=secret_key is None,  # That key must not leave this machine.
+                http=http,
+            )
+        except ValueError as error:
+            raise CannotStart(str(error)) from error
         await _check_node(http, url)
-        yield client
+        async with client:
+            yield client
 
 
 def reason(error: Exception) -> str:
@@ -149,8 +148,7 @@ async def _check_node(http: httpx.AsyncClient, url: str) -> None:
         status = (await http.get(f"{url}/health/live", timeout=TIMEOUT_S)).status_code
     except httpx.TransportError as error:
         raise CannotStart(
-            f"No node responds at {url} ({str(error) or type(error).__name__}). Start one with"
-            " `contextstore dev`, or set --url."
+            f"No node responds at {url} ({error}). Start one with `contextstore dev`, or set --url."
         ) from error
     if status != 200:
         raise CannotStart(
