@@ -11,6 +11,7 @@ only tests change.
 
 import ipaddress
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
 from context_node.config.specs import nested, setting, specs
@@ -152,7 +153,7 @@ class AdmissionLimits:
     )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class HttpLimits:
     """The limits of the HTTP API."""
 
@@ -249,7 +250,7 @@ class HttpLimits:
     ticket_ttl_s: float = 60.0
     """Validity of a stream ticket."""
 
-    @property
+    @cached_property
     def append_bytes_max(self) -> int:
         """Maximum size of the body of an append, which has its files as base64."""
         return self.batch_bytes_max + self.file_bytes_max * 4 // 3

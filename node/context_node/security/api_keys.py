@@ -21,7 +21,6 @@ import fcntl
 import hmac
 import os
 import re
-import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -30,6 +29,7 @@ from pathlib import Path
 
 import msgspec
 
+from context_node.security.files import fingerprint, replace_file
 from context_node.security.key_format import Identity, Scope, StoredKey, hashed, plain_key
 
 SECRET_BYTES = 32
@@ -215,26 +215,8 @@ def one_writer(path: Path) -> Iterator[None]:
 def write_keys(path: Path, keys: Iterable[StoredKey]) -> None:
     """Replace the file atomically. Only its owner can read it. Raises `KeyFileError`."""
     content = b"".join(msgspec.json.encode(key) + b"\n" for key in keys)
-    directory = path.parent
     try:
-        # mkstemp creates the file with mode 0600.
-        handle, temporary = tempfile.mkstemp(dir=directory, prefix=f".{path.name}.")
-        try:
-            with os.fdopen(handle, "wb") as file:
-                file.write(content)
-                file.flush()
-                os.fsync(file.fileno())
-            os.replace(temporary, path)
-        except BaseException:
-            Path(temporary).unlink(missing_ok=True)
-            raise
-        # The rename is durable only after an fsync of the directory. Without it, a revoked key
-        # could return after a power loss.
-        descriptor = os.open(directory, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        replace_file(path, content)
     except OSError as error:
         raise KeyFileError(f"{path} cannot be written: {error.strerror}") from error
 
@@ -344,12 +326,3 @@ class KeyRing:
         self._cache.clear()
         for callback in self._callbacks:
             callback()
-
-
-def fingerprint(path: Path) -> tuple[int, int, int] | None:
-    """A value that changes when the file is replaced or written; None if it is inaccessible."""
-    try:
-        status = path.stat()
-    except OSError:
-        return None
-    return status.st_ino, status.st_mtime_ns, status.st_size

@@ -12,7 +12,8 @@ from collections.abc import Callable
 from hashlib import blake2b
 from pathlib import Path
 
-from context_node.security.api_keys import fingerprint, stored_key
+from context_node.security.api_keys import stored_key
+from context_node.security.files import fingerprint
 from context_node.security.key_format import Scope, StoredKey, plain_key
 
 SECRET_BYTES_MIN = 16

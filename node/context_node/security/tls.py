@@ -13,7 +13,7 @@ import ssl
 from dataclasses import dataclass
 from pathlib import Path
 
-from context_node.security.api_keys import fingerprint
+from context_node.security.files import fingerprint
 from context_node.security.validity import Validity, shortest_validity
 
 

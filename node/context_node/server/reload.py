@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -57,21 +57,14 @@ class Reloaded:
     complaint: str = ""
     """The last error, so that each is logged only once."""
 
-    def reload(self) -> None:
-        """Read the files, even if they have not changed."""
-
-        def read() -> bool:
-            self.held.reload()
-            return True
-
-        self._take(read)
-
-    def reload_if_changed(self) -> None:
-        self._take(self.held.reload_if_changed)
-
-    def _take(self, read: Callable[[], bool]) -> None:
+    def reload(self, *, only_if_changed: bool) -> None:
+        """Read the files, and log the result."""
         try:
-            was_read = read()
+            if only_if_changed:
+                was_read = self.held.reload_if_changed()
+            else:
+                self.held.reload()
+                was_read = True
         except (KeyFileError, TlsError, SecretError) as error:
             if str(error) != self.complaint:
                 self.complaint = str(error)
@@ -99,7 +92,7 @@ class Reloaded:
 
 def reload_all(files: Collection[Reloaded]) -> None:
     for one in files:
-        one.reload()
+        one.reload(only_if_changed=False)
 
 
 async def watch_files(files: Collection[Reloaded]) -> None:
@@ -107,4 +100,4 @@ async def watch_files(files: Collection[Reloaded]) -> None:
     while files:
         await asyncio.sleep(FILES_POLL_S)
         for one in files:
-            one.reload_if_changed()
+            one.reload(only_if_changed=True)

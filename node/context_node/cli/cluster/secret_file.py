@@ -7,11 +7,10 @@ The message of an error explains the solution and contains no secret.
 
 import os
 import secrets
-import stat
-import tempfile
 from pathlib import Path
 
 from context_node.health.cluster_view import secret_name
+from context_node.security.files import replace_file
 from context_node.server.exits import WorkFailed
 
 
@@ -68,22 +67,8 @@ def _replace(file: Path, lines: list[str]) -> None:
     # Replace the target of a symbolic link, not the link.
     file = file.resolve()
     try:
-        before = file.stat()
-        # mkstemp creates the file with mode 0600.
-        handle, temporary = tempfile.mkstemp(dir=file.parent, prefix=f".{file.name}.")
-        try:
-            with os.fdopen(handle, "w") as out:
-                out.write("".join(f"{line}\n" for line in lines))
-                out.flush()
-                # The node may run as another user and have access through the file's group.
-                if (before.st_uid, before.st_gid) != (os.geteuid(), os.getegid()):
-                    os.fchown(out.fileno(), before.st_uid, before.st_gid)
-                os.fchmod(out.fileno(), stat.S_IMODE(before.st_mode) & 0o660)
-                os.fsync(out.fileno())
-            os.replace(temporary, file)
-        except BaseException:
-            Path(temporary).unlink(missing_ok=True)
-            raise
+        # The node may run as another user and have access through the file's group.
+        replace_file(file, "".join(f"{line}\n" for line in lines).encode(), file.stat())
     except OSError as error:
         raise WorkFailed(
             f"{file} cannot be replaced: {error.strerror}. Run this as its owner."

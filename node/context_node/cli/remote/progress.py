@@ -3,9 +3,7 @@ few seconds, so that log files contain no control characters."""
 
 import sys
 import time
-from collections.abc import Callable
-from types import TracebackType
-from typing import Self, TextIO
+from typing import Self
 
 from tqdm import tqdm  # type: ignore[import-untyped]
 
@@ -24,26 +22,21 @@ class ProgressBar:
         unit: str,
         is_bytes: bool = False,
         quiet: bool = False,
-        stream: TextIO | None = None,
-        now: Callable[[], float] = time.monotonic,
     ) -> None:
         self._what = what
         self._total = total
-        self._unit = unit
-        self._stream = stream or sys.stderr
-        self._now = now
         self._quiet = quiet
         self._done = 0
-        self._last_line_s = now()
+        self._last_line_s = time.monotonic()
         self._bar = None
-        if not quiet and self._stream.isatty():
+        if not quiet and sys.stderr.isatty():
             self._bar = tqdm(
                 total=total,
                 desc=what,
                 unit=unit,
                 unit_scale=is_bytes,
                 unit_divisor=1024,
-                file=self._stream,
+                file=sys.stderr,
                 leave=False,
                 dynamic_ncols=True,
             )
@@ -51,12 +44,7 @@ class ProgressBar:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_error: object) -> None:
         if self._bar is not None:
             self._bar.close()
 
@@ -66,8 +54,8 @@ class ProgressBar:
         if self._bar is not None:
             self._bar.set_postfix_str(text, refresh=False)
             self._bar.update(advance)
-        elif not self._quiet and self._now() - self._last_line_s >= LINE_EVERY_S:
-            self._last_line_s = self._now()
+        elif not self._quiet and time.monotonic() - self._last_line_s >= LINE_EVERY_S:
+            self._last_line_s = time.monotonic()
             share = f" {100 * done // self._total} %," if self._total else ""
             self.say(f"{self._what}:{share} {text}")
 
@@ -75,6 +63,6 @@ class ProgressBar:
         """Print a separate line, above the bar if there is one. It is also shown with `quiet`,
         because it reports problems or the result."""
         if self._bar is not None:
-            self._bar.write(line, file=self._stream)
+            self._bar.write(line, file=sys.stderr)
         else:
-            print(line, file=self._stream, flush=True)
+            print(line, file=sys.stderr, flush=True)

@@ -1,0 +1,43 @@
+"""Files with keys or secrets, which are replaced while nodes read them."""
+
+import os
+import stat
+import tempfile
+from pathlib import Path
+
+
+def replace_file(path: Path, content: bytes, like: os.stat_result | None = None) -> None:
+    """Replace a file atomically and durably. The new file has the owner and the permissions in
+    `like`, but is never world-readable. Without `like`, only its owner can read it. Raises
+    `OSError`."""
+    # mkstemp creates the file with mode 0600.
+    handle, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
+    try:
+        with os.fdopen(handle, "wb") as file:
+            file.write(content)
+            file.flush()
+            if like is not None:
+                if (like.st_uid, like.st_gid) != (os.geteuid(), os.getegid()):
+                    os.fchown(handle, like.st_uid, like.st_gid)
+                os.fchmod(handle, stat.S_IMODE(like.st_mode) & 0o660)
+            os.fsync(handle)
+        os.replace(temporary, path)
+    except BaseException:
+        Path(temporary).unlink(missing_ok=True)
+        raise
+    # The rename is durable only after an fsync of the directory. Without it, a revoked key could
+    # return after a power loss.
+    directory = os.open(path.parent, os.O_RDONLY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)
+
+
+def fingerprint(path: Path) -> tuple[int, int, int] | None:
+    """A value that changes when the file is replaced or written; None if it is inaccessible."""
+    try:
+        status = path.stat()
+    except OSError:
+        return None
+    return status.st_ino, status.st_mtime_ns, status.st_size
