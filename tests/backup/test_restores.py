@@ -220,7 +220,7 @@ def test_times_and_incarnations_never_go_back(tmp_path: Path) -> None:
 
             await append(new, "chat", "b")
             restored = await new.reads.get_context("chat")
-            assert restored.updated_at_ms >= before.updated_at_ms
+            assert restored.updated_at >= before.updated_at
             await new.writes.purge_context("chat")
             await append(new, "chat", "c")
             views = before, restored, await new.reads.get_context("chat")

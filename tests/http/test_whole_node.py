@@ -6,6 +6,7 @@ from pathlib import Path
 import aiohttp
 import msgspec
 
+from context_node.contexts.api.views import ContextView
 from context_node.http.schema import responses
 from support.nodes.node_service import appended, node_api, text
 
@@ -233,7 +234,7 @@ async def test_responses_match_the_documented_types(tmp_path: Path) -> None:
             ("/v1/contexts/c1/context", responses.WindowResponse),
             ("/v1/contexts/c1/context?budget_tokens=1", responses.WindowResponse),
             ("/v1/contexts/c1/messages", responses.MessagesResponse),
-            ("/v1/contexts/c1", responses.ContextResponse),
+            ("/v1/contexts/c1", ContextView),
             ("/v1/contexts", responses.ContextsResponse),
             ("/v1/policies", responses.PoliciesResponse),
         ):

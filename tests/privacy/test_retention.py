@@ -1,5 +1,6 @@
 """Idle contexts and old idempotency keys leave, and only those."""
 
+from datetime import datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -8,7 +9,6 @@ from context_node.contexts.api.errors import ContextNotFound
 from context_node.contexts.api.results import ErrorResult
 from context_node.contexts.shard.commands import Purge, Rules
 from context_node.contexts.shard.retention import HOLD_MS, WATCH_MS
-from context_node.contexts.window.items import timestamp
 from context_node.replication.audit_log import erasure_counts
 from context_node.service.privacy import expiry
 from support.nodes.running_nodes import append
@@ -74,9 +74,11 @@ async def test_the_most_specific_retention_counts_from_the_last_write(tmp_path: 
 
         assert everything - await wait(one, HOUR_MS) == {"own"}
         await one.chat("written", "Hello")
-        view = await one.node.service.reads.get_context("written")
         shown = await one.ask("GET", "/contexts/written")
-        assert shown["expires_at"] == timestamp(view.updated_at_ms + 2 * HOUR_MS)
+        updated, expires = (
+            datetime.fromisoformat(shown[at]) for at in ("updated_at", "expires_at")
+        )
+        assert expires - updated == timedelta(hours=2)
         assert await wait(one, HOUR_MS) == {"kept", "policy", "written"}
         assert await wait(one, HOUR_MS) == {"kept"}
         assert expired_count() - counted == 6

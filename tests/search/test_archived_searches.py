@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from context_node.contexts.api.requests import PutContext
-from context_node.contexts.api.searches import Hit
+from context_node.contexts.api.searches import bare_hit
 from support.archive.postgres import PostgresServer, postgres_server
 from support.disks.stored_text import files_with
 from support.nodes.archived_nodes import archived_node
@@ -49,7 +49,7 @@ async def test_trimmed_messages_are_found_without_the_archive_and_after_a_restor
         await new.stop()
 
         own.stop()
-        bare = [Hit("chat", hit.seq, hit.score) for hit in before.results]
+        bare = [bare_hit("chat", hit.seq, hit.score) for hit in before.results]
         assert (await service.searches.search("chat", "zebraquokka locker", 10)).results == bare
         assert len(bare) == 2 and files_with(tmp_path / "old", b"zebraquokka")
         await service.erasures.erase_message("chat", 1)

@@ -155,7 +155,7 @@ async def test_above_the_limits_the_newest_contexts_and_messages_are_searched(
 
         found = await node.service.searches.search_contexts(SearchContexts("rare"))
 
-        assert ([hit.context_id for hit in found.results], found.is_complete) == ([*"dcb"], False)
+        assert ([hit.context_id for hit in found.results], found.complete) == ([*"dcb"], False)
         assert sorted(await seqs(node.service, "b", "rare common")) == [1, 6, 7, 8, 9, 10]
 
 
@@ -199,8 +199,8 @@ async def test_an_index_that_was_off_gets_the_missing_messages(tmp_path: Path) -
         await node.maintenance.round()
         whole = await node.service.searches.search("chat", SECRET, 10)
 
-        assert (len(partial.results), partial.is_complete) == (1, False)
-        assert (len(whole.results), whole.is_complete) == (2, True)
+        assert (len(partial.results), partial.complete) == (1, False)
+        assert (len(whole.results), whole.complete) == (2, True)
 
 
 async def test_after_random_writes_a_search_finds_what_a_scan_finds_also_after_a_restore(

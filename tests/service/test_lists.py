@@ -3,6 +3,7 @@
 import asyncio
 import random
 from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,7 @@ from context_node.contexts.api.requests import (
     PatchMetadata,
     PutContext,
 )
-from context_node.contexts.api.views import ContextView
+from context_node.contexts.api.views import ContextView, ForkedFrom
 from context_node.contexts.shard.index_terms import FIELDS_MAX
 from context_node.service.service import Service
 from support.nodes.running_nodes import BY_HAND, append, life, list_ids, message, run
@@ -55,18 +56,22 @@ async def change(service: Service, rng: random.Random, ids: list[str]) -> None:
             await service.writes.purge_context(context_id)
 
 
+def _seconds(time: str) -> float:
+    return datetime.fromisoformat(time).timestamp()
+
+
 def model_list(views: list[ContextView], asked: dict[str, Any]) -> list[str]:
     times = {
         "id": lambda _view: 0,
-        "-updated_at": lambda view: -view.updated_at_ms,
-        "-last_message_at": lambda view: -view.last_message_at_ms,
+        "-updated_at": lambda view: -_seconds(view.updated_at),
+        "-last_message_at": lambda view: -_seconds(view.last_message_at or view.created_at),
     }
     return [
         view.id
         for view in sorted(views, key=lambda view: (times[asked["order"]](view), view.id))
         if view.id.startswith(asked["prefix"])
         and asked["status"] in ("any", view.status)
-        and asked["forked_from"] in (None, view.forked_from and view.forked_from[0])
+        and asked["forked_from"] in (None, view.forked_from and view.forked_from.id)
         and all(str(view.metadata.get(name)) == text for name, text in asked["metadata"].items())
     ]
 
@@ -89,7 +94,7 @@ def test_h5_lists_equal_a_model_among_writes_flushes_and_kills(tmp_path: Path) -
             for context_id in ids:
                 with suppress(ApiError):
                     views.append(await node.service.reads.get_context(context_id))
-            sources = [view.forked_from[0] for view in views if view.forked_from]
+            sources = [view.forked_from.id for view in views if view.forked_from]
             stored = [replica.stored_index for replica in node.replicas]
             for _ in range(12):
                 asked = {
@@ -165,7 +170,7 @@ def test_only_a_message_moves_a_chat(tmp_path: Path) -> None:
         await append(service, "old", "one", "two", "three")
         await append(service, "new")
         await service.writes.put_context("empty", PutContext())
-        before = (await service.reads.get_context("old")).last_message_at_ms
+        before = (await service.reads.get_context("old")).last_message_at
 
         await service.writes.patch_metadata("old", PatchMetadata({"title": "Renamed"}))
         await service.writes.put_context("old", PutContext(token_budget=500))
@@ -175,7 +180,7 @@ def test_only_a_message_moves_a_chat(tmp_path: Path) -> None:
         await service.branches.switch_branch("old", ChooseBranch("before", 3))
 
         assert await sidebar(service) == ["empty", "new", "old"]
-        assert (await service.reads.get_context("old")).last_message_at_ms == before
+        assert (await service.reads.get_context("old")).last_message_at == before
         await append(service, "old")
         assert await sidebar(service) == ["old", "empty", "new"]
         await node.stop()
@@ -215,12 +220,12 @@ def test_the_preview_is_the_start_of_the_first_question_with_text(tmp_path: Path
         node = await life(tmp_path).start()
         service = node.service
 
-        async def preview_after(new: NewMessage) -> str:
+        async def preview_after(new: NewMessage) -> str | None:
             await service.appends.append("chat", Append([new], create=True))
             return (await service.reads.get_context("chat")).preview
 
-        assert await preview_after(message("Be brief.", "system")) == ""
-        assert await preview_after(NewMessage("user", [{"type": "data", "text": 7}])) == ""
+        assert await preview_after(message("Be brief.", "system")) is None
+        assert await preview_after(NewMessage("user", [{"type": "data", "text": 7}])) is None
         assert await preview_after(message(" Where\n\tis\0", id="q", open=True)) == "Where is"
         grown = await preview_after(message("Where is " + "my order " * 900, id="q"))
         assert grown == ("Where is " + "my order " * 10).strip() + "…"
@@ -228,7 +233,7 @@ def test_the_preview_is_the_start_of_the_first_question_with_text(tmp_path: Path
         forks = [
             await service.reads.get_context(await fork(service, "chat", seq=n)) for n in (2, 3)
         ]
-        assert [view.preview for view in forks] == ["", grown]
+        assert [view.preview for view in forks] == [None, grown]
 
         await service.appends.append("chat", Append([message("Where is my parcel?")], replaces=3))
         assert (await service.reads.get_context("chat")).preview == "Where is my parcel?"
@@ -251,7 +256,7 @@ def test_descendants_are_found_across_a_purged_fork(tmp_path: Path) -> None:
         await service.writes.purge_context(middle)
 
         for _ in ("pending", "stored"):
-            assert (await service.reads.get_context(child)).forked_from == ("root", 1)
+            assert (await service.reads.get_context(child)).forked_from == ForkedFrom("root", 1)
             assert await sidebar(service, forked_from="root") == [other, child]
             assert await sidebar(service, forked_from=middle) == [leaf]
             assert await sidebar(service, descends_from="root") == [leaf, other, child]

@@ -19,6 +19,7 @@ from context_node.admission.scheduler import grow_body, hold_body, in_thread, ta
 from context_node.admission.storage_limits import Reserve
 from context_node.config.settings import MIB
 from context_node.contexts.api.errors import InvalidRequest, TooLarge
+from context_node.contexts.api.fields import SEQ_MAX
 from context_node.contexts.shard.audit import Actor, Cause
 from context_node.http import tenants
 from context_node.http.compression import REQUEST_CODINGS, decompress
@@ -27,7 +28,6 @@ from context_node.http.responses import ExpectationFailed, UnsupportedMediaType
 from context_node.http.routing import JSON, MERGE_PATCH, MSGPACK, Route
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import PatchBody
-from context_node.http.schema.fields import SEQ_MAX
 from context_node.http.schema.parsing import parse_query, parse_with_metadata
 from context_node.http.schema.queries import NoQuery
 from context_node.http.tickets import Ticket

@@ -5,20 +5,34 @@ So the document cannot contradict the handlers. A test sends all examples to a n
 equal code generates equal bytes.
 """
 
+import re
 from collections.abc import Iterable
 from types import UnionType
 from typing import Any, get_args
 
 import msgspec
 
+from context_node.contexts.api.fields import SEQ_MAX
 from context_node.http.routing import JSON, MERGE_PATCH, MSGPACK, Route
-from context_node.http.schema import bodies, examples, fields, queries, responses
+from context_node.http.schema import bodies, examples, queries, responses
 from context_node.http.schema.examples import Example
 from context_node.http.schema.parsing import METADATA_PREFIX
 
 REF = "#/components/schemas/{name}"
 PROBLEM = {"$ref": REF.format(name="Problem")}
 ID_SCHEMA = {"type": "string", "pattern": "^[A-Za-z0-9._:~@-]{1,256}$"}
+SCHEMA_NAMES = {
+    "CompactionView": "CompactionResponse",
+    "ContextView": "ContextResponse",
+    "Hit": "SearchResult",
+    "Hits": "SearchResponse",
+    "NamedPolicyView": "NamedPolicyResponse",
+    "PolicyPreview": "PolicyPreviewResponse",
+    "PolicyView": "PolicyResponse",
+    "TrialResult": "PolicyTrialResponse",
+    "WindowChange": "DryRunResponse",
+}
+"""The names under which clients know the results of the service."""
 STATUS_TEXT = {
     101: "Switching to WebSocket",
     200: "Success",
@@ -97,7 +111,7 @@ HEADERS = {
     ),
 }
 PARAMETER_SCHEMA = {
-    "seq": {"type": "integer", "minimum": 1, "maximum": fields.SEQ_MAX},
+    "seq": {"type": "integer", "minimum": 1, "maximum": SEQ_MAX},
     "sha256": {"type": "string", "pattern": "^[0-9a-f]{64}$"},
     "shard": {"type": "integer", "minimum": 0, "maximum": 65_535},
     "message_id": {"type": "string", "minLength": 1, "maxLength": 256},
@@ -106,8 +120,10 @@ PARAMETER_SCHEMA = {
 
 def document(routes: Iterable[Route], version: str) -> bytes:
     """Generate the document as JSON."""
-    listed = tuple(routes)
-    return msgspec.json.format(msgspec.json.encode(build(listed, version)), indent=1)
+    text = msgspec.json.encode(build(tuple(routes), version)).decode()
+    for name, public_name in SCHEMA_NAMES.items():
+        text = re.sub(f'(?<=["/]){name}(?=")', public_name, text)
+    return msgspec.json.format(text.encode(), indent=1)
 
 
 def build(routes: tuple[Route, ...], version: str) -> dict[str, Any]:
@@ -296,6 +312,8 @@ def _plain(schema: Any) -> Any:
                 schema = {**one, **rest, "type": [kind, "null"]}
         if all(isinstance(option, str) for option in schema.get("enum", (None,))):
             schema = {"type": "string", **schema}
+        if "$ref" in schema and "contentEncoding" in schema:
+            return {"$ref": schema["$ref"]}  # bytes of JSON
         if "x-items" in schema:
             schema = {**schema, "items": schema["x-items"]}
             del schema["x-items"]

@@ -13,6 +13,7 @@ from importlib.metadata import entry_points
 from typing import Any
 
 import msgspec
+from msgspec import UNSET
 
 from context_node import tokens
 from context_node.admission.scheduler import gather_all
@@ -27,7 +28,7 @@ from context_node.contexts.api.errors import (
     accepted,
 )
 from context_node.contexts.api.requests import TOKEN_BUDGET_MAX, PolicyChoice, PutPolicy
-from context_node.contexts.api.views import NamedPolicyView
+from context_node.contexts.api.views import NamedPolicyView, shown_recall, shown_setting
 from context_node.contexts.compaction.compactor_configs import Compactor, Plugin
 from context_node.contexts.compaction.strategies import parse_strategy
 from context_node.contexts.shard.commands import (
@@ -37,6 +38,7 @@ from context_node.contexts.shard.commands import (
     PolicySpec,
     PutPolicyCommand,
 )
+from context_node.contexts.window.items import timestamp
 from context_node.contexts.window.preambles import Preamble, check_room
 from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
@@ -225,12 +227,12 @@ def _view(record: PolicyRecord) -> NamedPolicyView:
         target_ratio=record.target_ratio,
         tokenizer=record.tokenizer,
         default=record.default,
-        created_at_ms=record.created_at_ms,
-        updated_at_ms=record.updated_at_ms,
-        instructions=record.preamble.instructions,
-        tools=record.preamble.tools,
-        retention=record.retention,
-        recall=record.recall,
+        created_at=timestamp(record.created_at_ms),
+        updated_at=timestamp(record.updated_at_ms),
+        instructions=shown_setting(record.preamble.instructions),
+        tools=shown_setting(record.preamble.tools),
+        retention=record.retention or UNSET,
+        recall=shown_recall(record.recall),
     )
 
 

@@ -15,12 +15,12 @@ import msgspec
 
 from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import InvalidRequest, TooLarge
+from context_node.contexts.api.fields import Instructions, Tools
 from context_node.formats import chat_exports
 from context_node.formats.chat_exports import Transcript
 from context_node.http.handlers.new_messages import read_message
 from context_node.http.handlers.preambles import instructions_json, tools_json
 from context_node.http.schema.exported import CONFIG_FIELDS
-from context_node.http.schema.fields import Instructions, Tools
 
 PREAMBLE_FIELDS = {"instructions": instructions_json, "tools": tools_json}
 """Settings whose names other programs use too. A value that is no such setting becomes metadata."""

@@ -1,9 +1,12 @@
 """The requests and results of searches."""
 
 from collections.abc import Iterable, Mapping
-from typing import Literal, get_args
+from typing import Annotated, Literal, get_args
 
 import msgspec
+from msgspec import Meta
+
+from context_node.contexts.api.fields import Count, Seq, Timestamp
 
 Coverage = Literal["off", "complete", "partial", "unavailable"]
 """How vectors took part in a search: the node has no model; all sealed messages were compared; some
@@ -27,23 +30,36 @@ class SearchContexts(msgspec.Struct, frozen=True):
 
 
 class Hit(msgspec.Struct, frozen=True):
-    """A message that matches. If only the archive has it, and that cannot be read, the fields with
-    defaults keep them."""
+    """A message that matches. `role`, `snippet` and `inserted_at` are null if only the archive has
+    the message, and it cannot be read now."""
 
     context_id: str
-    seq: int
-    score: float
-    role: str | None = None
-    snippet: str | None = None
-    highlights: list[tuple[int, int]] = []
-    """[start, end) of the matches in `snippet`, in code points."""
-    inserted_at: str | None = None
+    seq: Seq
+    score: Annotated[float, Meta(description="Higher is better. Only for this one response.")]
+    role: str | None
+    snippet: Annotated[str, Meta(description="Plain text; escape it for HTML.")] | None
+    highlights: Annotated[
+        list[tuple[Count, Count]],
+        Meta(description="The matches in `snippet`, as [start, end) in Unicode code points."),
+    ]
+    inserted_at: Timestamp | None
+
+
+def bare_hit(context_id: str, seq: int, score: float) -> Hit:
+    """A hit whose message has not been read."""
+    return Hit(context_id, seq, score, role=None, snippet=None, highlights=[], inserted_at=None)
 
 
 class Hits(msgspec.Struct, frozen=True):
-    """The results of a search, the best first."""
+    """The results, the best first. `complete` is false if some messages were not searched: there
+    are too many contexts, or the index is still being built."""
 
     results: list[Hit]
-    is_complete: bool
-    """False if there were too many contexts, or an index still lacks messages."""
-    embeddings: Coverage = "off"
+    complete: bool
+    embeddings: Annotated[
+        Coverage,
+        Meta(
+            description="Whether meanings were compared too. `partial`: not those of all messages."
+            " `unavailable`: the model failed or was late."
+        ),
+    ]

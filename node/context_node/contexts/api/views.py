@@ -1,45 +1,102 @@
 """Results of reads: contexts, policies, windows, pages of a history, and frames of a stream.
 
-Field names are those of the HTTP API. Times are milliseconds since the Unix epoch.
+Most are also the bodies of HTTP responses, so their docstrings are descriptions in the OpenAPI
+document. A field that is `UNSET` is absent from the JSON.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
+from msgspec import UNSET, Meta, UnsetType
 
-from context_node.contexts.api.recall import RecallSettings
-from context_node.contexts.api.usage import Sums
+from context_node.contexts.api.fields import (
+    Count,
+    EncodedWindow,
+    Instructions,
+    JsonObject,
+    Ranges,
+    Retention,
+    Seq,
+    Timestamp,
+    Tools,
+    Version,
+)
+from context_node.contexts.api.recall import TOKENS_MAX, RecallSettings, When
 
 
-class PolicyView(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A context's policy as it was given. `deleted` marks a named policy that was deleted."""
+class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Brings back messages that have left the window, as a block of at most `tokens` before a
+    user's message. `when` is `always`, `asked` (only for an append with `recall=true`) or `auto`,
+    the default: if the best match outside the window scores more than `ratio` times as much as
+    the best one in it. By default `tokens` follows the budget, and `ratio` is 1.5, or 1 from a
+    budget of 8,000 on."""
 
-    strategy: str | None = None
-    config: dict[str, Any] | None = None
-    ref: str | None = None
-    generation: int | None = None
-    deleted: bool = False
-    recall: RecallSettings | None = None
+    when: When | None = None
+    tokens: Annotated[int, Meta(ge=64, le=TOKENS_MAX)] | None = None
+    ratio: Annotated[float, Meta(ge=0, le=100)] | None = None
+
+
+def shown_recall(settings: RecallSettings | None) -> Recall | UnsetType:
+    """The settings for a response."""
+    if settings is None:
+        return UNSET
+    return Recall(settings.when, settings.tokens, settings.ratio)
+
+
+def shown_setting(json: bytes) -> Any:
+    """Stored instructions or tools as a member of a view."""
+    return msgspec.json.decode(json) if json else UNSET
+
+
+class UsageSum(msgspec.Struct, frozen=True):
+    """Tokens as providers counted them. `input_tokens` includes those of the cache, and
+    `output_tokens` includes the reasoning."""
+
+    input_tokens: Count
+    output_tokens: Count
+    cache_read_tokens: Count
+    cache_write_tokens: Count
+    reasoning_tokens: Count
+
+
+class PolicyView(msgspec.Struct, frozen=True):
+    """The policy of a context."""
+
+    strategy: str | UnsetType = UNSET
+    config: JsonObject | UnsetType = UNSET
+    ref: str | UnsetType = UNSET
+    generation: int | UnsetType = UNSET
+    deleted: bool | UnsetType = UNSET
+    recall: Recall | UnsetType = UNSET
 
 
 class CompactionView(msgspec.Struct, frozen=True):
-    """The newest run of the external compactor the state machine."""
+    """The newest run of a `summarize`, `webhook`, `plugin` or `worker` policy. A `running` one ends
+    at `until`. `failures` counts those since the last success; until `retry_at` no run begins."""
 
     state: Literal["running", "done", "failed"]
-    covers: tuple[int, int]
-    until_ms: int
-    """The deadline of a running one; else 0."""
-    failures: int
-    """Failures since the last success."""
-    last_error: str
-    retry_at_ms: int
-    """No run begins before this time; 0 if one may begin at once."""
+    covers: list[Seq]
+    failures: Count
+    until: Timestamp | UnsetType = UNSET
+    last_error: str | UnsetType = UNSET
+    retry_at: Timestamp | UnsetType = UNSET
+
+
+class ForkedFrom(msgspec.Struct, frozen=True):
+    """The source of a fork, and the last message that the fork has from it."""
+
+    id: str
+    seq: Count
 
 
 class ContextView(msgspec.Struct, frozen=True):
-    """A context as GET returns it. `used_tokens` is the size of its window."""
+    """A context. `used_tokens` is the size of its window, counted by `tokenizer`, with the
+    `instructions_tokens` and `tools_tokens` of its own settings or its policy's. Only GET, PUT and
+    creation of one context return its own `instructions` and `tools`. Without the scope `read`
+    these are absent, `metadata` is empty, and `preview` is null. `preview` is the start of the
+    first user message with text. `last_message_at` is null without messages."""
 
     id: str
     status: Literal["active", "tombstoned"]
@@ -48,34 +105,35 @@ class ContextView(msgspec.Struct, frozen=True):
     target_ratio: float
     policy: PolicyView
     tokenizer: str
-    metadata: dict[str, Any]
+    metadata: JsonObject
     version: int
     revision: int
     incarnation: str
-    last_seq: int
-    head_seq: int
-    archived_seq: int
-    used_tokens: int
-    created_at_ms: int
-    updated_at_ms: int
-    tombstoned_at_ms: int | None
-    model: str = ""
-    alias: str = ""
-    compaction: CompactionView | None = None
-    instructions_tokens: int = 0
-    tools_tokens: int = 0
-    instructions: bytes = b""
-    """Its own, as JSON, like `tools`. Only GET and PUT of one context have the two."""
-    tools: bytes = b""
-    usage: Sums = ()
-    last_message_at_ms: int = 0
-    """Without a message it is the time of creation."""
-    preview: str = ""
-    forked_from: tuple[str, int] | None = None
-    """The id of the source, and the last message that the fork has from it."""
-    retention: str = ""
-    """Its own."""
-    expires_at_ms: int | None = None
+    last_seq: Count
+    head_seq: Annotated[int, Meta(ge=0, description="The last message of the active branch.")]
+    archived_seq: Count
+    used_tokens: Count
+    created_at: Timestamp
+    updated_at: Timestamp
+    tombstoned_at: Timestamp | None
+    usage: Annotated[
+        dict[str, UsageSum],
+        Meta(description="By model, the sum of the `usage` of its messages on all branches."),
+    ]
+    last_message_at: Timestamp | None
+    preview: str | None
+    forked_from: ForkedFrom | None
+    model: str | UnsetType = UNSET
+    model_family: str | UnsetType = UNSET
+    model_known: bool | UnsetType = UNSET
+    warnings: list[str] | UnsetType = UNSET
+    compaction: CompactionView | UnsetType = UNSET
+    instructions_tokens: Count | UnsetType = UNSET
+    tools_tokens: Count | UnsetType = UNSET
+    instructions: Instructions | UnsetType = UNSET
+    tools: Tools | UnsetType = UNSET
+    retention: Retention | UnsetType = UNSET
+    expires_at: Timestamp | UnsetType = UNSET
 
 
 class StoredContext(NamedTuple):
@@ -113,24 +171,24 @@ class TakenRange(msgspec.Struct, frozen=True):
 
 
 class NamedPolicyView(msgspec.Struct, frozen=True):
-    """A named policy. `generation` grows by one with each change."""
+    """A named policy. `generation` increases by one with each change. Without the scope `admin`,
+    the parts of `config` that can hold credentials are `[redacted]`."""
 
     name: str
     generation: int
     strategy: str
-    config: dict[str, Any]
+    config: JsonObject
     token_budget: int | None
     trigger_ratio: float | None
     target_ratio: float | None
     tokenizer: str | None
     default: bool
-    created_at_ms: int
-    updated_at_ms: int
-    instructions: bytes = b""
-    """As JSON, like `tools`; no bytes if there are none."""
-    tools: bytes = b""
-    retention: str = ""
-    recall: RecallSettings | None = None
+    created_at: Timestamp
+    updated_at: Timestamp
+    instructions: Instructions | UnsetType = UNSET
+    tools: Tools | UnsetType = UNSET
+    retention: Retention | UnsetType = UNSET
+    recall: Recall | UnsetType = UNSET
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,41 +225,47 @@ class RenderedWindow(msgspec.Struct, frozen=True, array_like=True):
 
 
 class WindowChange(msgspec.Struct, frozen=True):
-    """What a rewrite would do to a window at `version`. `leaves` and `returns` are ranges of
-    messages; `window` is the new window as JSON."""
+    """What a rewrite would do to the window at `version`: its size in tokens before and after, the
+    messages that would leave, and those that would return."""
 
-    version: int
-    tokens_before: int
-    tokens_after: int
-    leaves: list[tuple[int, int]]
-    returns: list[tuple[int, int]]
-    window: bytes | None = None
+    version: Version
+    tokens_before: Count
+    tokens_after: Count
+    leaves: Ranges
+    returns: Ranges
+    window: EncodedWindow | UnsetType = UNSET
 
 
 class TrialResult(msgspec.Struct, frozen=True):
-    """What a policy does to a conversation. All fields but `rewrites` and `stable_share` describe
-    its last window."""
+    """What settings do to a conversation: the size of its last window, and the messages that this
+    window does not have."""
 
-    used_tokens: int
+    used_tokens: Count
     over_budget: bool
-    leaves: list[tuple[int, int]]
-    """The messages that it does not have, as ranges."""
-    window: bytes | None
-    """As JSON."""
-    rewrites: int
-    """How often the policy changed the window before its end."""
-    stable_share: float
-    """The share of all tokens sent to the model that the call before had sent at the same
-    position."""
-    summarized: list[tuple[int, int]]
-    """The messages of `leaves` that a replacement of an external compactor stands for."""
+    leaves: Ranges
+    summarized: Annotated[
+        list[tuple[int, int]],
+        Meta(description="Those of `leaves` that a summary or another replacement stands for."),
+    ]
+    rewrites: Annotated[int, Meta(ge=0, description="How often the window changed before its end.")]
+    stable_share: Annotated[
+        float,
+        Meta(
+            ge=0,
+            le=1,
+            description="The share of the tokens sent to the model that a prompt cache has from "
+            "the call before.",
+        ),
+    ]
+    window: EncodedWindow | UnsetType = UNSET
 
 
 class PolicyPreview(msgspec.Struct, frozen=True):
-    """A conversation under the present settings and under others, from message `from_seq` on."""
+    """A conversation replayed under its present settings (`before`) and under the new ones. Of a
+    very long conversation only the newest messages are replayed, from `from_seq` on."""
 
-    from_seq: int
-    last_seq: int
+    from_seq: Seq
+    last_seq: Count
     before: TrialResult
     after: TrialResult
 

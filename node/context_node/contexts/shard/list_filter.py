@@ -9,7 +9,6 @@ from typing import Any, NamedTuple
 import msgspec
 
 from context_node.contexts.api.requests import ListContexts, ListOrder
-from context_node.contexts.api.views import ContextView
 from context_node.contexts.shard import index_terms as terms
 from context_node.contexts.shard.context import STATUSES, ContextMeta
 from context_node.contexts.shard.lineage import ancestor_mark
@@ -90,7 +89,7 @@ def family_of(context_id: str, meta: ContextMeta) -> Family:
     return Family(root_id, ancestor_mark(context_id, meta.created_at_ms))
 
 
-def position(order: ListOrder, context_id: str, meta: ContextMeta | ContextView) -> Position:
+def position(order: ListOrder, context_id: str, meta: ContextMeta) -> Position:
     """Where a context is in a list with this order."""
     if order == "id":
         return 0, context_id

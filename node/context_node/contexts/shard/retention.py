@@ -14,8 +14,9 @@ from typing import Final
 
 import msgspec
 
+from context_node.contexts.api.fields import RETENTION_PATTERN
+
 FOREVER: Final = "forever"
-PATTERN: Final = r"^(forever|([1-9][0-9]{0,8}[smhdw]){1,5})$"
 
 RETENTION_MS_MAX: Final = 100 * 365 * 86_400_000
 """A longer retention counts as `FOREVER`."""
@@ -85,7 +86,7 @@ def held(state: RetentionState, now_ms: int) -> RetentionState:
 @lru_cache(maxsize=1024)
 def retention_ms(retention: str) -> int | None:
     """The duration of a retention; None for `FOREVER`, and for any text that is no duration."""
-    if not re.fullmatch(PATTERN, retention):
+    if not re.fullmatch(RETENTION_PATTERN, retention):
         return None
     found = re.findall(r"([0-9]+)(.)", retention)
     total_ms = 1000 * sum(int(number) * _UNITS_S[unit] for number, unit in found)

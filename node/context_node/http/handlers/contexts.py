@@ -3,9 +3,10 @@
 import re
 
 import msgspec
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET
 
 from context_node.contexts.api.errors import InvalidRequest, Unavailable
+from context_node.contexts.api.fields import RETENTION_PATTERN
 from context_node.contexts.api.recall import RecallSettings
 from context_node.contexts.api.requests import (
     ChooseBranch,
@@ -15,13 +16,11 @@ from context_node.contexts.api.requests import (
     PolicyChoice,
     PutContext,
 )
-from context_node.contexts.api.views import CompactionView, ContextView
-from context_node.contexts.shard import retention
-from context_node.contexts.window.items import timestamp
+from context_node.contexts.api.views import ContextView, Recall
 from context_node.http import tenants
 from context_node.http.calls import Call, valid_id
 from context_node.http.handlers.new_messages import check_metadata
-from context_node.http.handlers.preambles import instructions_json, shown, tools_json
+from context_node.http.handlers.preambles import instructions_json, tools_json
 from context_node.http.routing import (
     CONTEXT,
     HANDLER,
@@ -35,17 +34,8 @@ from context_node.http.routing import (
 )
 from context_node.http.schema.bodies import BranchBody, ContextBody, ForkBody, PatchBody, PolicyBody
 from context_node.http.schema.queries import DeleteQuery, ListQuery, ReadQuery
-from context_node.http.schema.responses import (
-    CompactionResponse,
-    ContextResponse,
-    ContextsResponse,
-    ForkedFrom,
-    PolicyResponse,
-    Recall,
-    UsageSum,
-)
+from context_node.http.schema.responses import ContextsResponse
 from context_node.security.key_format import Identity
-from context_node.service.base.models import about_model
 from context_node.service.contexts.writes import GENERATED_ID_BYTES
 
 routes = Routes("Contexts", errors=WRITE_ERRORS)
@@ -54,7 +44,7 @@ routes = Routes("Contexts", errors=WRITE_ERRORS)
 @routes.add("PUT", CONTEXT, WRITE, PATH, statuses=(200, 201), is_body_optional=True)
 async def put_context(
     call: Call, context_id: str, body: ContextBody, key: str | None
-) -> ContextResponse:
+) -> ContextView:
     """Create a context, or change its configuration.
 
     Omitted fields keep their values. A PUT without changes writes nothing. A PUT on a deleted
@@ -66,7 +56,7 @@ async def put_context(
 
 
 @routes.add("GET", CONTEXT, READ, PATH, errors=(404,))
-async def get_context(call: Call, context_id: str, query: ReadQuery) -> ContextResponse:
+async def get_context(call: Call, context_id: str, query: ReadQuery) -> ContextView:
     """Show a context."""
     view = await call.service.reads.get_context(context_id, query.local)
     check_min_version(query.min_version, view.version)
@@ -88,7 +78,7 @@ async def delete_context(call: Call, context_id: str, query: DeleteQuery) -> Non
 @routes.add("PATCH", CONTEXT + "/metadata", WRITE, PATH, body_types=(JSON, MERGE_PATCH))
 async def patch_metadata(
     call: Call, context_id: str, body: PatchBody, key: str | None
-) -> ContextResponse:
+) -> ContextView:
     """Change metadata by a JSON merge patch (RFC 7396).
 
     As `application/json` the body is `{"metadata": patch}`; as `application/merge-patch+json` it is
@@ -115,7 +105,7 @@ async def list_contexts(call: Call, query: ListQuery, filters: dict[str, str]) -
 
 
 @routes.add("POST", "/v1/contexts", WRITE, HANDLER, statuses=(201,), is_body_optional=True)
-async def create_context(call: Call, body: ContextBody, key: str | None) -> ContextResponse:
+async def create_context(call: Call, body: ContextBody, key: str | None) -> ContextView:
     """Create a context with a generated id."""
     # Generated ids sort by time. With an idempotency key, the id is derived from that key and the
     # caller, so a retry gets the same context.
@@ -126,9 +116,7 @@ async def create_context(call: Call, body: ContextBody, key: str | None) -> Cont
 
 
 @routes.add("POST", CONTEXT + "/fork", WRITE, PATH, statuses=(201,), is_body_optional=True)
-async def fork_context(
-    call: Call, context_id: str, body: ForkBody, key: str | None
-) -> ContextResponse:
+async def fork_context(call: Call, context_id: str, body: ForkBody, key: str | None) -> ContextView:
     """Create a context with a copy of the branch that ends at a message.
 
     The fork has the settings of this context, and its window of that time."""
@@ -153,7 +141,7 @@ async def fork_context(
 @routes.add("PUT", CONTEXT + "/branch", WRITE, PATH)
 async def switch_branch(
     call: Call, context_id: str, body: BranchBody, key: str | None
-) -> ContextResponse:
+) -> ContextView:
     """Make another branch of the history the active one.
 
     The window becomes the one that this branch last had. Pages, streams and the next append follow
@@ -197,7 +185,7 @@ def _put(call: Call, body: ContextBody, key: str | None) -> PutContext:
 
 def valid_retention(given: str | None) -> str:
     """The retention of a request; empty for null. Raises `InvalidRequest`."""
-    if given is not None and not re.fullmatch(retention.PATTERN, given):
+    if given is not None and not re.fullmatch(RETENTION_PATTERN, given):
         raise InvalidRequest(
             'retention is a positive number with s, m, h, d or w, such as "12h" or "30d", or'
             ' "forever". null removes it.',
@@ -242,13 +230,6 @@ def recall_settings(given: Recall | None) -> RecallSettings | None:
     return RecallSettings(given.when or "auto", given.tokens, given.ratio)
 
 
-def shown_recall(settings: RecallSettings | None) -> Recall | UnsetType:
-    """The settings for a response."""
-    if settings is None:
-        return UNSET
-    return Recall(settings.when, settings.tokens, settings.ratio)
-
-
 def check_min_version(min_version: int | None, version: int) -> None:
     """Raise `Unavailable` if a read returned an older version than `min_version`.
 
@@ -268,60 +249,10 @@ def checked_patch(call: Call, body: PatchBody, key: str | None) -> PatchMetadata
     return PatchMetadata(body.metadata, key)
 
 
-def shown_context(call: Call, view: ContextView) -> ContextResponse:
+def shown_context(call: Call, view: ContextView) -> ContextView:
     """The response body for a context, for the key of the call. Metadata is content, such as a
     title, and an empty write would return it: without `read` it is empty. So are the preview,
     instructions and tools."""
-    policy = view.policy
-    return ContextResponse(
-        id=view.id,
-        status=view.status,
-        token_budget=view.token_budget,
-        trigger_ratio=view.trigger_ratio,
-        target_ratio=view.target_ratio,
-        policy=PolicyResponse(
-            strategy=UNSET if policy.strategy is None else policy.strategy,
-            config=UNSET if policy.config is None else policy.config,
-            ref=UNSET if policy.ref is None else policy.ref,
-            generation=UNSET if policy.generation is None else policy.generation,
-            deleted=True if policy.deleted else UNSET,
-            recall=shown_recall(policy.recall),
-        ),
-        tokenizer=view.tokenizer,
-        metadata=view.metadata if call.may_read else {},
-        version=view.version,
-        revision=view.revision,
-        incarnation=view.incarnation,
-        last_seq=view.last_seq,
-        head_seq=view.head_seq,
-        archived_seq=view.archived_seq,
-        used_tokens=view.used_tokens,
-        created_at=timestamp(view.created_at_ms),
-        updated_at=timestamp(view.updated_at_ms),
-        tombstoned_at=None if view.tombstoned_at_ms is None else timestamp(view.tombstoned_at_ms),
-        last_message_at=timestamp(view.last_message_at_ms) if view.last_seq else None,
-        preview=view.preview if view.preview and call.may_read else None,
-        forked_from=None if view.forked_from is None else ForkedFrom(*view.forked_from),
-        model=view.alias or view.model or UNSET,
-        model_family=view.model if view.alias else UNSET,
-        **about_model(view.model, view.token_budget),
-        compaction=UNSET if view.compaction is None else _compaction(view.compaction),
-        usage={each.model: UsageSum(*each.counts) for each in view.usage},
-        instructions_tokens=view.instructions_tokens or UNSET,
-        tools_tokens=view.tools_tokens or UNSET,
-        instructions=shown(view.instructions if call.may_read else b""),
-        tools=shown(view.tools if call.may_read else b""),
-        retention=view.retention or UNSET,
-        expires_at=UNSET if view.expires_at_ms is None else timestamp(view.expires_at_ms),
-    )
-
-
-def _compaction(view: CompactionView) -> CompactionResponse:
-    return CompactionResponse(
-        state=view.state,
-        covers=list(view.covers),
-        failures=view.failures,
-        until=timestamp(view.until_ms) if view.until_ms else UNSET,
-        last_error=view.last_error or UNSET,
-        retry_at=timestamp(view.retry_at_ms) if view.retry_at_ms else UNSET,
-    )
+    if call.may_read:
+        return view
+    return msgspec.structs.replace(view, metadata={}, preview=None, instructions=UNSET, tools=UNSET)

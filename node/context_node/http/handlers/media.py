@@ -12,12 +12,13 @@ from itertools import accumulate
 
 import msgspec
 from aiohttp import web
+from msgspec import UNSET
 
 from context_node import formats
 from context_node.admission.scheduler import in_thread
 from context_node.contexts.api.errors import ApiError
-from context_node.contexts.api.views import Page
-from context_node.http.calls import Call
+from context_node.contexts.api.views import Page, TrialResult, WindowChange
+from context_node.http.calls import Call, pre_encoded
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import SIGN, file_keys, inline_bytes, may_have_files
 from context_node.service.service import Service
@@ -43,11 +44,17 @@ _numbered = msgspec.json.Decoder(_Numbered).decode
 _window = msgspec.json.Decoder(_Window).decode
 
 
-def window_keys(window: bytes | None) -> set[str]:
-    """The keys of the messages of a window in the format `parts`."""
-    if window is None or not may_have_files(window):
+def window_keys(preview: WindowChange | TrialResult) -> set[str]:
+    """The keys of the messages of a preview's window, which is in the format `parts`."""
+    if preview.window is UNSET or not may_have_files(preview.window):
         return set()
-    return file_keys(map(bytes, _window(window).messages))
+    return file_keys(map(bytes, _window(preview.window).messages))
+
+
+def with_window(preview: WindowChange | TrialResult) -> WindowChange | TrialResult:
+    """A preview that is ready to be encoded: the bytes of its window are marked as JSON."""
+    window = preview.window and pre_encoded(preview.window)
+    return msgspec.structs.replace(preview, window=window)
 
 
 async def metadata_keys(service: Service, context_id: str, json: bytes) -> set[str]:

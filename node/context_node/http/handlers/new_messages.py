@@ -20,6 +20,7 @@ from context_node import formats
 from context_node.admission.scheduler import in_slices, in_thread, next_slice
 from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import FileNotFound, InvalidRequest, TooLarge, Unprocessable
+from context_node.contexts.api.fields import Tokens
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.api.usage import COUNT_MAX, MODEL_CHARACTERS_MAX, TokenUsage
 from context_node.formats.originals import message_members
@@ -28,7 +29,6 @@ from context_node.http.calls import Call, check_content_type, read_body
 from context_node.http.routing import JSON
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import MessageBody
-from context_node.http.schema.fields import Tokens
 from context_node.messages.file_members import Member, find_references, put_stub, read_as_text
 from context_node.messages.file_stubs import (
     BEGINNING_CHARS,

@@ -10,11 +10,9 @@ import msgspec
 from aiohttp import web
 
 from context_node.admission.scheduler import in_thread
-from context_node.contexts.api import views
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.api.requests import PreviewPolicy, PutContext, PutPolicy
-from context_node.contexts.api.views import NamedPolicyView
-from context_node.contexts.window.items import timestamp
+from context_node.contexts.api.views import NamedPolicyView, PolicyPreview
 from context_node.http import tenants
 from context_node.http.audit import DETAILS
 from context_node.http.calls import Call, valid_id
@@ -22,21 +20,15 @@ from context_node.http.handlers.contexts import (
     check_ratios,
     policy_choice,
     recall_settings,
-    shown_recall,
     valid_retention,
 )
-from context_node.http.handlers.media import media_response, window_keys
+from context_node.http.handlers.media import media_response, window_keys, with_window
 from context_node.http.handlers.new_messages import read_upload
-from context_node.http.handlers.preambles import instructions_json, shown, tools_json
+from context_node.http.handlers.preambles import instructions_json, tools_json
 from context_node.http.routing import ADMIN, HANDLER, READ, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import NamedPolicyBody, PolicyPreviewBody
-from context_node.http.schema.responses import (
-    NamedPolicyResponse,
-    PoliciesResponse,
-    PolicyPreviewResponse,
-    PolicyTrialResponse,
-)
+from context_node.http.schema.responses import PoliciesResponse
 from context_node.security.key_format import Scope
 
 routes = Routes("Policies")
@@ -47,7 +39,7 @@ _PREVIEW = msgspec.json.Decoder(PolicyPreviewBody)
 
 
 @routes.add("PUT", POLICY, ADMIN, errors=(409, 422), is_repeated=True)
-async def put_policy(call: Call, name: str, body: NamedPolicyBody) -> NamedPolicyResponse:
+async def put_policy(call: Call, name: str, body: NamedPolicyBody) -> NamedPolicyView:
     """Create or replace a policy."""
     check_ratios(body.trigger_ratio, body.target_ratio)
     operation = PutPolicy(
@@ -69,7 +61,7 @@ async def put_policy(call: Call, name: str, body: NamedPolicyBody) -> NamedPolic
 
 
 @routes.add("GET", POLICY, READ, HANDLER, errors=(404,))
-async def get_policy(call: Call, name: str) -> NamedPolicyResponse:
+async def get_policy(call: Call, name: str) -> NamedPolicyView:
     """Show a policy."""
     return _shown(call, await call.service.policies.get_policy(name))
 
@@ -88,7 +80,7 @@ async def delete_policy(call: Call, name: str) -> None:
     READ,
     HANDLER,
     body=PolicyPreviewBody,
-    returns=PolicyPreviewResponse,
+    returns=PolicyPreview,
     errors=WRITE_ERRORS,
 )
 async def preview_policy(call: Call) -> web.Response:
@@ -113,13 +105,11 @@ async def preview_policy(call: Call) -> web.Response:
     messages = await upload.read_messages(body.messages or (), None, "messages", limits)
     operation = PreviewPolicy(settings, messages, body.include_window is True)
     preview = await call.service.previews.preview_policy(body.context or "", operation)
-    before, after = _trial(preview.before), _trial(preview.after)
-    json = msgspec.json.encode(
-        PolicyPreviewResponse(preview.from_seq, preview.last_seq, before, after)
-    )
+    before, after = with_window(preview.before), with_window(preview.after)
+    json = msgspec.json.encode(msgspec.structs.replace(preview, before=before, after=after))
     if upload.contents:
         return call.respond(await in_thread(upload.with_contents, json))
-    keys = window_keys(preview.before.window) | window_keys(preview.after.window)
+    keys = window_keys(preview.before) | window_keys(preview.after)
     return await media_response(call, body.context or "", json, keys)
 
 
@@ -131,37 +121,10 @@ async def list_policies(call: Call) -> PoliciesResponse:
     return PoliciesResponse([_shown(call, view) for view in usable])
 
 
-def _trial(trial: views.TrialResult) -> PolicyTrialResponse:
-    return PolicyTrialResponse(
-        trial.used_tokens,
-        trial.over_budget,
-        trial.leaves,
-        trial.summarized,
-        trial.rewrites,
-        trial.stable_share,
-        msgspec.UNSET if trial.window is None else msgspec.Raw(trial.window),
-    )
-
-
-def _shown(call: Call, view: NamedPolicyView) -> NamedPolicyResponse:
-    is_admin = Scope.ADMIN in call.identity.scopes
-    return NamedPolicyResponse(
-        name=view.name,
-        generation=view.generation,
-        strategy=view.strategy,
-        config=view.config if is_admin else _redacted(view.config),
-        token_budget=view.token_budget,
-        trigger_ratio=view.trigger_ratio,
-        target_ratio=view.target_ratio,
-        tokenizer=view.tokenizer,
-        default=view.default,
-        retention=view.retention or msgspec.UNSET,
-        created_at=timestamp(view.created_at_ms),
-        updated_at=timestamp(view.updated_at_ms),
-        instructions=shown(view.instructions),
-        tools=shown(view.tools),
-        recall=shown_recall(view.recall),
-    )
+def _shown(call: Call, view: NamedPolicyView) -> NamedPolicyView:
+    if Scope.ADMIN in call.identity.scopes:
+        return view
+    return msgspec.structs.replace(view, config=_redacted(view.config))
 
 
 def _redacted(config: dict[str, Any]) -> dict[str, Any]:

@@ -1,9 +1,7 @@
-"""The settings `instructions` and `tools` of contexts and policies, in requests and responses."""
+"""The settings `instructions` and `tools` of contexts and policies, in requests."""
 
 from collections.abc import Callable
 from typing import Any
-
-import msgspec
 
 from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import InvalidRequest, TooLarge
@@ -20,11 +18,6 @@ def instructions_json(value: Any, limits: HttpLimits) -> bytes:
 def tools_json(value: Any, limits: HttpLimits) -> bytes:
     """The same for tools."""
     return _checked(unwrapped(value), "tools", check_tools, limits)
-
-
-def shown(setting: bytes) -> Any:
-    """A stored setting as a member of a response."""
-    return msgspec.Raw(setting) if setting else msgspec.UNSET
 
 
 def _checked(value: Any, field: str, check: Callable[[Any], None], limits: HttpLimits) -> bytes:

@@ -16,7 +16,6 @@ from context_node.http import tenants
 from context_node.http.audit import DETAILS
 from context_node.http.auth import require
 from context_node.http.calls import REQUEST_ID, Call
-from context_node.http.handlers.contexts import shown_context
 from context_node.http.handlers.media import exported
 from context_node.http.handlers.messages import send_lines
 from context_node.http.routing import ADMIN, HANDLER, JSON_LINES, READ, WRITE, Routes
@@ -167,7 +166,7 @@ async def _context_line(call: Call, context_id: str, incarnation: int) -> AsyncI
         return
     if int(view.incarnation) != incarnation:
         return
-    shown: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(shown_context(call, view)))
+    shown: dict[str, Any] = msgspec.to_builtins(view)
     yield msgspec.json.encode(exported_fields(shown))[:-1] + b',"messages":['
     is_after_line = False
     while chunk is not None:

@@ -24,13 +24,13 @@ from context_node.contexts.api.errors import (
     Overloaded,
     Unavailable,
 )
+from context_node.contexts.api.fields import SEQ_MAX
 from context_node.contexts.api.views import Frame
 from context_node.http.auth import chosen_protocols
 from context_node.http.calls import TICKET, Call
 from context_node.http.environment import Slot
 from context_node.http.handlers.media import message_as, metadata_keys, with_media
 from context_node.http.routing import CONTEXT, PATH, READ, Routes
-from context_node.http.schema.fields import SEQ_MAX
 from context_node.http.schema.queries import StreamQuery
 from context_node.http.schema.responses import TicketResponse
 from context_node.http.tickets import EventIds, seq_in

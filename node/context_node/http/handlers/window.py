@@ -6,24 +6,23 @@ from msgspec import UNSET
 
 from context_node.contexts.api.errors import InvalidRequest, Unprocessable
 from context_node.contexts.api.requests import TOKEN_BUDGET_MAX, Compact, ReadWindow, Usage
-from context_node.contexts.api.views import WindowChange
+from context_node.contexts.api.views import ContextView, WindowChange
 from context_node.formats.usage import input_tokens, is_summed
 from context_node.http.auth import require
 from context_node.http.calls import Call
 from context_node.http.handlers.contexts import check_min_version, shown_context
-from context_node.http.handlers.media import media_response, window_keys, window_with_files
+from context_node.http.handlers.media import (
+    media_response,
+    window_keys,
+    window_with_files,
+    with_window,
+)
 from context_node.http.handlers.new_messages import read_upload
 from context_node.http.routing import CONTEXT, PATH, READ, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import CompactBody, UsageBody
 from context_node.http.schema.queries import WindowQuery
-from context_node.http.schema.responses import (
-    ContextResponse,
-    DryRunResponse,
-    FormattedWindow,
-    VersionResponse,
-    WindowResponse,
-)
+from context_node.http.schema.responses import FormattedWindow, VersionResponse, WindowResponse
 from context_node.messages.shapes import FormatError
 from context_node.security.key_format import Scope
 
@@ -85,7 +84,7 @@ async def get_window(call: Call, context_id: str, query: WindowQuery) -> web.Res
     WRITE,
     PATH,
     body=CompactBody,
-    returns=VersionResponse | DryRunResponse,
+    returns=VersionResponse | WindowChange,
 )
 async def compact_context(
     call: Call, context_id: str, key: str | None
@@ -112,8 +111,8 @@ async def compact_context(
         require(call.identity, Scope.READ, "A dry run shows the window, so it also")
         has_window = body.include_window is True
         change = await call.service.previews.preview_compact(context_id, operation, has_window)
-        json = msgspec.json.encode(_dry_run_response(change))
-        return await media_response(call, context_id, json, window_keys(change.window))
+        json = msgspec.json.encode(with_window(change))
+        return await media_response(call, context_id, json, window_keys(change))
     result = await call.service.writes.compact(context_id, operation)
     return VersionResponse(result.version, is_repaired or UNSET)
 
@@ -123,7 +122,7 @@ async def compact_context(
 )
 async def report_usage(
     call: Call, context_id: str, body: UsageBody, key: str | None
-) -> ContextResponse:
+) -> ContextView:
     """Report what a provider counted for a window.
 
     Corrects the size of later windows."""
@@ -135,18 +134,6 @@ async def report_usage(
         raise InvalidRequest(f"usage has more than {TOKEN_BUDGET_MAX:,} tokens.", field="usage")
     operation = Usage(counted, body.used_tokens, key, is_summed(body.usage))
     return shown_context(call, await call.service.writes.report_usage(context_id, operation))
-
-
-def _dry_run_response(change: WindowChange) -> DryRunResponse:
-    window = msgspec.UNSET if change.window is None else msgspec.Raw(change.window)
-    return DryRunResponse(
-        change.version,
-        change.tokens_before,
-        change.tokens_after,
-        change.leaves,
-        change.returns,
-        window,
-    )
 
 
 def _covers(body: CompactBody) -> tuple[int, int] | None:

@@ -10,7 +10,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from context_node.http.schema.fields import (
+from context_node.contexts.api.fields import (
     MESSAGE,
     SEQ_MAX,
     Base,
@@ -31,8 +31,8 @@ from context_node.http.schema.fields import (
     Tools,
     Version,
 )
+from context_node.contexts.api.views import Recall
 from context_node.http.schema.queries import Cursor, Format, Prefix
-from context_node.http.schema.responses import Recall
 
 Epoch = Annotated[
     int, Meta(ge=0, le=2**62, description="Epoch of the administrator; 0 disables the check.")

@@ -5,8 +5,8 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
+from context_node.contexts.api.fields import SEQ_MAX, Base, Budget, ModelFamily
 from context_node.formats import FORMATS
-from context_node.http.schema.fields import SEQ_MAX, Base, Budget, ModelFamily
 
 Limit = Annotated[int, Meta(ge=1, le=1000, description="Maximum number of messages.")]
 FromSeq = Annotated[

@@ -7,13 +7,8 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from context_node.contexts.api.recall import TOKENS_MAX, Skipped, When
-from context_node.contexts.api.searches import Coverage
-from context_node.contexts.shard.audit import Cause
-from context_node.health.cluster_view import NodePolicies
-from context_node.http.schema.fields import (
+from context_node.contexts.api.fields import (
     ANY_WINDOW,
-    WINDOW,
     Budget,
     Count,
     Instructions,
@@ -21,8 +16,6 @@ from context_node.http.schema.fields import (
     Overtaken,
     Parent,
     Parts,
-    Ranges,
-    Retention,
     Revision,
     Seq,
     Siblings,
@@ -31,18 +24,11 @@ from context_node.http.schema.fields import (
     Tools,
     Version,
 )
-
-
-class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Brings back messages that have left the window, as a block of at most `tokens` before a
-    user's message. `when` is `always`, `asked` (only for an append with `recall=true`) or `auto`,
-    the default: if the best match outside the window scores more than `ratio` times as much as
-    the best one in it. By default `tokens` follows the budget, and `ratio` is 1.5, or 1 from a
-    budget of 8,000 on."""
-
-    when: When | None = None
-    tokens: Annotated[int, Meta(ge=64, le=TOKENS_MAX)] | None = None
-    ratio: Annotated[float, Meta(ge=0, le=100)] | None = None
+from context_node.contexts.api.recall import Skipped
+from context_node.contexts.api.searches import Coverage
+from context_node.contexts.api.views import ContextView, NamedPolicyView, UsageSum
+from context_node.contexts.shard.audit import Cause
+from context_node.health.cluster_view import NodePolicies
 
 
 class RecallResponse(msgspec.Struct, frozen=True):
@@ -54,17 +40,6 @@ class RecallResponse(msgspec.Struct, frozen=True):
     tokens: Count
     skipped: Skipped | UnsetType = UNSET
     embeddings: Coverage | UnsetType = UNSET
-
-
-class UsageSum(msgspec.Struct, frozen=True):
-    """Tokens as providers counted them. `input_tokens` includes those of the cache, and
-    `output_tokens` includes the reasoning."""
-
-    input_tokens: Count
-    output_tokens: Count
-    cache_read_tokens: Count
-    cache_write_tokens: Count
-    reasoning_tokens: Count
 
 
 class MessageUsage(UsageSum, frozen=True):
@@ -109,131 +84,10 @@ class VersionResponse(msgspec.Struct, frozen=True):
     repaired: Literal[True] | UnsetType = UNSET
 
 
-class DryRunResponse(msgspec.Struct, frozen=True):
-    """What a rewrite would do to the window at `version`: its size in tokens before and after, the
-    messages that would leave, and those that would return."""
-
-    version: Version
-    tokens_before: Count
-    tokens_after: Count
-    leaves: Ranges
-    returns: Ranges
-    window: Annotated[msgspec.Raw, Meta(extra_json_schema=WINDOW)] | UnsetType = UNSET
-
-
-class PolicyTrialResponse(msgspec.Struct, frozen=True):
-    """What settings do to a conversation: the size of its last window, and the messages that this
-    window does not have."""
-
-    used_tokens: Count
-    over_budget: bool
-    leaves: Ranges
-    summarized: Annotated[
-        list[tuple[int, int]],
-        Meta(description="Those of `leaves` that a summary or another replacement stands for."),
-    ]
-    rewrites: Annotated[int, Meta(ge=0, description="How often the window changed before its end.")]
-    stable_share: Annotated[
-        float,
-        Meta(
-            ge=0,
-            le=1,
-            description="The share of the tokens sent to the model that a prompt cache has from "
-            "the call before.",
-        ),
-    ]
-    window: Annotated[msgspec.Raw, Meta(extra_json_schema=WINDOW)] | UnsetType = UNSET
-
-
-class PolicyPreviewResponse(msgspec.Struct, frozen=True):
-    """A conversation replayed under its present settings (`before`) and under the new ones. Of a
-    very long conversation only the newest messages are replayed, from `from_seq` on."""
-
-    from_seq: Seq
-    last_seq: Count
-    before: PolicyTrialResponse
-    after: PolicyTrialResponse
-
-
-class PolicyResponse(msgspec.Struct, frozen=True):
-    """The policy of a context."""
-
-    strategy: str | UnsetType = UNSET
-    config: JsonObject | UnsetType = UNSET
-    ref: str | UnsetType = UNSET
-    generation: int | UnsetType = UNSET
-    deleted: bool | UnsetType = UNSET
-    recall: Recall | UnsetType = UNSET
-
-
-class CompactionResponse(msgspec.Struct, frozen=True):
-    """The newest run of a `summarize`, `webhook`, `plugin` or `worker` policy. A `running` one ends
-    at `until`. `failures` counts those since the last success; until `retry_at` no run begins."""
-
-    state: Literal["running", "done", "failed"]
-    covers: list[Seq]
-    failures: Count
-    until: Timestamp | UnsetType = UNSET
-    last_error: str | UnsetType = UNSET
-    retry_at: Timestamp | UnsetType = UNSET
-
-
-class ForkedFrom(msgspec.Struct, frozen=True):
-    """The source of a fork, and the last message that the fork has from it."""
-
-    id: str
-    seq: Count
-
-
-class ContextResponse(msgspec.Struct, frozen=True):
-    """A context. `used_tokens` is the size of its window, counted by `tokenizer`, with the
-    `instructions_tokens` and `tools_tokens` of its own settings or its policy's. Only GET, PUT and
-    creation of one context return its own `instructions` and `tools`. Without the scope `read`
-    these are absent, `metadata` is empty, and `preview` is null. `preview` is the start of the
-    first user message with text. `last_message_at` is null without messages."""
-
-    id: str
-    status: Literal["active", "tombstoned"]
-    token_budget: int
-    trigger_ratio: float
-    target_ratio: float
-    policy: PolicyResponse
-    tokenizer: str
-    metadata: JsonObject
-    version: int
-    revision: int
-    incarnation: str
-    last_seq: Count
-    head_seq: Annotated[int, Meta(ge=0, description="The last message of the active branch.")]
-    archived_seq: Count
-    used_tokens: Count
-    created_at: Timestamp
-    updated_at: Timestamp
-    tombstoned_at: Timestamp | None
-    usage: Annotated[
-        dict[str, UsageSum],
-        Meta(description="By model, the sum of the `usage` of its messages on all branches."),
-    ]
-    last_message_at: Timestamp | None
-    preview: str | None
-    forked_from: ForkedFrom | None
-    model: str | UnsetType = UNSET
-    model_family: str | UnsetType = UNSET
-    model_known: bool | UnsetType = UNSET
-    warnings: list[str] | UnsetType = UNSET
-    compaction: CompactionResponse | UnsetType = UNSET
-    instructions_tokens: Count | UnsetType = UNSET
-    tools_tokens: Count | UnsetType = UNSET
-    instructions: Instructions | UnsetType = UNSET
-    tools: Tools | UnsetType = UNSET
-    retention: Retention | UnsetType = UNSET
-    expires_at: Timestamp | UnsetType = UNSET
-
-
 class ContextsResponse(msgspec.Struct, frozen=True):
     """A page of contexts. `next_cursor` is null on the last page."""
 
-    contexts: list[ContextResponse]
+    contexts: list[ContextView]
     next_cursor: str | None
 
 
@@ -490,29 +344,8 @@ class FormattedWindow(WindowFacts, frozen=True, kw_only=True):
     tools: Tools | UnsetType = UNSET
 
 
-class NamedPolicyResponse(msgspec.Struct, frozen=True):
-    """A named policy. `generation` increases by one with each change. Without the scope `admin`,
-    the parts of `config` that can hold credentials are `[redacted]`."""
-
-    name: str
-    generation: int
-    strategy: str
-    config: JsonObject
-    token_budget: int | None
-    trigger_ratio: float | None
-    target_ratio: float | None
-    tokenizer: str | None
-    default: bool
-    created_at: Timestamp
-    updated_at: Timestamp
-    instructions: Instructions | UnsetType = UNSET
-    tools: Tools | UnsetType = UNSET
-    retention: Retention | UnsetType = UNSET
-    recall: Recall | UnsetType = UNSET
-
-
 class PoliciesResponse(msgspec.Struct, frozen=True):
-    policies: list[NamedPolicyResponse]
+    policies: list[NamedPolicyView]
 
 
 class TicketResponse(msgspec.Struct, frozen=True):
@@ -521,37 +354,6 @@ class TicketResponse(msgspec.Struct, frozen=True):
 
     ticket: str
     expires_in_s: float
-
-
-class SearchResult(msgspec.Struct, frozen=True):
-    """A message that matches. `role`, `snippet` and `inserted_at` are null if only the archive has
-    the message, and it cannot be read now."""
-
-    context_id: str
-    seq: Seq
-    score: Annotated[float, Meta(description="Higher is better. Only for this one response.")]
-    role: str | None
-    snippet: Annotated[str, Meta(description="Plain text; escape it for HTML.")] | None
-    highlights: Annotated[
-        list[tuple[Count, Count]],
-        Meta(description="The matches in `snippet`, as [start, end) in Unicode code points."),
-    ]
-    inserted_at: Timestamp | None
-
-
-class SearchResponse(msgspec.Struct, frozen=True):
-    """The results, the best first. `complete` is false if some messages were not searched: there
-    are too many contexts, or the index is still being built."""
-
-    results: list[SearchResult]
-    complete: bool
-    embeddings: Annotated[
-        Coverage,
-        Meta(
-            description="Whether meanings were compared too. `partial`: not those of all messages."
-            " `unavailable`: the model failed or was late."
-        ),
-    ]
 
 
 class CompactionTask(msgspec.Struct, frozen=True):

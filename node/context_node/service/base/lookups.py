@@ -3,11 +3,20 @@
 import asyncio
 
 import msgspec
+from msgspec import UNSET
 
 from context_node.admission.scheduler import take_turn
 from context_node.contexts.api.errors import MessageNotFound, Unavailable
 from context_node.contexts.api.requests import MessageName
-from context_node.contexts.api.views import CompactionView, ContextView, PolicyView
+from context_node.contexts.api.views import (
+    CompactionView,
+    ContextView,
+    ForkedFrom,
+    PolicyView,
+    UsageSum,
+    shown_recall,
+    shown_setting,
+)
 from context_node.contexts.apply.checks import check_seq
 from context_node.contexts.compaction.plan import resolve_ratios
 from context_node.contexts.compaction.run_state import Run
@@ -21,10 +30,12 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.shard.policies import Policy, strategy_for
 from context_node.contexts.shard.shard_state import ShardState, not_found
+from context_node.contexts.window.items import timestamp
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
+from context_node.service.base.models import about_model
 
 LOCAL_WAIT_S, LOCAL_LOOK_S = 2.0, 0.02
 """Maximum time that a local read waits for a version that this replica does not have yet, and the
@@ -105,7 +116,7 @@ def context_view(
     context_id: str, meta: ContextMeta, state: ShardState, own: Preamble = NO_PREAMBLE
 ) -> ContextView:
     """The same from its `ContextMeta`, without the window."""
-    config = meta.config
+    config, lineage, expires_at_ms = meta.config, meta.lineage, state.expires_at_ms(meta)
     trigger, target = resolve_ratios(
         config.trigger_ratio, config.target_ratio, strategy_for(config.policy, state.policies)
     )
@@ -125,45 +136,47 @@ def context_view(
         head_seq=meta.head_seq,
         archived_seq=archived_upto(meta, state.archive_epoch),
         used_tokens=max(0, meta.used_tokens + extra_tokens(meta)),
-        created_at_ms=meta.created_at_ms,
-        updated_at_ms=meta.updated_at_ms,
-        tombstoned_at_ms=meta.tombstoned_at_ms,
-        model=config.model,
-        alias=config.alias,
-        compaction=None if meta.run is None else _compaction_view(meta.run),
-        instructions_tokens=meta.preamble.sizes.instructions,
-        tools_tokens=meta.preamble.sizes.tools,
-        instructions=own.instructions,
-        tools=own.tools,
-        usage=meta.usage,
-        last_message_at_ms=meta.last_message_at_ms,
-        preview=meta.preview.text,
-        forked_from=None if meta.lineage is None else (meta.lineage.source_id, meta.lineage.seq),
-        retention=config.retention,
-        expires_at_ms=state.expires_at_ms(meta),
+        created_at=timestamp(meta.created_at_ms),
+        updated_at=timestamp(meta.updated_at_ms),
+        tombstoned_at=None if meta.tombstoned_at_ms is None else timestamp(meta.tombstoned_at_ms),
+        usage={each.model: UsageSum(*each.counts) for each in meta.usage},
+        last_message_at=timestamp(meta.last_message_at_ms) if meta.last_seq else None,
+        preview=meta.preview.text or None,
+        forked_from=None if lineage is None else ForkedFrom(lineage.source_id, lineage.seq),
+        model=config.alias or config.model or UNSET,
+        model_family=config.model if config.alias else UNSET,
+        **about_model(config.model, config.token_budget),
+        compaction=UNSET if meta.run is None else _compaction_view(meta.run),
+        instructions_tokens=meta.preamble.sizes.instructions or UNSET,
+        tools_tokens=meta.preamble.sizes.tools or UNSET,
+        instructions=shown_setting(own.instructions),
+        tools=shown_setting(own.tools),
+        retention=config.retention or UNSET,
+        expires_at=UNSET if expires_at_ms is None else timestamp(expires_at_ms),
     )
 
 
 def _compaction_view(run: Run) -> CompactionView:
     return CompactionView(
         state="running" if run.until_ms else "failed" if run.failures else "done",
-        covers=run.covers,
-        until_ms=run.until_ms,
+        covers=list(run.covers),
+        until=timestamp(run.until_ms) if run.until_ms else UNSET,
         failures=run.failures,
-        last_error=run.error,
-        retry_at_ms=run.retry_at_ms,
+        last_error=run.error or UNSET,
+        retry_at=timestamp(run.retry_at_ms) if run.retry_at_ms else UNSET,
     )
 
 
 def _policy_view(spec: PolicySpec, policies: dict[str, Policy]) -> PolicyView:
     if spec.ref is not None:
         policy = policies.get(spec.ref)
-        generation = policy.record.generation if policy is not None else None
-        return PolicyView(
-            ref=spec.ref, generation=generation, deleted=policy is None or policy.record.deleted
-        )
+        generation = policy.record.generation if policy is not None else UNSET
+        is_deleted = policy is None or policy.record.deleted
+        return PolicyView(ref=spec.ref, generation=generation, deleted=is_deleted or UNSET)
     if spec.strategy is None:
         return PolicyView(strategy="last_n", config={})
     return PolicyView(
-        strategy=spec.strategy, config=msgspec.json.decode(spec.config), recall=spec.recall
+        strategy=spec.strategy,
+        config=msgspec.json.decode(spec.config),
+        recall=shown_recall(spec.recall),
     )

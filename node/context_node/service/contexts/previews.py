@@ -7,6 +7,7 @@ from functools import cached_property, partial
 from threading import Event
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from context_node.contexts.api.errors import Overloaded, accepted
 from context_node.contexts.api.requests import Compact, PreviewPolicy
@@ -102,7 +103,7 @@ class Previews:
         after = _tried(replica.machine, context, command)
         meta = after.meta
         old, new = _messages(context.window.items), _messages(after.window.items)
-        body = None
+        body: bytes | UnsetType = UNSET
         if has_window:
             plan = replica.machine.live_plan(after, self.rules.window_items_max)
             preamble = replica.machine.preamble(meta.config, context.preamble)
@@ -275,7 +276,7 @@ def _trial(
         over_budget=facts.over_budget,
         leaves=leaves,
         summarized=without(leaves, without(leaves, covered)),
-        window=render_window(facts, replay.window.items).body if has_window else None,
+        window=render_window(facts, replay.window.items).body if has_window else UNSET,
         rewrites=replay.rewrites,
         stable_share=round(replay.cached_tokens / max(1, replay.sent_tokens), 3),
     )

@@ -69,7 +69,11 @@ class Lists:
         for shard, own in ids.items():
             await next_slice()
             views += await self.list_views(shard, indexes[shard], asked, own)
-        views.sort(key=lambda view: position(request.order, view.id, view))
+        views.sort(key=lambda view: view.id)
+        if request.order == "-updated_at":
+            views.sort(key=lambda view: view.updated_at, reverse=True)
+        elif request.order == "-last_message_at":
+            views.sort(key=lambda view: view.last_message_at or view.created_at, reverse=True)
         has_more = len(found) > len(page)
         return ContextPage(views, encode_cursor(request, page[-1][0]) if has_more else None)
 

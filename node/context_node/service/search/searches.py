@@ -17,7 +17,14 @@ import msgspec
 from context_node.admission.scheduler import in_thread, next_slice
 from context_node.contexts.api.errors import ArchiveUnavailable, Unprocessable
 from context_node.contexts.api.requests import ListContexts, Shown
-from context_node.contexts.api.searches import Coverage, Hit, Hits, SearchContexts, least_coverage
+from context_node.contexts.api.searches import (
+    Coverage,
+    Hit,
+    Hits,
+    SearchContexts,
+    bare_hit,
+    least_coverage,
+)
 from context_node.contexts.shard.context import Context, ContextMeta, read_meta
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.list_filter import ListFilter, Position
@@ -225,7 +232,7 @@ class Searches:
         hits = []
         for context, seq, score in scored:
             await pause(replica)
-            hit = Hit(context.id, seq, round(score, _SCORE_DIGITS))
+            hit = bare_hit(context.id, seq, round(score, _SCORE_DIGITS))
             if (present := _holder(replica, context, seq)) is None:
                 continue
             with suppress(ArchiveUnavailable, TimeoutError):
@@ -352,6 +359,6 @@ def _holder(replica: Replica, context: Context, seq: int) -> Context | None:
 def _with_snippet(hit: Hit, body: bytes, weights: Mapping[str, float]) -> Hit:
     header = _decode_header(body)
     text, highlights = snippet(message_text(body), weights)
-    return Hit(
-        hit.context_id, hit.seq, hit.score, header.role, text, highlights, header.inserted_at
+    return msgspec.structs.replace(
+        hit, role=header.role, snippet=text, highlights=highlights, inserted_at=header.inserted_at
     )

@@ -1,13 +1,13 @@
-"""The types of single fields, with their limits."""
+"""The types of single fields of requests and responses, with their limits."""
 
 from typing import Annotated, Any
 
 from msgspec import Meta
 
-from context_node.contexts.shard import retention
-
 SEQ_MAX = 2**53 - 1
 """Largest integer that every JSON parser preserves. No seq or version gets close to it."""
+
+RETENTION_PATTERN = r"^(forever|([1-9][0-9]{0,8}[smhdw]){1,5})$"
 
 Seq = Annotated[
     int,
@@ -106,6 +106,8 @@ Base = Annotated[
 ]
 
 WINDOW = {"$ref": "#/components/schemas/WindowResponse"}
+EncodedWindow = Annotated[bytes, Meta(extra_json_schema=WINDOW)]
+"""The JSON of a window. A handler sends it as an object."""
 ANY_WINDOW = {"anyOf": [WINDOW, {"$ref": "#/components/schemas/FormattedWindow"}]}
 
 
@@ -135,7 +137,7 @@ Retention = Annotated[
         description="Time without a write after which a context is purged, such as `12h` or `30d`,"
         " or `forever`.",
         examples=["30d"],
-        extra_json_schema={"pattern": retention.PATTERN},
+        extra_json_schema={"pattern": RETENTION_PATTERN},
     ),
 ]
 """Checked by the handlers, so that the error has an example."""
