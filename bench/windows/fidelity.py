@@ -30,8 +30,8 @@ from context_node.formats import FORMATS
 from context_node.http.handlers.new_messages import new_messages
 from context_node.service.base.preparation import prepare_all
 from recordings import HOW_TO_GET, Exchange, Json, read_exchanges
+from support.contexts.rendered_windows import window_as
 from support.contexts.window_messages import RULES
-from support.contexts.written_windows import window_as
 from support.disks.stored_shard import StoredShard
 
 EQUAL, EXPLAINED, SILENT, REFUSED, TOO_LARGE = (

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from context_node.contexts.compaction.fitting import Fitting
 from context_node.contexts.compaction.plan import Plan, Strategy
-from context_node.contexts.render import render_facts, render_window
+from context_node.contexts.render import render_window, window_metadata
 from context_node.contexts.window.window import Window
 from support.contexts.random_commands import Step, logs, perform
 from support.contexts.window_messages import RULES, call, result, system, user
@@ -19,7 +19,7 @@ PLAN = Plan(400, 0.7, 0.5, Strategy(), RULES.window_items_max)
 
 
 def body(window: Window, plan: Plan) -> bytes:
-    return render_window(render_facts(window, plan, version=1, last_seq=99), window.items).body
+    return render_window(window_metadata(window, plan, version=1, last_seq=99), window.items)
 
 
 @pytest.mark.generated

@@ -5,7 +5,8 @@ from random import Random
 
 import pytest
 
-from context_node.contexts.render import render_facts
+from context_node.contexts.api.views import WindowMetadata
+from context_node.contexts.render import window_metadata
 from context_node.contexts.shard.commands import Purge
 from context_node.contexts.shard.context import Context, Epoch, RowsGone
 from support.contexts.random_commands import Step, perform, random_step
@@ -22,9 +23,9 @@ def _loaded(shard: StoredShard) -> Context:
     return context
 
 
-def _facts(shard: StoredShard, context: Context) -> bytes:
+def _metadata(shard: StoredShard, context: Context) -> WindowMetadata:
     plan, meta = shard.machine.live_plan(context, RULES.window_items_max), context.meta
-    return render_facts(context.window, plan, version=meta.version, last_seq=meta.last_seq).body
+    return window_metadata(context.window, plan, version=meta.version, last_seq=meta.last_seq)
 
 
 def _view(shard: StoredShard, name: str, back: int) -> object:
@@ -34,7 +35,7 @@ def _view(shard: StoredShard, name: str, back: int) -> object:
         return None
     window = context.window
     newest = [item.body for item in window.items_from(max(0, window.count - back))]
-    return _facts(shard, context), newest, context.epoch, context.sealed_count
+    return _metadata(shard, context), newest, context.epoch, context.sealed_count
 
 
 def _life(rng: Random) -> list[Step]:
@@ -109,7 +110,7 @@ OPEN = Message("assistant", (("text", 5),), "open", open=True)
         ([call("new"), OPEN], [replace(OPEN, parts=(("text", 9),))], 2),
     ],
 )
-def test_an_append_to_a_cold_context_and_its_facts_read_only_what_is_not_closed(
+def test_an_append_to_a_cold_context_and_its_metadata_read_only_what_is_not_closed(
     first: list[Message], second: list[Message], rows: int
 ) -> None:
     cold, warm = _long(), _long()
@@ -135,13 +136,13 @@ def test_a_late_result_finds_its_folded_call() -> None:
 def test_a_manual_window_above_its_trigger_is_examined_once() -> None:
     shard = _long("manual", token_budget=_loaded(_long()).window.tokens * 5 // 4)
     shard.restart()
-    assert b'"needs_compaction":true' in _facts(shard, _loaded(shard))
+    assert _metadata(shard, _loaded(shard)).needs_compaction
     shard.fold()
     shard.rows_read = 0
 
     for message in (user(), OPEN, replace(OPEN, parts=(("text", 9),))):
         shard.append(message)
-        assert b'"needs_compaction":true' in _facts(shard, _loaded(shard))
+        assert _metadata(shard, _loaded(shard)).needs_compaction
 
     assert shard.rows_read == 0
 

@@ -15,7 +15,7 @@ from support.disks.restored_shard import restored_copy
 from support.disks.stored_shard import StoredShard
 from support.machine.effort import examples
 
-FACTS = (
+MEMBERS = (
     "messages",
     "version",
     "last_seq",
@@ -30,8 +30,8 @@ FACTS = (
 """What has a version. Budget and ratios are those of today."""
 
 
-def facts(window: dict[str, Any]) -> dict[str, Any]:
-    return {name: window.get(name) for name in FACTS}
+def compared(window: dict[str, Any]) -> dict[str, Any]:
+    return {name: window.get(name) for name in MEMBERS}
 
 
 def live(window: dict[str, Any]) -> set[int]:
@@ -78,9 +78,9 @@ def test_a_window_is_read_as_it_was_before_messages_left_it() -> None:
     seen = []
     for _ in range(12):
         shard.append(user(20), assistant(20))
-        seen.append(facts(shard.window()))
+        seen.append(compared(shard.window()))
     assert len(seen[-1]["messages"]) < 24
-    assert [facts(shard.past_window(version)) for version in range(1, 13)] == seen
+    assert [compared(shard.past_window(version)) for version in range(1, 13)] == seen
 
 
 def test_a_late_result_is_missing_in_earlier_versions() -> None:
@@ -150,7 +150,7 @@ def test_w5_each_version_equals_the_window_that_was_served(
                     windows.clear()
                     incarnations[name] = context.meta.incarnation
                 if not shard.machine.follows_newer_policy(context):
-                    windows[context.meta.version] = facts(shard.window(name))
+                    windows[context.meta.version] = compared(shard.window(name))
 
     def check() -> None:
         for name, windows in seen.items():
@@ -162,7 +162,7 @@ def test_w5_each_version_equals_the_window_that_was_served(
                 except VersionGone:
                     assert context.meta.grown_seq
                 else:
-                    assert facts(found) == window
+                    assert compared(found) == window
                     check_explanation(found, windows, context.meta.tree.switched_version > 0)
 
     run(before)

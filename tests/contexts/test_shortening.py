@@ -13,8 +13,8 @@ from context_node.contexts.compaction.strategies import parse_strategy
 from context_node.messages.cuts import all_cuts, cut_part
 from context_node.service.base.preparation import _recount, prepare_all
 from formats.replays.chat import Chat, Policy, prepare_messages
+from support.contexts.rendered_windows import window_as
 from support.contexts.window_rules import check_window
-from support.contexts.written_windows import window_as
 from support.machine.effort import examples
 
 Json = dict[str, Any]

@@ -8,7 +8,7 @@ import pytest
 from context_node.formats import FormatError, write_history, write_window
 from contextstore.core.turns import answer_in
 from formats.replays.chat import Chat, Policy, prepare_messages
-from support.contexts.written_windows import window_as
+from support.contexts.rendered_windows import window_as
 from support.formats.stored_messages import stored
 
 Json = dict[str, Any]

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from context_node.formats import write_window
 from formats.replays.chat import Chat, Policy
 from formats.test_stability import conversations
-from support.contexts.written_windows import window_as
+from support.contexts.rendered_windows import window_as
 from support.formats.stored_messages import stored
 
 Json = dict[str, Any]

@@ -35,8 +35,8 @@ async def test_w7_a_window_is_read_in_each_format(format: str, tmp_path: Path) -
     added = ["a stand-in signature added"] if format == "gemini" else []
     assert [each.why for each in body.omitted] == added
     assert b"21 degrees" in response.body and b"Be brief." in response.body
-    facts = {name: value for name, value in plain.items() if name != "messages"}
-    assert response.json.items() >= facts.items()
+    metadata = {name: value for name, value in plain.items() if name != "messages"}
+    assert response.json.items() >= metadata.items()
     assert all("seq" not in each for each in response.json[LISTS.get(format, "messages")])
 
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from context_node.config.settings import HttpLimits
-from context_node.service.windows.written import WrittenWindow
-from support.contexts.written_windows import patched
+from context_node.service.windows.rendering import RenderedWindow
+from support.contexts.rendered_windows import patched
 from support.nodes.http_api import http_api
 from support.nodes.node_service import appended, node_api, text
 
@@ -93,7 +93,7 @@ async def test_an_append_succeeds_though_its_window_fails(
     async with http_api(limits=HttpLimits(request_timeout_s=2.0)) as api:
         await api.append("c1")
         with monkeypatch.context() as changed:
-            changed.setattr(WrittenWindow, "write", write)
+            changed.setattr(RenderedWindow, "write", write)
             response = await api.call("POST", MESSAGES, STEP)
 
         assert (response.status, response.json["seq"]) == (201, 2)

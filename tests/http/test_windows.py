@@ -234,7 +234,7 @@ async def test_an_earlier_window_is_built_beside_other_requests(
     monkeypatch.setattr(sources, "FITTED_HERE_MAX", 0)
     for module, name in (
         (sources, "Fitting"),
-        (sources, "render_facts"),
+        (sources, "window_metadata"),
         (window_reads, "Explanation"),
     ):
         monkeypatch.setattr(module, name, noted(getattr(module, name)))

@@ -1,4 +1,4 @@
-"""The cache of written windows: what a read costs, and what stays in memory."""
+"""The cache of rendered windows: what a read costs, and what stays in memory."""
 
 import asyncio
 import json
@@ -10,8 +10,9 @@ import pytest
 
 from context_node.contexts.api.requests import Append, PutContext, ReadWindow
 from context_node.service.base import preambles, preparation
-from context_node.service.windows import elements, written
-from context_node.service.windows.cache import WindowCache
+from context_node.service.windows import rendering
+from context_node.service.windows.rendering import Variant
+from context_node.service.windows.window_reads import WindowCache
 from support.nodes.clusters import TestCluster, until
 from support.nodes.running_nodes import NodeLife, life, message, run
 
@@ -59,7 +60,7 @@ def test_a_step_writes_and_counts_only_new_messages(
         )
         await talk(node, "c", 200)
         await node.service.windows.window("c", read)
-        writes = calls_of(monkeypatch, written, "_write")
+        writes = calls_of(monkeypatch, rendering, "_write")
         recounts = calls_of(monkeypatch, preparation, "_recount")
         settings = calls_of(monkeypatch, preambles, "preamble_sizes")
 
@@ -81,7 +82,7 @@ def test_a_window_is_written_once_for_many_reads_and_in_slices(
         node = await life(tmp_path, shards=1).start()
         await node.service.writes.put_context("c", PutContext(token_budget=100_000))
         await talk(node, "c", 500)
-        writes = calls_of(monkeypatch, written, "_write")
+        writes = calls_of(monkeypatch, rendering, "_write")
         first, *others = (
             asyncio.create_task(node.service.windows.window("c", OPENAI)) for _ in range(9)
         )
@@ -93,7 +94,7 @@ def test_a_window_is_written_once_for_many_reads_and_in_slices(
 
         assert first.cancelled() and len({each.body for each in windows}) == 1
         assert len(json.loads(windows[0].body or b"")["messages"]) == 500
-        assert max(len(messages) for _, messages, _ in writes) < 2 * written.SLICE_BYTES
+        assert max(len(messages) for _, messages, _ in writes) < 2 * rendering.SLICE_BYTES
         assert sum(len(json.loads(messages)) for _, messages, _ in writes) < 550
         await node.stop()
 
@@ -112,7 +113,7 @@ def test_windows_that_fit_only_compressed_stay_and_are_patched_as_they_are(
             window = await node.service.windows.window(name, ReadWindow("openai", base="none"))
             assert len(window.body or b"") > 250_000 / 4
             bases[name] = json.loads(window.body or b"")["base"]
-        unpacked = calls_of(monkeypatch, elements, "_decompress")
+        unpacked = calls_of(monkeypatch, rendering, "_decompress")
 
         for name, base in bases.items():
             await talk(node, name, 2)
@@ -132,7 +133,7 @@ def test_windows_that_fit_only_compressed_stay_and_are_patched_as_they_are(
 def test_most_reads_hit_if_contexts_take_turns_and_a_tenth_does_not_fit() -> None:
     cache, hits = WindowCache(100 * 4_000), 0
     for number in range(110 * 20):
-        entry = cache.entry(0, f"c{number % 110}", None)
+        entry = cache.entry(0, f"c{number % 110}", Variant("parts"))
         hits += entry.size_bytes > 0
         cache.account(entry)
         assert cache.size_bytes <= 100 * 4_000

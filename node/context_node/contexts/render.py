@@ -4,9 +4,13 @@ Invariant: equal windows give equal bytes (W5).
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
 from hashlib import sha256
+from typing import Any
 
+import msgspec
+from msgspec import UNSET
+
+from context_node.contexts.api.views import Segment, WindowMetadata
 from context_node.contexts.compaction.plan import Plan, needs_compaction, over_budget_reason
 from context_node.contexts.window.extents import (
     Edited,
@@ -23,22 +27,22 @@ from context_node.contexts.window.window import Window
 from context_node.messages.parts import encode_json
 
 
-@dataclass(frozen=True, slots=True)
-class Rendered:
-    """A window's JSON object, and the values that callers need separately."""
-
-    body: bytes
-    used_tokens: int
-    over_budget: bool
-
-
-def render_window(facts: Rendered, items: Sequence[Item]) -> Rendered:
-    """The window's JSON object: `messages`, and then the `facts`."""
-    messages = b",".join([item.body for item in items])
-    return replace(facts, body=b'{"messages":[%b],%b' % (messages, facts.body[1:]))
+def render_window(
+    metadata: WindowMetadata, items: Sequence[Item], preamble: Preamble = NO_PREAMBLE
+) -> bytes:
+    """The window's JSON object: `messages`, the settings in `preamble`, and the metadata."""
+    messages = [msgspec.Raw(item.body) for item in items]
+    settings = {name: msgspec.Raw(json) for name, json in preamble_settings(preamble).items()}
+    return encode_json({"messages": messages, **settings, **msgspec.to_builtins(metadata)})
 
 
-def render_facts(
+def preamble_settings(preamble: Preamble) -> dict[str, bytes]:
+    """The JSON of a window's `instructions` and `tools`, of each only if it is set."""
+    settings = {"instructions": preamble.instructions, "tools": preamble.tools}
+    return {name: json for name, json in settings.items() if json}
+
+
+def window_metadata(
     window: Window,
     plan: Plan,
     *,
@@ -46,55 +50,42 @@ def render_facts(
     last_seq: int,
     head_seq: int | None = None,
     tokenizer: str = "o200k_base",
-    about_model: Mapping[str, object] | None = None,
+    about_model: Mapping[str, Any] | None = None,
     extra_tokens: int = 0,
     preamble: Preamble = NO_PREAMBLE,
-) -> Rendered:
-    """The window's JSON object without `messages`. Providers count `extra_tokens` more than its
+) -> WindowMetadata:
+    """What a window says besides its messages. Providers count `extra_tokens` more than its
     messages, with the `preamble`. The budget of `plan` leaves room for them."""
     used_tokens = max(0, window.tokens + extra_tokens)
     reason = over_budget_reason(window, plan)
     if preamble.sizes.tokens >= plan.budget + extra_tokens:
         reason = "instructions_and_tools"
-    flags = b""
-    if reason is not None:
-        flags += b'"over_budget_reason":"%b",' % reason.encode()
-    if window.forced:
-        flags += b'"forced":true,'
-    if about_model:
-        flags += b"%b," % encode_json(about_model)[1:-1]
-    sizes, digest = preamble.sizes, window.prefix_hash().hex()
-    if preamble.instructions:
-        flags += b'"instructions":%b,' % preamble.instructions
-        flags += b'"instructions_tokens":%d,' % sizes.instructions
-    if preamble.tools:
-        flags += b'"tools":%b,"tools_tokens":%d,' % (preamble.tools, sizes.tools)
+    digest = window.prefix_hash().hex()
     if preamble:
         digest = sha256(preamble.digest() + digest.encode()).hexdigest()
-    body = (
-        b'{"version":%d,"last_seq":%d,"head_seq":%d,"token_budget":%d,"used_tokens":%d,'
-        b'"tokenizer":"%b","token_count":%d,'
-        b'"needs_compaction":%b,"over_budget":%b,%b"segments":%b,"prefix_hash":"%b","stable_through_seq":%d,"rewritten_version":%d}'
-    ) % (
-        version,
-        last_seq,
-        last_seq if head_seq is None else head_seq,
-        plan.budget + extra_tokens,
-        used_tokens,
-        tokenizer.encode(),
-        used_tokens,
-        b"true" if needs_compaction(window, plan) else b"false",
-        b"true" if reason is not None else b"false",
-        flags,
-        encode_json(segments(window.extents or to_extents(window.items), last_seq)),
-        digest.encode(),
-        window.stable_seq,
-        window.rewritten_version,
+    return WindowMetadata(
+        version=version,
+        last_seq=last_seq,
+        head_seq=last_seq if head_seq is None else head_seq,
+        token_budget=plan.budget + extra_tokens,
+        used_tokens=used_tokens,
+        tokenizer=tokenizer,
+        token_count=used_tokens,
+        needs_compaction=needs_compaction(window, plan),
+        over_budget=reason is not None,
+        segments=segments(window.extents or to_extents(window.items), last_seq),
+        prefix_hash=digest,
+        stable_through_seq=window.stable_seq,
+        rewritten_version=window.rewritten_version,
+        over_budget_reason=reason or UNSET,
+        forced=window.forced or UNSET,
+        instructions_tokens=preamble.sizes.instructions if preamble.instructions else UNSET,
+        tools_tokens=preamble.sizes.tools if preamble.tools else UNSET,
+        **(about_model or {}),
     )
-    return Rendered(body, used_tokens, reason is not None)
 
 
-def segments(extents: Sequence[Extent], last_seq: int) -> list[dict[str, object]]:
+def segments(extents: Sequence[Extent], last_seq: int) -> list[Segment]:
     """The segments of the history: each seq is `live`, covered by a `summary`, or in a `gap`. They
     are contiguous from 1 to `last_seq`. A message that remains inside a summarized range is
     live."""
@@ -120,13 +111,13 @@ def segments(extents: Sequence[Extent], last_seq: int) -> list[dict[str, object]
             end = last
     spans = live if is_sorted else _merged(live)
     covers = sorted(summaries)
-    result: list[dict[str, object]] = []
+    result: list[Segment] = []
     reached = 0
     for first, last in [*spans, [last_seq + 1, last_seq]]:
         if first > reached + 1:
             covers = _fill(result, covers, reached + 1, first - 1)
         if last >= first:
-            result.append({"type": "live", "from_seq": first, "to_seq": last})
+            result.append(Segment("live", first, last))
         reached = last
     return result
 
@@ -144,7 +135,7 @@ def _merged(spans: list[list[int]]) -> list[list[int]]:
 
 
 def _fill(
-    result: list[dict[str, object]], covers: list[tuple[int, int]], first: int, last: int
+    result: list[Segment], covers: list[tuple[int, int]], first: int, last: int
 ) -> list[tuple[int, int]]:
     """Append the summaries and gaps for the seqs from `first` to `last`, where no message is live.
     Returns the covers that later seqs may need."""
@@ -158,9 +149,9 @@ def _fill(
         if start > end:
             continue
         if start > reached + 1:
-            result.append({"type": "gap", "from_seq": reached + 1, "to_seq": start - 1})
-        result.append({"type": "summary", "from_seq": start, "to_seq": end})
+            result.append(Segment("gap", reached + 1, start - 1))
+        result.append(Segment("summary", start, end))
         reached = end
     if reached < last:
-        result.append({"type": "gap", "from_seq": reached + 1, "to_seq": last})
+        result.append(Segment("gap", reached + 1, last))
     return [cover for cover in covers[:used] if cover[1] > last] + covers[used:]

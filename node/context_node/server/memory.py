@@ -40,7 +40,7 @@ class CacheShares(NamedTuple):
 
 
 def cache_shares(limit_bytes: int) -> CacheShares:
-    """The caches of a process that may use `limit_bytes`. Written windows get most: they save the
+    """The caches of a process that may use `limit_bytes`. Rendered windows get most: they save the
     most time per byte, and the kernel caches pages too."""
     percent = max(CACHES_BYTES_MIN, int((limit_bytes - RESERVED_BYTES) * CACHED_SHARE)) // 100
     return CacheShares(

@@ -173,7 +173,9 @@ class NodeMetrics(Collector):
             maintenance.cache.evicted,
         )
         windows = node.windows.counts
-        yield gauge("window_cache_bytes", "Memory of the written windows.", node.windows.size_bytes)
+        yield gauge(
+            "window_cache_bytes", "Memory of the rendered windows.", node.windows.size_bytes
+        )
         yield counter("window_hits", "Reads that wrote only new messages, or none.", windows.hits)
         yield counter(
             "window_writes_from_nothing",
@@ -188,7 +190,7 @@ class NodeMetrics(Collector):
         yield counter("recalled_tokens", "Tokens of the blocks of recalls.", node.recalls.tokens)
         yield counter("window_patches", "Windows that were sent as patches.", windows.patches)
         yield counter(
-            "windows_evicted", "Written windows that were dropped to make room.", windows.evictions
+            "windows_evicted", "Rendered windows that were dropped to make room.", windows.evictions
         )
         yield counter(
             "flushes", "Writes of applied changes to a state database.", maintenance.flushes

@@ -30,7 +30,7 @@ class NodeOptions(Settings):
     memory_bytes: int = 512 << 20
     """The memory that the process may use: `memory_limit`, or the limit of its container."""
     window_cache_bytes: int = 64 << 20
-    """Maximum size of the cache of written windows."""
+    """Maximum size of the cache of rendered windows."""
     state_cache_bytes: int = 64 << 20
     """Cache that all state databases share."""
     retry_full_disk_s: float = 1.0

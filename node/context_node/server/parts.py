@@ -36,7 +36,7 @@ from context_node.service.search.recalls import RecallCounts, Recaller
 from context_node.service.search.searcher import Searcher
 from context_node.service.service import NodeState, Service, ServiceParts
 from context_node.service.streams.subscriptions import notify_subscriptions
-from context_node.service.windows.cache import WindowCache
+from context_node.service.windows.window_reads import WindowCache
 from context_node.storage.data_directory import DataDirectory
 from context_node.storage.log.log_file import LogOptions
 from context_node.storage.log.log_store import LogStore

@@ -40,9 +40,8 @@ from context_node.service.transfer.backup_restores import BackupRestores
 from context_node.service.transfer.backups import Backups
 from context_node.service.transfer.forks import Forks
 from context_node.service.transfer.loads import Loads
-from context_node.service.windows.cache import WindowCache
 from context_node.service.windows.loader import WindowLoader
-from context_node.service.windows.window_reads import WindowReads
+from context_node.service.windows.window_reads import WindowCache, WindowReads
 from context_node.storage.worker import Worker
 
 if TYPE_CHECKING:

@@ -12,17 +12,16 @@ from context_node.config.settings import HttpLimits
 from context_node.contexts.api.results import ErrorResult
 from context_node.contexts.compaction.plan import Strategy
 from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY, parse_strategy
-from context_node.contexts.render import render_window
 from context_node.contexts.shard.commands import AppendMessages, Defaults, RewriteWindow
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.http.handlers.new_messages import new_messages
 from context_node.service.base.models import defaults_for
 from context_node.service.base.preambles import preamble_change
 from context_node.service.base.preparation import prepare_all
-from context_node.service.windows.sources import rendered_facts
+from context_node.service.windows.sources import Source
 from formats.validators import Submission
+from support.contexts.rendered_windows import window_as
 from support.contexts.window_messages import RULES
-from support.contexts.written_windows import window_as
 from support.disks.stored_shard import StoredShard
 
 Message = dict[str, Any]
@@ -91,10 +90,8 @@ class Chat(StoredShard):
         assert context is not None
         meta, plan = context.meta, self.machine.live_plan(context, RULES.window_items_max)
         window = context.window
-        facts = rendered_facts(
-            meta, context.preamble, window, plan, meta.version, meta.last_seq, meta.head_seq
-        )
-        return render_window(facts, window.items).body
+        position = meta.version, meta.last_seq, meta.head_seq, context.epoch, context.sealed_count
+        return Source(meta, context.preamble, plan, window, window, *position).render()
 
     def asked(self, format: str, model: str | None) -> Submission:
         """The window as a provider's client gets it."""
@@ -103,8 +100,8 @@ class Chat(StoredShard):
 
 def written(window: bytes, format: str, model: str | None) -> Submission:
     """A window as `GET …/context` returns it in another format."""
-    facts = json.loads(window_as(window, format, model))
-    return Submission(format, {name: facts[name] for name in BODY if name in facts}, model)
+    members = json.loads(window_as(window, format, model))
+    return Submission(format, {name: members[name] for name in BODY if name in members}, model)
 
 
 def prepare_messages(

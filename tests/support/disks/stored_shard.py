@@ -17,7 +17,7 @@ from context_node.contexts.apply.evicted_units import find_unit, newest_callers
 from context_node.contexts.apply.machine import Machine
 from context_node.contexts.compaction.explanations import Explanation
 from context_node.contexts.compaction.fitting import fit
-from context_node.contexts.render import render_facts, render_window
+from context_node.contexts.render import render_window, window_metadata
 from context_node.contexts.shard.commands import (
     AppendMessages,
     Command,
@@ -342,10 +342,10 @@ class StoredShard:
         if budget is not None or self.machine.follows_newer_policy(context):
             window = fit(window, plan)
         meta = context.meta
-        facts = render_facts(
+        metadata = window_metadata(
             window, plan, version=meta.version, last_seq=meta.last_seq, head_seq=meta.head_seq
         )
-        return render_window(facts, window.items_from(0)).body
+        return render_window(metadata, window.items_from(0))
 
     def past_window(self, version: int, context_id: str = "c") -> dict[str, Any]:
         """The parsed window at an earlier version, read as the service does."""
@@ -384,9 +384,9 @@ class StoredShard:
         plan = self.machine.live_plan(context, RULES.window_items_max)
         response: dict[str, Any] = json.loads(
             render_window(
-                render_facts(window, plan, version=version, last_seq=last_seq, head_seq=head),
+                window_metadata(window, plan, version=version, last_seq=last_seq, head_seq=head),
                 window.items,
-            ).body
+            )
         )
         response["explanation"] = explanation.end(unknown_to)
         return response

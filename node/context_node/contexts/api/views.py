@@ -12,6 +12,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from context_node.contexts.api.fields import (
+    Budget,
     Count,
     EncodedWindow,
     Instructions,
@@ -208,7 +209,88 @@ class Page:
     """See `Tree.siblings`."""
 
 
-class RenderedWindow(msgspec.Struct, frozen=True, array_like=True):
+class Segment(msgspec.Struct, frozen=True):
+    """A range of the history: `live` in the window, replaced by a `summary`, or a `gap`."""
+
+    type: Literal["live", "summary", "gap"]
+    from_seq: Seq
+    to_seq: Seq
+
+
+class Explained(msgspec.Struct, frozen=True):
+    """What became of a range of messages. `version` is that of the rewrite which led to this state,
+    `reason` the limit that the window exceeded, or the kind of the request. A `recalled` message
+    is quoted in the block before the message `question_seq`. `identifiers` are the values of these
+    messages in the window's list. Compression has saved `saved_tokens` in them."""
+
+    from_seq: Seq
+    to_seq: Seq
+    state: Literal[
+        "here",
+        "shortened",
+        "cleared",
+        "partial",
+        "recalled",
+        "summarized",
+        "skipped",
+        "evicted",
+        "replaced",
+        "blank",
+        "unknown",
+        "other_branch",
+    ]
+    version: Version | UnsetType = UNSET
+    reason: str | UnsetType = UNSET
+    question_seq: Seq | UnsetType = UNSET
+    identifiers: list[str] | UnsetType = UNSET
+    saved_tokens: Count | UnsetType = UNSET
+
+
+class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
+    """The properties of a window in every format."""
+
+    version: Version
+    last_seq: Count
+    head_seq: Count
+    token_budget: Budget
+    used_tokens: Count
+    tokenizer: str
+    token_count: Count
+    needs_compaction: bool
+    over_budget: bool
+    segments: list[Segment]
+    prefix_hash: str
+    stable_through_seq: Count
+    rewritten_version: Annotated[
+        int, Meta(ge=0, description="`version` after the last rewrite; 0 if there was none.")
+    ]
+    over_budget_reason: str | UnsetType | None = UNSET
+    forced: bool | UnsetType = UNSET
+    model: str | UnsetType = UNSET
+    model_family: str | UnsetType = UNSET
+    model_known: bool | UnsetType = UNSET
+    warnings: list[str] | UnsetType = UNSET
+    explanation: list[Explained] | UnsetType = UNSET
+    instructions_tokens: Count | UnsetType = UNSET
+    tools_tokens: Count | UnsetType = UNSET
+    base: (
+        Annotated[str, Meta(description="Only in a patch: the name of the patched window.")]
+        | UnsetType
+    ) = UNSET
+    keep: (
+        Annotated[
+            dict[str, int | bool],
+            Meta(
+                description="Only in a patch: the members to take from the window that you have."
+                " With a number, that many first elements come before those in the patch. With"
+                " `true`, the whole member is unchanged and not sent."
+            ),
+        ]
+        | UnsetType
+    ) = UNSET
+
+
+class WindowJson(msgspec.Struct, frozen=True, array_like=True):
     """A window or a patch, with the window's ETag."""
 
     pieces: list[bytes] | None

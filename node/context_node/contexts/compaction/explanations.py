@@ -8,7 +8,7 @@ the newest rewrite back. Invariant: it gives every message exactly one state.
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from operator import itemgetter
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 
@@ -105,7 +105,7 @@ class Cause(NamedTuple):
     question_seq: int | None = None
     """Of a recalled message: the question at which its block stands."""
 
-    def facts(self) -> dict[str, str | int]:
+    def fields(self) -> dict[str, Any]:
         """The fields that have a value, by name."""
         return {name: value for name, value in self._asdict().items() if value is not None}
 
@@ -180,7 +180,7 @@ class Explanation:
             result.append((first, last, cause))
         return result
 
-    def additions(self, first: int, last: int) -> dict[str, object]:
+    def additions(self, first: int, last: int) -> dict[str, Any]:
         """Of these messages: their values in the window's list, and what compression has saved in
         those that the window has. Each only if there is any."""
         seqs = self._compressed_seqs

@@ -26,7 +26,7 @@ from context_node.contexts.api.fields import (
 )
 from context_node.contexts.api.recall import Skipped
 from context_node.contexts.api.searches import Coverage
-from context_node.contexts.api.views import ContextView, NamedPolicyView, UsageSum
+from context_node.contexts.api.views import ContextView, NamedPolicyView, UsageSum, WindowMetadata
 from context_node.contexts.shard.audit import Cause
 from context_node.health.cluster_view import NodePolicies
 
@@ -197,88 +197,7 @@ class WindowItem(msgspec.Struct, frozen=True):
     inserted_at: Timestamp | UnsetType = UNSET
 
 
-class Segment(msgspec.Struct, frozen=True):
-    """A range of the history: `live` in the window, replaced by a `summary`, or a `gap`."""
-
-    type: Literal["live", "summary", "gap"]
-    from_seq: Seq
-    to_seq: Seq
-
-
-class Explained(msgspec.Struct, frozen=True):
-    """What became of a range of messages. `version` is that of the rewrite which led to this state,
-    `reason` the limit that the window exceeded, or the kind of the request. A `recalled` message
-    is quoted in the block before the message `question_seq`. `identifiers` are the values of these
-    messages in the window's list. Compression has saved `saved_tokens` in them."""
-
-    from_seq: Seq
-    to_seq: Seq
-    state: Literal[
-        "here",
-        "shortened",
-        "cleared",
-        "partial",
-        "recalled",
-        "summarized",
-        "skipped",
-        "evicted",
-        "replaced",
-        "blank",
-        "unknown",
-        "other_branch",
-    ]
-    version: Version | UnsetType = UNSET
-    reason: str | UnsetType = UNSET
-    question_seq: Seq | UnsetType = UNSET
-    identifiers: list[str] | UnsetType = UNSET
-    saved_tokens: Count | UnsetType = UNSET
-
-
-class WindowFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """The properties of a window in every format."""
-
-    version: Version
-    last_seq: Count
-    head_seq: Count
-    token_budget: Budget
-    used_tokens: Count
-    tokenizer: str
-    token_count: Count
-    needs_compaction: bool
-    over_budget: bool
-    segments: list[Segment]
-    prefix_hash: str
-    stable_through_seq: Count
-    rewritten_version: Annotated[
-        int, Meta(ge=0, description="`version` after the last rewrite; 0 if there was none.")
-    ]
-    over_budget_reason: str | UnsetType | None = UNSET
-    forced: bool | UnsetType = UNSET
-    model: str | UnsetType = UNSET
-    model_family: str | UnsetType = UNSET
-    model_known: bool | UnsetType = UNSET
-    warnings: list[str] | UnsetType = UNSET
-    explanation: list[Explained] | UnsetType = UNSET
-    instructions_tokens: Count | UnsetType = UNSET
-    tools_tokens: Count | UnsetType = UNSET
-    base: (
-        Annotated[str, Meta(description="Only in a patch: the name of the patched window.")]
-        | UnsetType
-    ) = UNSET
-    keep: (
-        Annotated[
-            dict[str, int | bool],
-            Meta(
-                description="Only in a patch: the members to take from the window that you have."
-                " With a number, that many first elements come before those in the patch. With"
-                " `true`, the whole member is unchanged and not sent."
-            ),
-        ]
-        | UnsetType
-    ) = UNSET
-
-
-class WindowResponse(WindowFacts, frozen=True, kw_only=True):
+class WindowResponse(WindowMetadata, frozen=True, kw_only=True):
     """The window, the input for the model. `over_budget` is true only if the messages that must
     stay exceed the budget. `instructions` and `tools` are the settings as they were given."""
 
@@ -306,7 +225,7 @@ class WaitingCall(msgspec.Struct, frozen=True):
     input: JsonObject
 
 
-class FormattedWindow(WindowFacts, frozen=True, kw_only=True):
+class FormattedWindow(WindowMetadata, frozen=True, kw_only=True):
     """The window as the provider's client takes it: its arguments, and the properties of the
     window. A model can answer if `waits_for` is empty and `ends_with` is not `assistant`."""
 

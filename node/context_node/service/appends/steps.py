@@ -9,7 +9,7 @@ import msgspec
 from context_node.contexts.api.errors import ApiError, Unavailable
 from context_node.contexts.api.requests import Append, ReadWindow
 from context_node.contexts.api.results import Appended, ErrorResult
-from context_node.contexts.api.views import RenderedWindow
+from context_node.contexts.api.views import WindowJson
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.appends.appends import Appends
 from context_node.service.base.routing import On, OperationRouter, write
@@ -26,7 +26,7 @@ class Stepped(msgspec.Struct, frozen=True, array_like=True):
     """The result of an append, and the window after it or the reason why there is none."""
 
     appended: Appended
-    window: RenderedWindow | None = None
+    window: WindowJson | None = None
     error: ErrorResult | None = None
 
 

@@ -7,7 +7,7 @@ from functools import cached_property, partial
 from threading import Event
 
 import msgspec
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET
 
 from context_node.contexts.api.errors import Overloaded, accepted
 from context_node.contexts.api.requests import Compact, PreviewPolicy
@@ -15,7 +15,7 @@ from context_node.contexts.api.views import PolicyPreview, TrialResult, WindowCh
 from context_node.contexts.apply.machine import Machine
 from context_node.contexts.compaction.plan import Plan
 from context_node.contexts.compaction.replay import Replay
-from context_node.contexts.render import render_facts, render_window
+from context_node.contexts.render import render_window, window_metadata
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import (
     PutConfig,
@@ -55,7 +55,7 @@ from context_node.service.base.preparation import MessagePreparer
 from context_node.service.base.proposals import Proposer
 from context_node.service.base.routing import On, OperationRouter, read
 from context_node.service.contexts.writes import Writes
-from context_node.service.windows.sources import rendered_facts
+from context_node.service.windows.sources import present_source
 
 REPLAYED_MAX = 10_000
 """Maximum number of messages that a policy is tried on, the newest of a conversation."""
@@ -103,21 +103,14 @@ class Previews:
         after = _tried(replica.machine, context, command)
         meta = after.meta
         old, new = _messages(context.window.items), _messages(after.window.items)
-        body: bytes | UnsetType = UNSET
-        if has_window:
-            plan = replica.machine.live_plan(after, self.rules.window_items_max)
-            preamble = replica.machine.preamble(meta.config, context.preamble)
-            facts = rendered_facts(
-                meta, preamble, after.window, plan, meta.version, meta.last_seq, meta.head_seq
-            )
-            body = render_window(facts, after.window.items).body
+        source = present_source(replica, after, self.rules.window_items_max)
         return WindowChange(
             version=context.meta.version,
             tokens_before=max(0, context.window.tokens + extra_tokens(meta)),
             tokens_after=max(0, after.window.tokens + extra_tokens(meta)),
             leaves=without(old, new),
             returns=without(new, old),
-            window=body,
+            window=source.render() if has_window else UNSET,
         )
 
     @read(On.SHARD_LEADER)
@@ -257,7 +250,7 @@ def _trial(
 ) -> TrialResult:
     replay = Replay(items, plan, is_stopped)
     last_seq = items[-1].seq if items else 0
-    facts = render_facts(
+    metadata = window_metadata(
         replay.window,
         plan,
         version=0,
@@ -272,11 +265,11 @@ def _trial(
         (item.seq, item.to_seq) for item in replay.window.items if item.kind == SUMMARY
     )
     return TrialResult(
-        used_tokens=facts.used_tokens,
-        over_budget=facts.over_budget,
+        used_tokens=metadata.used_tokens,
+        over_budget=metadata.over_budget,
         leaves=leaves,
         summarized=without(leaves, without(leaves, covered)),
-        window=render_window(facts, replay.window.items).body if has_window else UNSET,
+        window=render_window(metadata, replay.window.items, preamble) if has_window else UNSET,
         rewrites=replay.rewrites,
         stable_share=round(replay.cached_tokens / max(1, replay.sent_tokens), 3),
     )

@@ -14,16 +14,15 @@ from urllib.parse import urlencode
 import pytest
 
 from context_node import formats
-from context_node.contexts.render import render_window
 from context_node.contexts.shard.commands import Rules
 from context_node.replication.shards import shard_for
 from context_node.service.base.preparation import MessagePreparer
 from context_node.service.service import Service
-from context_node.service.windows import elements, sources, written
-from context_node.service.windows.other_models import fitted_to_model, may_exceed
+from context_node.service.windows import rendering, sources
+from context_node.service.windows.sources import fitted_to_model, may_exceed
 from formats.replays.talks import POLICIES, made_up
 from formats.replays.targets import MODELS
-from support.contexts.written_windows import patched, window_as
+from support.contexts.rendered_windows import patched, window_as
 from support.machine.effort import examples
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.http_api import Api, Response, http_api
@@ -57,9 +56,9 @@ TOOLS = [{"name": "look", "description": "Looks.", "input_schema": {"type": "obj
 @pytest.fixture(autouse=True)
 def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     """Short windows have several slices and chunks."""
-    monkeypatch.setattr(written, "SLICE_BYTES", 1_500)
-    monkeypatch.setattr(elements, "CHUNK_BYTES", 1_000)
-    monkeypatch.setattr(elements, "PACKED_BYTES_MIN", 300)
+    monkeypatch.setattr(rendering, "SLICE_BYTES", 1_500)
+    monkeypatch.setattr(rendering, "CHUNK_BYTES", 1_000)
+    monkeypatch.setattr(rendering, "PACKED_BYTES_MIN", 300)
 
 
 @pytest.mark.slow
@@ -329,17 +328,7 @@ class Life:
             source, _ = await sources.fitted(source, budget_tokens, None)
         if model is not None and may_exceed(source, model):
             source = await fitted_to_model(source, model, MessagePreparer(1), context)
-        facts = sources.rendered_facts(
-            source.meta,
-            source.preamble,
-            source.window,
-            source.plan,
-            source.version,
-            source.last_seq,
-            source.head_seq,
-        )
-        stored = render_window(facts, source.window.items).body
-        return cast(Json, json.loads(window_as(stored, format, model)))
+        return cast(Json, json.loads(window_as(source.render(), format, model)))
 
     # --- helpers ------------------------------------------------------------------------------
 

@@ -1,11 +1,16 @@
-"""Windows in a format without a node: written at once, and patched as the API's page says."""
+"""Windows in a format without a node: rendered at once, and patched as the API's page says."""
 
 import json
 from typing import Any
 
 import msgspec
 
-from context_node.service.windows.written import Facts
+from context_node.contexts.api.views import WindowMetadata
+from context_node.contexts.window.preambles import Preamble
+from context_node.messages.parts import encode_json
+from context_node.service.windows.rendering import Variant, never_joined
+
+SETTINGS = ("instructions", "tools")
 
 
 def window_as(window: bytes, format: str, model: str | None, family: str | None = None) -> bytes:
@@ -15,15 +20,18 @@ def window_as(window: bytes, format: str, model: str | None, family: str | None 
         return window
     members = msgspec.json.decode(window)
     messages = members.pop("messages")
-    facts = Facts(msgspec.json.encode(members), format, model, family)
-    writer = facts.begin()
+    settings: dict[str, Any] = {
+        name: encode_json(members.pop(name)) for name in SETTINGS if name in members
+    }
+    metadata, variant = msgspec.convert(members, WindowMetadata), Variant(format, model, family)
+    writer = variant.begin(metadata, Preamble(**settings))
     step = writer.write(messages, settle_max=0)
     assert step is not None
     settled, rest = step.settled, step.rest
     request = {writer.list_name: [*settled.elements, *rest.elements]}
-    omitted = [*settled.omitted, *rest.omitted, *facts.never_joined()]
+    omitted = [*settled.omitted, *rest.omitted, *never_joined(metadata)]
     written = request | settled.members | rest.members | {"omitted": omitted}
-    return msgspec.json.encode(written | json.loads(facts.encode(step)))
+    return msgspec.json.encode(written | json.loads(variant.encode(metadata, step)))
 
 
 def patched(old: dict[str, Any], patch: dict[str, Any]) -> dict[str, Any]:

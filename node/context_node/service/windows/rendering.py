@@ -1,0 +1,508 @@
+"""Renders a window as JSON for one format and model: whole, or as a patch to the client's window.
+
+    position = rendered.resume(epoch, metadata)
+    if not await rendered.write(metadata, preamble, bodies_from(position), sealed_count):
+        ...    # once more: the position is now 0
+    pieces, is_patch = rendered.document.render(base)
+    # {"messages": [what follows], …, "keep": {"messages": 412, "tools": true}, "base": "…"}
+
+A `RenderedWindow` remembers how far the format's writer has come. A step writes only the messages
+that are not settled. A write from nothing is the same, in slices.
+
+A base is a few marks. A mark is a number of elements and their digest, which also covers the name
+of the member. So a base names content only: any node can check it, and a node keeps nothing about
+its clients. A client keeps only what has the same digest here, so a patch is never wrong.
+"""
+
+from array import array as packed_array
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from bisect import bisect_right
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from hashlib import blake2b
+from itertools import accumulate
+from struct import Struct
+from struct import error as StructError
+from typing import Any, NamedTuple
+
+import msgspec
+import zstandard
+from msgspec import UNSET
+
+from context_node import formats
+from context_node.admission.scheduler import in_thread, next_slice
+from context_node.contexts.api.views import WindowMetadata
+from context_node.contexts.render import preamble_settings
+from context_node.contexts.window.preambles import Preamble
+from context_node.messages.file_members import for_clients
+from context_node.messages.file_stubs import file_keys, inline_bytes, may_have_files
+from context_node.service.base.models import about_model
+from context_node.tokens.counting import may_block
+from context_node.tokens.files import measure
+
+SLICE_BYTES = 48 * 1024
+"""Size of the messages that are written before other requests run: about 3 ms."""
+
+THREAD_ABOVE_BYTES = 8 * SLICE_BYTES
+"""A slice grows while the writer settles nothing. Above this size a thread writes it."""
+
+UNSENT_MAX = 1000
+"""Most messages that `omitted` names because they never were in the window."""
+
+DIGEST_BYTES = 12
+
+CHUNK_BYTES = 128 * 1024
+"""Size at which a chunk ends. A response sends chunks as they are, without a copy."""
+
+PACKED_BYTES_MIN = 16 * 1024
+"""Fewer bytes compress badly, so `pack` leaves them."""
+
+Mark = tuple[int, bytes]
+_MARK = Struct(f">I{DIGEST_BYTES}s")
+
+_decode = msgspec.json.Decoder().decode
+_encode = msgspec.json.Encoder().encode
+# Only the event loop uses these.
+_compress = zstandard.ZstdCompressor(level=1).compress
+_decompress = zstandard.ZstdDecompressor().decompress
+
+
+class Variant(NamedTuple):
+    """The options of a read that decide how its window is rendered."""
+
+    format: str
+    model: str | None = None
+    """None for the context's own model. With a `model_family` it is an alias."""
+    model_family: str | None = None
+    is_fitted: bool = False
+    references_to: str | None = None
+    """With the id of its context, the window has references in place of files."""
+
+    def other_model(self, metadata: WindowMetadata) -> str | None:
+        """The real name of the read's model, unless that is the context's own."""
+        name = self.model_family or self.model
+        return name if name and name != metadata.model else None
+
+    def model_names(self, metadata: WindowMetadata) -> tuple[str | None, str | None]:
+        """The real name and the alias of the model that gets the window."""
+        own = metadata.model or None
+        return self.other_model(metadata) or metadata.model_family or own, self.model or own
+
+    def begin(self, metadata: WindowMetadata, preamble: Preamble) -> formats.Writer:
+        """A writer at the beginning of the window."""
+        model, alias = self.model_names(metadata)
+        settings = {name: _decode(json) for name, json in preamble_settings(preamble).items()}
+        rewrite = _rewritten_seq(metadata), metadata.rewritten_version
+        return formats.begin(self.format, model, *rewrite, measure=measure, alias=alias, **settings)
+
+    def encode(self, metadata: WindowMetadata, step: formats.Step) -> bytes:
+        """The metadata as a JSON object, with what the writer's last step says."""
+        if other := self.other_model(metadata):
+            # The window is fitted to this model, so its budget needs no warning.
+            changes = {"warnings": UNSET, **about_model(other, 0)}
+            metadata = msgspec.structs.replace(metadata, **changes)
+        waiting = {"waits_for": step.waits_for, "waiting_calls": step.waiting_calls}
+        ending = _encode({**waiting, "ends_with": step.ends_with})
+        return ending[:-1] + b"," + _encode(metadata)[1:]
+
+
+class Member(NamedTuple):
+    """A member that a client keeps whole or not at all, such as `tools`."""
+
+    json: bytes
+    digest: bytes
+
+
+def member(name: str, json: bytes) -> Member:
+    """The member with this name and value."""
+    return Member(json, _chained(_empty_digest(name), json))
+
+
+class Elements:
+    """The settled elements of a JSON array, encoded and ready to send.
+
+        elements = Elements("messages")
+        elements.extend([b'{"role":"user"}', b'{"role":"assistant"}'])
+        b"".join(elements.read(1))    # b'{"role":"assistant"}'
+
+    The array only grows. Its text is the elements with commas between them. Each prefix of the
+    array has a digest of its content, which a client's base can name."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self._digests = bytearray(_empty_digest(name))
+        """Of the first 0, 1, 2, … elements."""
+        self._starts = packed_array("I")
+        """Where each element begins in the text."""
+        self._chunks: list[bytes] = []
+        self._chunk_starts = [0]
+        """Where each chunk begins in the text, and then where `_newest` does."""
+        self._packed_count = 0
+        """The number of first chunks that are compressed."""
+        self._chunks_bytes = 0
+        self._newest = bytearray()
+
+    def __len__(self) -> int:
+        return len(self._starts)
+
+    @property
+    def size_bytes(self) -> int:
+        """The memory that it takes."""
+        return self._chunks_bytes + len(self._newest) + (DIGEST_BYTES + 4) * len(self)
+
+    @property
+    def can_pack(self) -> bool:
+        """Whether `pack` would compress anything."""
+        return self._packed_count < len(self._chunks) or len(self._newest) >= PACKED_BYTES_MIN
+
+    def digest(self, count: int) -> bytes:
+        """The digest of the first `count` elements, in [0, len]."""
+        return bytes(self._digests[count * DIGEST_BYTES : (count + 1) * DIGEST_BYTES])
+
+    def extend(self, elements: Iterable[bytes]) -> None:
+        """Add elements, each as JSON."""
+        digest = self.digest(len(self))
+        for element in elements:
+            if self._starts:
+                self._newest += b","
+            self._starts.append(self._chunk_starts[-1] + len(self._newest))
+            self._newest += element
+            digest = _chained(digest, element)
+            self._digests += digest
+            if len(self._newest) >= CHUNK_BYTES:
+                self._end_chunk()
+
+    def read(self, position: int) -> list[bytes]:
+        """The text of the elements from this position on, in pieces."""
+        if position >= len(self):
+            return []
+        start = self._starts[position]
+        first = bisect_right(self._chunk_starts, start) - 1
+        pieces = [
+            _decompress(chunk) if number < self._packed_count else chunk
+            for number, chunk in enumerate(self._chunks[first:], first)
+        ]
+        pieces.append(bytes(self._newest))
+        pieces[0] = pieces[0][start - self._chunk_starts[first] :]
+        return pieces
+
+    def pack(self) -> None:
+        """Compress the text, each chunk once. Later elements are read without decompression."""
+        if len(self._newest) >= PACKED_BYTES_MIN:
+            self._end_chunk()
+        for number in range(self._packed_count, len(self._chunks)):
+            chunk = self._chunks[number]
+            # The copy is as small as the result. The compressor allocates for the worst case.
+            self._chunks[number] = packed = bytes(memoryview(_compress(chunk)))
+            self._chunks_bytes += len(packed) - len(chunk)
+        self._packed_count = len(self._chunks)
+
+    def _end_chunk(self) -> None:
+        self._chunks.append(bytes(self._newest))
+        self._chunk_starts.append(self._chunk_starts[-1] + len(self._newest))
+        self._chunks_bytes += len(self._newest)
+        self._newest = bytearray()
+
+
+class Array:
+    """A member of which a client keeps the beginning. It is valid until `settled` grows."""
+
+    def __init__(self, settled: Elements, rest: Sequence[bytes]) -> None:
+        self.name = settled.name.encode()
+        self.count = len(settled) + len(rest)
+        self._settled = settled
+        self._rest = rest
+        self._digests = list(accumulate(rest, _chained, initial=settled.digest(len(settled))))
+
+    def digest(self, count: int) -> bytes:
+        """The digest of the first `count` elements."""
+        later = count - len(self._settled)
+        return self._settled.digest(count) if later < 0 else self._digests[later]
+
+    def marks(self) -> list[Mark]:
+        """The prefixes that a later window probably has. A new message often changes only the last
+        element, and seldom a settled one."""
+        counts = {len(self._settled), max(len(self._settled), self.count - 1), self.count}
+        return [(count, self.digest(count)) for count in sorted(counts) if count]
+
+    def kept_count(self, marks: Sequence[Mark]) -> int:
+        """The length of the longest prefix that one of the marks names."""
+        counts = [at for at, digest in marks if at <= self.count and self.digest(at) == digest]
+        return max(counts, default=0)
+
+    def read(self, position: int) -> list[bytes]:
+        """The elements from this position on, with commas between them."""
+        pieces = self._settled.read(position)
+        if rest := self._rest[max(0, position - len(self._settled)) :]:
+            pieces.append(b",".join([b"", *rest] if pieces else rest))
+        return pieces
+
+
+class Document:
+    """A window's JSON object. `metadata` is an object with the members that each response has."""
+
+    def __init__(
+        self, arrays: Sequence[Array], members: Mapping[str, Member], metadata: bytes
+    ) -> None:
+        self._arrays = arrays
+        # Sorted, because the order in which they were settled depends on the reads (W5).
+        self._members = sorted(members.items())
+        self._metadata = metadata
+        digests = [each.digest(each.count) for each in arrays]
+        digests += [each.digest for _, each in self._members]
+        self.etag = f'"{blake2b(b"".join([*digests, metadata]), digest_size=12).hexdigest()}"'
+
+    def render(self, base: str | None) -> tuple[list[bytes], bool]:
+        """The JSON in pieces, and whether the client keeps anything. Without a `base` it is the
+        whole window and nothing else."""
+        marks = _read_base(base) if base else []
+        pieces: list[bytes] = [b"{"]
+        keep: list[bytes] = []
+        for array in self._arrays:
+            count = array.kept_count(marks)
+            pieces += [b'"%b":[' % array.name, *array.read(count), b"],"]
+            if count:
+                keep.append(b'"%b":%d' % (array.name, count))
+        for name, (json, digest) in self._members:
+            if (0, digest) in marks:
+                keep.append(b'"%b":true' % name.encode())
+            else:
+                pieces += [b'"%b":' % name.encode(), json, b","]
+        if base is not None:
+            pieces.append(b'"keep":{%b},"base":"%b",' % (b",".join(keep), self._base()))
+        pieces.append(self._metadata[1:])
+        return pieces, bool(keep)
+
+    def _base(self) -> bytes:
+        marks = [mark for array in self._arrays for mark in array.marks()]
+        marks += [(0, each.digest) for _, each in self._members]
+        packed = b"".join([_MARK.pack(*mark) for mark in marks])
+        return urlsafe_b64encode(packed).rstrip(b"=") or b"none"
+
+
+class _Encoded(NamedTuple):
+    """A `formats.Written` as JSON."""
+
+    members: Mapping[str, Member]
+    elements: Sequence[bytes]
+    omitted: Sequence[bytes]
+
+
+class RenderedWindow:
+    """One caller at a time may write. If it is cancelled, the next one goes on where it stopped."""
+
+    def __init__(self, variant: Variant) -> None:
+        self.variant = variant
+        self.document: Document | None = None
+        """The whole window after a successful `write`. It has stubs, never contents."""
+        self.file_bytes = 0
+        """The size of the base64 that the stubs of the document stand for."""
+        self._origin: object = None
+        self._given_count = 0
+        """The number of items that a writer has seen since the origin."""
+        self._begin_again()
+
+    def _begin_again(self) -> None:
+        self._writer: formats.Writer | None = None
+        self._position = 0
+        """The number of settled items."""
+        self._members: dict[str, Member] = {}
+        self._elements = Elements("messages")
+        self._omitted = Elements("omitted")
+        self._rest_bytes = 0
+        self.file_keys: frozenset[str] = frozenset()
+        """The keys of the stubs in the document."""
+        self._settled_keys: frozenset[str] = frozenset()
+        self._settled_file_bytes = 0
+
+    @property
+    def size_bytes(self) -> int:
+        """An estimate of its memory."""
+        members = sum(len(each.json) for each in self._members.values())
+        writer = 0 if self._writer is None else self._writer.size_bytes
+        arrays = self._elements.size_bytes + self._omitted.size_bytes
+        return arrays + members + writer + self._rest_bytes
+
+    @property
+    def can_pack(self) -> bool:
+        """Whether `pack` would compress anything."""
+        return self._elements.can_pack or self._omitted.can_pack
+
+    @property
+    def is_begun(self) -> bool:
+        """False if the next write is one from nothing."""
+        return self._writer is not None or bool(self._position)
+
+    def pack(self) -> None:
+        """Compress what is settled."""
+        self._elements.pack()
+        self._omitted.pack()
+
+    def resume(self, epoch: object, metadata: WindowMetadata) -> int:
+        """The position of the first item that `write` needs. `epoch` must differ from the last one
+        unless the sealed items have only grown at their end."""
+        self.document = None
+        # Equal origins have equal writers. `prefix_hash` covers instructions and tools.
+        rewrite = _rewritten_seq(metadata), metadata.rewritten_version
+        origin = epoch, self.variant.model_names(metadata), rewrite, metadata.prefix_hash
+        if origin != self._origin:
+            self._origin, self._given_count = origin, 0
+            self._begin_again()
+        return self._position
+
+    async def write(
+        self,
+        metadata: WindowMetadata,
+        preamble: Preamble,
+        bodies: Sequence[bytes],
+        sealed_count: int,
+    ) -> bool:
+        """Write the items from the position of `resume` on, and make the `document`. Only the
+        window's first `sealed_count` items stay as they are. Returns False if earlier items are
+        needed too."""
+        self.file_keys = self._settled_keys
+        if self.variant.format == formats.PARTS:
+            await self._write_parts(metadata, preamble, bodies, sealed_count)
+            return True
+        first = self._position
+        end = min(len(bodies), self._given_count - first)
+        while True:
+            start = self._position - first
+            end = _slice_end(bodies, start, end)
+            self._given_count = max(self._given_count, first + end)
+            if self._writer is None:
+                self._writer = self.variant.begin(metadata, preamble)
+                self._elements = Elements(self._writer.list_name)
+            text = b"[%b]" % b",".join(bodies[start:end])
+            if may_have_files(text):
+                self.file_keys |= file_keys(bodies[start:end])
+            arguments = self._writer, text, max(0, sealed_count - self._position)
+            if len(text) > THREAD_ABOVE_BYTES or may_block(text):
+                written = await in_thread(_write, *arguments)
+            else:
+                written = _write(*arguments)
+            if written is None:
+                self._begin_again()
+                if first:
+                    return False
+            else:
+                step, settled, rest = written
+                self._writer = step.writer
+                self._settle(settled, step.settled_messages)
+                if end == len(bodies):
+                    break
+            await next_slice()
+        rest = self._for_clients(rest)
+        omitted = [*rest.omitted, *map(_encode, never_joined(metadata))]
+        arrays = Array(self._elements, rest.elements), Array(self._omitted, omitted)
+        self._finish(arrays, rest._replace(omitted=omitted), self.variant.encode(metadata, step))
+        return True
+
+    async def _write_parts(
+        self,
+        metadata: WindowMetadata,
+        preamble: Preamble,
+        bodies: Sequence[bytes],
+        sealed_count: int,
+    ) -> None:
+        """Stored messages need no writer: their JSON is the elements."""
+        if not self._position:
+            settings = preamble_settings(preamble).items()
+            self._members = {name: member(name, json) for name, json in settings}
+        sealed, start = bodies[: max(0, sealed_count - self._position)], 0
+        while start < len(sealed):
+            if start:
+                await next_slice()
+            end = _slice_end(sealed, start, start)
+            self.file_keys |= file_keys(sealed[start:end])
+            self._settle(_Encoded({}, sealed[start:end], ()), end - start)
+            start = end
+        self.file_keys |= file_keys(bodies[len(sealed) :])
+        rest = self._for_clients(_Encoded({}, bodies[len(sealed) :], ()))
+        self._finish([Array(self._elements, rest.elements)], rest, _encode(metadata))
+
+    def _for_clients(self, encoded: _Encoded) -> _Encoded:
+        if not self.file_keys:
+            return encoded
+        shown = partial(for_clients, keys=self.file_keys, references_to=self.variant.references_to)
+        members = {name: member(name, shown(each.json)) for name, each in encoded.members.items()}
+        return _Encoded(members, [*map(shown, encoded.elements)], encoded.omitted)
+
+    def _file_bytes(self, encoded: _Encoded) -> int:
+        texts = [*encoded.elements, *(each.json for each in encoded.members.values())]
+        return sum([inline_bytes(text, self.file_keys) for text in texts])
+
+    def _settle(self, settled: _Encoded, item_count: int) -> None:
+        if self.file_keys:
+            settled = self._for_clients(settled)
+            if size := self._file_bytes(settled):
+                self._settled_keys = self.file_keys
+                self._settled_file_bytes += size
+        self._position += item_count
+        self._members.update(settled.members)
+        self._elements.extend(settled.elements)
+        self._omitted.extend(settled.omitted)
+
+    def _finish(self, arrays: Sequence[Array], rest: _Encoded, metadata: bytes) -> None:
+        members = (each.json for each in rest.members.values())
+        texts = [metadata, *rest.elements, *rest.omitted, *members]
+        self._rest_bytes = sum(map(len, texts)) + 100 * (len(texts) + len(self.file_keys))
+        self.file_bytes = self._settled_file_bytes + self._file_bytes(rest) if self.file_keys else 0
+        self.document = Document(arrays, {**self._members, **rest.members}, metadata)
+
+
+def never_joined(metadata: WindowMetadata) -> list[dict[str, Any]]:
+    """Entries of `omitted` for the newest messages that are missing though no rewrite took them."""
+    seqs: list[int] = []
+    for segment in reversed(metadata.segments):
+        if segment.type == "gap":
+            first = max(segment.from_seq, _rewritten_seq(metadata) + 1)
+            seqs += range(segment.to_seq, first - 1, -1)[: UNSENT_MAX - len(seqs)]
+    why = "a blank message, or a result without its call"
+    return [{"seq": seq, "part": None, "why": why} for seq in reversed(seqs)]
+
+
+def _rewritten_seq(metadata: WindowMetadata) -> int:
+    return metadata.stable_through_seq if metadata.rewritten_version else 0
+
+
+def _slice_end(bodies: Sequence[bytes], start: int, end: int) -> int:
+    """The end of the next slice. It has the bodies [start, end), which were given before, and at
+    least as many bytes again. So a window that never settles costs twice its size, not more."""
+    wanted = max(SLICE_BYTES, sum(map(len, bodies[start:end])))
+    while wanted > 0 and end < len(bodies):
+        wanted -= len(bodies[end])
+        end += 1
+    return end
+
+
+def _write(
+    writer: formats.Writer, messages: bytes, settle_max: int
+) -> tuple[formats.Step, _Encoded, _Encoded] | None:
+    step = writer.write(_decode(messages), settle_max)
+    return None if step is None else (step, _encoded(step.settled), _encoded(step.rest))
+
+
+def _encoded(written: formats.Written) -> _Encoded:
+    members = {name: member(name, _encode(value)) for name, value in written.members.items()}
+    return _Encoded(members, [*map(_encode, written.elements)], [*map(_encode, written.omitted)])
+
+
+def _chained(digest: bytes, element: bytes) -> bytes:
+    """The digest of the elements with this `digest`, and then `element`."""
+    state = blake2b(digest, digest_size=DIGEST_BYTES)
+    state.update(element)
+    return state.digest()
+
+
+def _empty_digest(name: str) -> bytes:
+    """The digest of the member `name` before its first element."""
+    return blake2b(name.encode(), digest_size=DIGEST_BYTES).digest()
+
+
+def _read_base(base: str) -> list[Mark]:
+    """The marks in a base; none if no node has made it."""
+    try:
+        return list(_MARK.iter_unpack(urlsafe_b64decode(base + "==")))
+    except (ValueError, StructError):
+        return []
