@@ -5,13 +5,18 @@ So the document cannot contradict the handlers. A test sends all examples to a n
 equal code generates equal bytes.
 """
 
+import ast
+import inspect
 import re
 from collections.abc import Iterable
+from functools import cache
+from itertools import pairwise
 from types import UnionType
 from typing import Any, get_args
 
 import msgspec
 
+from context_node.contexts.api import searches, views
 from context_node.contexts.api.fields import SEQ_MAX
 from context_node.http.routing import JSON, MERGE_PATCH, MSGPACK, Route
 from context_node.http.schema import bodies, examples, queries, responses
@@ -136,7 +141,7 @@ def build(routes: tuple[Route, ...], version: str) -> dict[str, Any]:
     for route in routes:
         for one in (route.body if JSON in route.body_types else None, route.returns):
             types.extend(option for option in _options(one) if option is not dict)
-    _, components = msgspec.json.schema_components(list(dict.fromkeys(types)), ref_template=REF)
+    components = _components(list(dict.fromkeys(types)))
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route)
@@ -211,8 +216,7 @@ def _path_parameters(route: Route) -> list[dict[str, Any]]:
 def _query_parameters(route: Route) -> list[dict[str, Any]]:
     if route.query is None:
         return []
-    _, components = msgspec.json.schema_components([route.query], ref_template=REF)
-    properties = components[route.query.__name__].get("properties", {})
+    properties = _components([route.query])[route.query.__name__].get("properties", {})
     found = []
     for name, schema in properties.items():
         schema = _without_null(_plain(schema))
@@ -288,6 +292,32 @@ def _responses(route: Route, shown: list[Example]) -> dict[str, Any]:
     for status in sorted((*route.errors, *of_key, *of_body)):
         responses[str(status)] = {"description": STATUS_TEXT[status], "content": problem}
     return responses
+
+
+def _components(types: list[type]) -> dict[str, Any]:
+    """The schemas of these types and of those that they refer to, by name."""
+    _, components = msgspec.json.schema_components(types, ref_template=REF)
+    for name, schema in components.items():
+        for field, text in _field_docstrings().get(name, {}).items():
+            schema["properties"][field] = {**schema["properties"][field], "description": text}
+    return components
+
+
+@cache
+def _field_docstrings() -> dict[str, dict[str, str]]:
+    """For each type of the API, the docstrings of its fields. Only the source has them."""
+    found: dict[str, dict[str, str]] = {}
+    sources = map(inspect.getsource, (views, searches, queries, bodies, responses))
+    for struct in (node for source in sources for node in ast.parse(source).body):
+        if isinstance(struct, ast.ClassDef):
+            texts = found[struct.name] = {}
+            for base in struct.bases:
+                texts.update(found.get(ast.unparse(base), {}))
+            for pair in pairwise(struct.body):
+                match pair:
+                    case ast.AnnAssign(ast.Name(field)), ast.Expr(ast.Constant(str(text))):
+                        texts[field] = " ".join(text.split())
+    return found
 
 
 def _examples(found: dict[str, Any]) -> dict[str, Any]:

@@ -1,10 +1,9 @@
 """The requests and results of searches."""
 
 from collections.abc import Iterable, Mapping
-from typing import Annotated, Literal, get_args
+from typing import Literal, get_args
 
 import msgspec
-from msgspec import Meta
 
 from context_node.contexts.api.fields import Count, Seq, Timestamp
 
@@ -35,13 +34,13 @@ class Hit(msgspec.Struct, frozen=True):
 
     context_id: str
     seq: Seq
-    score: Annotated[float, Meta(description="Higher is better. Only for this one response.")]
+    score: float
+    """Higher is better. Only for this one response."""
     role: str | None
-    snippet: Annotated[str, Meta(description="Plain text; escape it for HTML.")] | None
-    highlights: Annotated[
-        list[tuple[Count, Count]],
-        Meta(description="The matches in `snippet`, as [start, end) in Unicode code points."),
-    ]
+    snippet: str | None
+    """Plain text; escape it for HTML."""
+    highlights: list[tuple[Count, Count]]
+    """The matches in `snippet`, as [start, end) in Unicode code points."""
     inserted_at: Timestamp | None
 
 
@@ -56,10 +55,6 @@ class Hits(msgspec.Struct, frozen=True):
 
     results: list[Hit]
     complete: bool
-    embeddings: Annotated[
-        Coverage,
-        Meta(
-            description="Whether meanings were compared too. `partial`: not those of all messages."
-            " `unavailable`: the model failed or was late."
-        ),
-    ]
+    embeddings: Coverage
+    """Whether meanings were compared too. `partial`: not those of all messages. `unavailable`: the
+    model failed or was late."""

@@ -111,16 +111,15 @@ class ContextView(msgspec.Struct, frozen=True):
     revision: int
     incarnation: str
     last_seq: Count
-    head_seq: Annotated[int, Meta(ge=0, description="The last message of the active branch.")]
+    head_seq: Annotated[int, Meta(ge=0)]
+    """The last message of the active branch."""
     archived_seq: Count
     used_tokens: Count
     created_at: Timestamp
     updated_at: Timestamp
     tombstoned_at: Timestamp | None
-    usage: Annotated[
-        dict[str, UsageSum],
-        Meta(description="By model, the sum of the `usage` of its messages on all branches."),
-    ]
+    usage: dict[str, UsageSum]
+    """By model, the sum of the `usage` of its messages on all branches."""
     last_message_at: Timestamp | None
     preview: str | None
     forked_from: ForkedFrom | None
@@ -261,9 +260,8 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     segments: list[Segment]
     prefix_hash: str
     stable_through_seq: Count
-    rewritten_version: Annotated[
-        int, Meta(ge=0, description="`version` after the last rewrite; 0 if there was none.")
-    ]
+    rewritten_version: Annotated[int, Meta(ge=0)]
+    """`version` after the last rewrite; 0 if there was none."""
     over_budget_reason: str | UnsetType | None = UNSET
     forced: bool | UnsetType = UNSET
     model: str | UnsetType = UNSET
@@ -273,21 +271,12 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     explanation: list[Explained] | UnsetType = UNSET
     instructions_tokens: Count | UnsetType = UNSET
     tools_tokens: Count | UnsetType = UNSET
-    base: (
-        Annotated[str, Meta(description="Only in a patch: the name of the patched window.")]
-        | UnsetType
-    ) = UNSET
-    keep: (
-        Annotated[
-            dict[str, int | bool],
-            Meta(
-                description="Only in a patch: the members to take from the window that you have."
-                " With a number, that many first elements come before those in the patch. With"
-                " `true`, the whole member is unchanged and not sent."
-            ),
-        ]
-        | UnsetType
-    ) = UNSET
+    base: str | UnsetType = UNSET
+    """Only in a patch: the name of the patched window."""
+    keep: dict[str, int | bool] | UnsetType = UNSET
+    """Only in a patch: the members to take from the window that you have. With a number, that many
+    first elements come before those in the patch. With `true`, the whole member is unchanged and
+    not sent."""
 
 
 class WindowJson(msgspec.Struct, frozen=True, array_like=True):
@@ -325,20 +314,12 @@ class TrialResult(msgspec.Struct, frozen=True):
     used_tokens: Count
     over_budget: bool
     leaves: Ranges
-    summarized: Annotated[
-        list[tuple[int, int]],
-        Meta(description="Those of `leaves` that a summary or another replacement stands for."),
-    ]
-    rewrites: Annotated[int, Meta(ge=0, description="How often the window changed before its end.")]
-    stable_share: Annotated[
-        float,
-        Meta(
-            ge=0,
-            le=1,
-            description="The share of the tokens sent to the model that a prompt cache has from "
-            "the call before.",
-        ),
-    ]
+    summarized: list[tuple[int, int]]
+    """Those of `leaves` that a summary or another replacement stands for."""
+    rewrites: Annotated[int, Meta(ge=0)]
+    """How often the window changed before its end."""
+    stable_share: Annotated[float, Meta(ge=0, le=1)]
+    """The share of the tokens sent to the model that a prompt cache has from the call before."""
     window: EncodedWindow | UnsetType = UNSET
 
 

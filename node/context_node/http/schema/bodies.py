@@ -1,20 +1,21 @@
 """The bodies of requests.
 
-The same types validate bodies and generate the OpenAPI document; their docstrings are its
-descriptions. Unknown fields are rejected, and `null` is the same as an omitted field, except
-where it removes a setting.
+The same types validate bodies and generate the OpenAPI document; the docstrings of types and
+fields are its descriptions. Unknown fields are rejected, and `null` is the same as an omitted
+field, except where it removes a setting.
 """
 
 from typing import Annotated
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from context_node.contexts.api.fields import (
     MESSAGE,
     SEQ_MAX,
     Base,
     Budget,
+    Count,
     Instructions,
     JsonObject,
     MessageId,
@@ -50,57 +51,34 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
     role: Role
     parts: Parts
     metadata: MetadataObject | None = None
-    token_count: (
-        Annotated[
-            Tokens,
-            Meta(description="Size of the message in tokens; replaces the server's count."),
-        ]
-        | None
-    ) = None
+    token_count: Tokens | None = None
+    """Size of the message in tokens; replaces the server's count."""
     id: MessageId | None = None
     pinned: bool | None = None
-    source: (
-        Annotated[
-            JsonObject,
-            Meta(description="How an SDK wrote the message, as reads return it."),
-        ]
-        | None
-    ) = None
-    window_version: (
-        Annotated[int, Meta(description="Ignored; the request's own `window_version` applies.")]
-        | None
-    ) = None
-    shortened: Annotated[bool, Meta(description="Ignored; the server sets it.")] | None = None
-    overtaken: Annotated[int, Meta(description="Ignored; the server sets it.")] | None = None
-    erased: Annotated[bool, Meta(description="For the tombstone in an export.")] | None = None
-    open: (
-        Annotated[
-            bool,
-            Meta(
-                description="The message is not finished: until the next message follows, an "
-                "append with the same `id` replaces it."
-            ),
-        ]
-        | None
-    ) = None
-    usage: (
-        Annotated[
-            JsonObject,
-            Meta(description="What the provider counted, as any SDK has it; with its `model`."),
-        ]
-        | None
-    ) = None
-    seq: (
-        Annotated[int, Meta(ge=-SEQ_MAX, le=SEQ_MAX, description="Ignored; the server assigns it.")]
-        | None
-    ) = None
+    source: JsonObject | None = None
+    """How an SDK wrote the message, as reads return it."""
+    window_version: int | None = None
+    """Ignored; the request's own `window_version` applies."""
+    shortened: bool | None = None
+    """Ignored; the server sets it."""
+    overtaken: int | None = None
+    """Ignored; the server sets it."""
+    erased: bool | None = None
+    """For the tombstone in an export."""
+    open: bool | None = None
+    """The message is not finished: until the next message follows, an append with the same `id`
+    replaces it."""
+    usage: JsonObject | None = None
+    """What the provider counted, as any SDK has it; with its `model`."""
+    seq: Annotated[int, Meta(ge=-SEQ_MAX, le=SEQ_MAX)] | None = None
+    """Ignored; the server assigns it."""
     parent: Parent | None = None
-    revision: Annotated[int, Meta(description="Ignored; the server counts it.")] | None = None
-    inserted_at: Annotated[str, Meta(description="Ignored; the server sets it.")] | None = None
-    covers: (
-        Annotated[list[int], Meta(description="Ignored; the request's own `covers` applies.")]
-        | None
-    ) = None
+    revision: int | None = None
+    """Ignored; the server counts it."""
+    inserted_at: str | None = None
+    """Ignored; the server sets it."""
+    covers: list[int] | None = None
+    """Ignored; the request's own `covers` applies."""
 
 
 class WindowBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -120,29 +98,17 @@ class AppendBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fal
     a new one: behind the message `parent` (0: at the beginning), or as an alternative to the
     message `replaces`. Both take a seq or a message id."""
 
-    message: Annotated[msgspec.Raw, Meta(extra_json_schema=MESSAGE)] | msgspec.UnsetType = (
-        msgspec.UNSET
-    )
+    message: Annotated[msgspec.Raw, Meta(extra_json_schema=MESSAGE)] | UnsetType = UNSET
     messages: (
         Annotated[list[msgspec.Raw], Meta(min_length=1, extra_json_schema={"x-items": MESSAGE})]
         | None
     ) = None
     if_version: Version | None = None
-    if_seq: Annotated[int, Meta(ge=0, le=SEQ_MAX, description="Must equal `last_seq`.")] | None = (
-        None
-    )
-    window_version: (
-        Annotated[
-            int,
-            Meta(
-                ge=0,
-                le=SEQ_MAX,
-                description="The `version` of the window that the model answered. It is kept with"
-                " the messages of role `assistant`.",
-            ),
-        ]
-        | None
-    ) = None
+    if_seq: Count | None = None
+    """Must equal `last_seq`."""
+    window_version: Count | None = None
+    """The `version` of the window that the model answered. It is kept with the messages of role
+    `assistant`."""
     window: WindowBody | None = None
     parent: MessageName | None = None
     replaces: MessageName | None = None
@@ -156,16 +122,14 @@ class BranchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     before: MessageName | None = None
     through: MessageName | None = None
     if_version: Version | None = None
-    if_seq: Annotated[int, Meta(ge=0, le=SEQ_MAX)] | None = None
+    if_seq: Count | None = None
 
 
 class NewTextBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """Text for the end of a string. `path` has the names and indexes that lead to the string in the
     message as you appended it, such as `["content", 0, "text"]`."""
 
-    path: Annotated[
-        list[str | Annotated[int, Meta(ge=0, le=SEQ_MAX)]], Meta(min_length=1, max_length=64)
-    ]
+    path: Annotated[list[str | Count], Meta(min_length=1, max_length=64)]
     text: str
 
 
@@ -178,7 +142,7 @@ class DeltaBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fals
     base_version: Version
     changes: Annotated[list[NewTextBody], Meta(max_length=64)]
     open: bool | None = None
-    window_version: Annotated[int, Meta(ge=0, le=SEQ_MAX)] | None = None
+    window_version: Count | None = None
 
 
 class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -198,81 +162,36 @@ class ContextBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     metadata; `default_metadata` only adds the fields that it lacks."""
 
     token_budget: Budget | None = None
-    trigger_ratio: (
-        Annotated[Ratio, Meta(description="Compaction starts above this share of the room.")] | None
-    ) = None
-    target_ratio: (
-        Annotated[
-            Ratio,
-            Meta(
-                description="Compaction ends at or below this share of the room. Must be less than "
-                "`trigger_ratio`."
-            ),
-        ]
-        | None
-    ) = None
+    trigger_ratio: Ratio | None = None
+    """Compaction starts above this share of the room."""
+    target_ratio: Ratio | None = None
+    """Compaction ends at or below this share of the room. Must be less than `trigger_ratio`."""
     policy: PolicyBody | None = None
     tokenizer: Annotated[str, Meta(min_length=1, max_length=64)] | None = None
-    model: (
-        Annotated[
-            str,
-            Meta(
-                min_length=1,
-                max_length=200,
-                description="The model that gets the windows. It decides `token_budget` and "
-                "`tokenizer`, unless these are set.",
-            ),
-        ]
-        | None
-    ) = None
+    model: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
+    """The model that gets the windows. It decides `token_budget` and `tokenizer`, unless these are
+    set."""
     model_family: ModelFamily | None = None
     metadata: MetadataObject | None = None
     default_metadata: MetadataObject | None = None
-    recount: Annotated[bool, Meta(description="Recount the window, also given counts.")] | None = (
-        None
-    )
-    instructions: Instructions | msgspec.UnsetType | None = msgspec.UNSET
-    tools: Tools | msgspec.UnsetType | None = msgspec.UNSET
-    retention: Retention | msgspec.UnsetType | None = msgspec.UNSET
+    recount: bool | None = None
+    """Recount the window, also given counts."""
+    instructions: Instructions | UnsetType | None = UNSET
+    tools: Tools | UnsetType | None = UNSET
+    retention: Retention | UnsetType | None = UNSET
 
 
 class ForkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A new context that begins with the history of another one."""
 
-    seq: (
-        Annotated[
-            int,
-            Meta(
-                ge=0,
-                le=SEQ_MAX,
-                description="The last message of the fork. The default is the newest one.",
-            ),
-        ]
-        | None
-    ) = None
-    id: (
-        Annotated[
-            str,
-            Meta(
-                min_length=1,
-                max_length=1024,
-                description="The default is a generated id.",
-            ),
-        ]
-        | None
-    ) = None
-    prefix: (
-        Annotated[
-            str,
-            Meta(
-                min_length=1,
-                max_length=1024,
-                description="The beginning of a generated id. The default is the API key's prefix.",
-            ),
-        ]
-        | None
-    ) = None
-    metadata: Annotated[MetadataObject, Meta(description="Replaces the source's.")] | None = None
+    seq: Count | None = None
+    """The last message of the fork. The default is the newest one."""
+    id: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
+    """The default is a generated id."""
+    prefix: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
+    """The beginning of a generated id. The default is the API key's prefix."""
+    metadata: MetadataObject | None = None
+    """Replaces the source's."""
 
 
 class PatchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -284,22 +203,10 @@ class PatchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class UsageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """What a provider counted for a window."""
 
-    usage: Annotated[
-        JsonObject,
-        Meta(description='`usage` of the provider\'s response, or `{"input_tokens": N}`.'),
-    ]
-    used_tokens: (
-        Annotated[
-            int,
-            Meta(
-                ge=0,
-                le=10_000_000,
-                description="`used_tokens` of the window that was sent. The default is that of "
-                "the present window.",
-            ),
-        ]
-        | None
-    ) = None
+    usage: JsonObject
+    """`usage` of the provider's response, or `{"input_tokens": N}`."""
+    used_tokens: Tokens | None = None
+    """`used_tokens` of the window that was sent. The default is that of the present window."""
 
 
 class CompactBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -309,45 +216,22 @@ class CompactBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     replacement: (
         Annotated[list[msgspec.Raw], Meta(extra_json_schema={"x-items": MESSAGE})] | None
     ) = None
-    covers: (
-        Annotated[
-            list[Seq],
-            Meta(min_length=2, max_length=2, description="[from_seq, to_seq], inclusive."),
-        ]
-        | None
-    ) = None
+    covers: Annotated[list[Seq], Meta(min_length=2, max_length=2)] | None = None
+    """[from_seq, to_seq], inclusive."""
     through_seq: Seq | None = None
-    replace_system: (
-        Annotated[
-            bool,
-            Meta(
-                description="Put system messages of the replacement in place of those at the "
-                "beginning. Otherwise they become user messages. Not with `covers`."
-            ),
-        ]
-        | None
-    ) = None
+    replace_system: bool | None = None
+    """Put system messages of the replacement in place of those at the beginning. Otherwise they
+    become user messages. Not with `covers`."""
     if_version: Version | None = None
-    if_incarnation: (
-        Annotated[
-            str,
-            Meta(
-                pattern="^[0-9]{1,19}$",
-                description="The `incarnation` of the context. Refuses the request if the context "
-                "was purged and another one has its id.",
-            ),
-        ]
-        | None
-    ) = None
-    rebuild: (
-        Annotated[bool, Meta(description="Build the window again from the history.")] | None
-    ) = None
-    dry_run: (
-        Annotated[bool, Meta(description="Change nothing, and say what would change.")] | None
-    ) = None
-    include_window: (
-        Annotated[bool, Meta(description="With `dry_run`: also return the new window.")] | None
-    ) = None
+    if_incarnation: Annotated[str, Meta(pattern="^[0-9]{1,19}$")] | None = None
+    """The `incarnation` of the context. Refuses the request if the context was purged and another
+    one has its id."""
+    rebuild: bool | None = None
+    """Build the window again from the history."""
+    dry_run: bool | None = None
+    """Change nothing, and say what would change."""
+    include_window: bool | None = None
+    """With `dry_run`: also return the new window."""
 
 
 class NamedPolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -381,7 +265,8 @@ class PolicyPreviewBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     trigger_ratio: Ratio | None = None
     target_ratio: Ratio | None = None
     model: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
-    include_window: Annotated[bool, Meta(description="Also return the last windows.")] | None = None
+    include_window: bool | None = None
+    """Also return the last windows."""
 
 
 class ErasureBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -390,7 +275,8 @@ class ErasureBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     prefix: Prefix = ""
     metadata: Annotated[dict[str, str | int | float | bool], Meta(max_length=32)] = {}
-    dry_run: Annotated[bool, Meta(description="Only report what would be erased.")] = False
+    dry_run: bool = False
+    """Only report what would be erased."""
     cursor: Cursor | None = None
 
 

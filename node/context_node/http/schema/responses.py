@@ -156,21 +156,17 @@ class FormattedMessagesResponse(msgspec.Struct, frozen=True):
     several, and several may become one."""
 
     messages: list[JsonObject]
-    seqs: Annotated[
-        list[Seq], Meta(description="For each of `messages`, the seq at which it begins.")
-    ]
-    metadata: Annotated[
-        dict[str, JsonObject], Meta(description="By seq, for the messages that have any.")
-    ]
+    seqs: list[Seq]
+    """For each of `messages`, the seq at which it begins."""
+    metadata: dict[str, JsonObject]
+    """By seq, for the messages that have any."""
     last_seq: Count
     previous: Seq | None
     next: Seq | None
     head_seq: Count
     siblings: Siblings
-    erased: (
-        Annotated[list[Seq], Meta(description="The erased messages of the page, if it has any.")]
-        | UnsetType
-    ) = UNSET
+    erased: list[Seq] | UnsetType = UNSET
+    """The erased messages of the page, if it has any."""
 
 
 class WindowItem(msgspec.Struct, frozen=True):
@@ -184,10 +180,8 @@ class WindowItem(msgspec.Struct, frozen=True):
     token_count: Count
     covers: list[Seq] | UnsetType = UNSET
     usage: MessageUsage | UnsetType = UNSET
-    shortened: (
-        Annotated[bool, Meta(description="Long parts lack their middle. The history has it.")]
-        | UnsetType
-    ) = UNSET
+    shortened: bool | UnsetType = UNSET
+    """Long parts lack their middle. The history has it."""
     window_version: Version | UnsetType = UNSET
     overtaken: Overtaken | UnsetType = UNSET
     parent: Parent | UnsetType = UNSET
@@ -230,36 +224,26 @@ class FormattedWindow(WindowMetadata, frozen=True, kw_only=True):
     window. A model can answer if `waits_for` is empty and `ends_with` is not `assistant`."""
 
     omitted: list[Omission]
-    waits_for: Annotated[
-        list[str],
-        Meta(description="Ids of the calls in `waiting_calls`, as they are in the window."),
-    ]
-    waiting_calls: Annotated[
-        list[WaitingCall], Meta(description="The tool calls at the end that have no result yet.")
-    ]
+    waits_for: list[str]
+    """Ids of the calls in `waiting_calls`, as they are in the window."""
+    waiting_calls: list[WaitingCall]
+    """The tool calls at the end that have no result yet."""
     ends_with: Literal["user", "assistant", "system", ""]
-    messages: (
-        Annotated[
-            list[JsonObject],
-            Meta(description="For all formats but `openai-responses` and `gemini`."),
-        ]
-        | UnsetType
-    ) = UNSET
-    system: (
-        Annotated[str | list[JsonObject], Meta(description="For `anthropic` and `bedrock`.")]
-        | UnsetType
-    ) = UNSET
-    input: Annotated[list[JsonObject], Meta(description="For `openai-responses`.")] | UnsetType = (
-        UNSET
-    )
-    contents: Annotated[list[JsonObject], Meta(description="For `gemini`.")] | UnsetType = UNSET
-    system_instruction: (
-        Annotated[JsonObject | None, Meta(description="For `gemini`.")] | UnsetType
-    ) = UNSET
+    messages: list[JsonObject] | UnsetType = UNSET
+    """For all formats but `openai-responses` and `gemini`."""
+    system: str | list[JsonObject] | UnsetType = UNSET
+    """For `anthropic` and `bedrock`."""
+    input: list[JsonObject] | UnsetType = UNSET
+    """For `openai-responses`."""
+    contents: list[JsonObject] | UnsetType = UNSET
+    """For `gemini`."""
+    system_instruction: JsonObject | UnsetType | None = UNSET
+    """For `gemini`."""
     tool_config: Annotated[JsonObject, Meta(description="For `bedrock`.")] | UnsetType = (
         msgspec.field(default=UNSET, name="toolConfig")
     )
-    instructions: Annotated[str, Meta(description="For `openai-responses`.")] | UnsetType = UNSET
+    instructions: str | UnsetType = UNSET
+    """For `openai-responses`."""
     tools: Tools | UnsetType = UNSET
 
 
