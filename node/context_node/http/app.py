@@ -14,7 +14,7 @@ from context_node.admission.storage_limits import StorageLimits
 from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.status.standalone import StandaloneStatus
 from context_node.config.settings import HttpLimits
-from context_node.http import openapi, pages
+from context_node.http import openapi
 from context_node.http.auth import Access, Hosts, KeyVerifier
 from context_node.http.connections import track_request
 from context_node.http.environment import ENVIRONMENT, Environment, OpenStreams
@@ -99,7 +99,7 @@ def build_app(
         node_name=node_name,
         access=access,
         routes=add_routes(app.router, routes),
-        page=partial(_static_page, version=version, needs_key=keyring is not None),
+        openapi=cache(partial(openapi.document, routes, version)),
         access_log=access_log,
         admin=admin,
         overview=overview or admin,
@@ -113,18 +113,3 @@ def build_app(
     app.middlewares.extend((middlewares.respond, middlewares.admit))
     app.on_response_prepare.append(middlewares.add_headers)
     return app
-
-
-@cache
-def _static_page(path: str, *, version: str, needs_key: bool) -> pages.StaticPage:
-    """Built at its first request, because the pages take longer to build than the rest of an app
-    and most nodes never serve them."""
-    match path:
-        case "/":
-            return pages.console()
-        case "/docs":
-            return pages.reference(needs_key=needs_key)
-        case "/runbook":
-            return pages.runbook()
-        case _:
-            return pages.openapi(openapi.document(all_routes(), version))

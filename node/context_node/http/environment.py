@@ -16,7 +16,6 @@ from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import Overloaded, Unavailable
 from context_node.http.auth import Access
 from context_node.http.metrics import HttpMetrics
-from context_node.http.pages import StaticPage
 from context_node.http.routing import Route
 from context_node.http.tickets import Tickets
 from context_node.security.key_format import Identity, Scope
@@ -124,8 +123,8 @@ class Environment:
     access: Access
     routes: Mapping[web.AbstractRoute, Route]
     """The declaration of each route of aiohttp's router."""
-    page: Callable[[str], StaticPage]
-    """Returns the static page at a path. Safe from any thread; the first call may take 0.1 s."""
+    openapi: Callable[[], bytes]
+    """Returns the OpenAPI document. Safe from any thread; the first call may take 0.1 s."""
     access_log: bool
     admin: ClusterAdmin | None = None
     """None for a standalone node."""

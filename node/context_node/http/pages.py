@@ -1,12 +1,14 @@
 """The pages that a node serves: the console at `/`, the API reference at `/docs` and the runbook.
 
 The files are public. The scripts of the first two, which `console/` builds, send requests with the
-key of the user.
+key of the user. A page is built at its first request, because the pages take longer to build than
+the rest of an app and most nodes never serve them.
 """
 
 import re
 from base64 import b64encode
 from dataclasses import dataclass
+from functools import cache
 from hashlib import sha256
 from importlib.resources import files
 
@@ -23,11 +25,7 @@ class StaticPage:
     headers: dict[str, str]
 
 
-def openapi(document: bytes) -> StaticPage:
-    """The OpenAPI document."""
-    return StaticPage(document, {"Content-Type": "application/json", "Cache-Control": "no-cache"})
-
-
+@cache
 def console() -> StaticPage:
     """The console."""
     return _html_page(
@@ -35,6 +33,7 @@ def console() -> StaticPage:
     )
 
 
+@cache
 def reference(*, needs_key: bool) -> StaticPage:
     """The API reference. Without `needs_key`, it does not ask for one."""
     html = file(REFERENCE)
@@ -43,6 +42,7 @@ def reference(*, needs_key: bool) -> StaticPage:
     return _html_page(html, "style-src-attr 'unsafe-inline'")
 
 
+@cache
 def runbook() -> StaticPage:
     """What to do when something is wrong. Alerts link to it.
 

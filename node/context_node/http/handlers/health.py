@@ -5,10 +5,13 @@ ids.
 """
 
 import asyncio
+from collections.abc import Callable
+from functools import partial
 
 from aiohttp import web
 from prometheus_client import generate_latest
 
+from context_node.http import pages
 from context_node.http.calls import Call
 from context_node.http.routing import Routes
 from context_node.http.schema.responses import HealthResponse
@@ -48,27 +51,29 @@ async def get_metrics(call: Call) -> web.Response:
 @routes.add("GET", "/openapi.json", None, returns=dict)
 async def get_openapi(call: Call) -> web.Response:
     """This OpenAPI document."""
-    return await _static_page(call)
+    call.headers["Cache-Control"] = "no-cache"
+    return call.respond(await asyncio.to_thread(call.environment.openapi))
 
 
 @routes.add("GET", "/docs", None, content_type="text/html")
 async def get_docs(call: Call) -> web.Response:
     """This documentation as a page."""
-    return await _static_page(call)
+    needs_key = call.environment.access.keyring is not None
+    return await _static_page(partial(pages.reference, needs_key=needs_key))
 
 
 @routes.add("GET", "/runbook", None, content_type="text/html")
 async def get_runbook(call: Call) -> web.Response:
     """What to do when something is wrong, as a page."""
-    return await _static_page(call)
+    return await _static_page(pages.runbook)
 
 
 @routes.add("GET", "/", None, content_type="text/html")
 async def get_console(call: Call) -> web.Response:
     """The console: conversations and their windows, in a browser."""
-    return await _static_page(call)
+    return await _static_page(pages.console)
 
 
-async def _static_page(call: Call) -> web.Response:
-    page = await asyncio.to_thread(call.environment.page, call.request.path)
+async def _static_page(build: Callable[[], pages.StaticPage]) -> web.Response:
+    page = await asyncio.to_thread(build)
     return web.Response(body=page.body, headers=page.headers)
