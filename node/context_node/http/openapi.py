@@ -8,7 +8,7 @@ equal code generates equal bytes.
 import ast
 import inspect
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import cache
 from itertools import pairwise
 from types import UnionType
@@ -186,7 +186,7 @@ def _operation(route: Route) -> dict[str, Any]:
             operation["x-tenant-scope"] = route.tenant_scope.value
     else:
         operation["security"] = []
-    parameters = [*_path_parameters(route), *_query_parameters(route), *_header_parameters(route)]
+    parameters = list(_parameters(route))
     for parameter in parameters:
         name = parameter["name"]
         if found := {one.title: one.parameters[name] for one in shown if name in one.parameters}:
@@ -199,60 +199,30 @@ def _operation(route: Route) -> dict[str, Any]:
     return operation
 
 
-def _path_parameters(route: Route) -> list[dict[str, Any]]:
-    names = [segment[1:-1] for segment in route.path.split("/") if segment.startswith("{")]
-    return [
-        {
-            "name": name,
-            "in": "path",
-            "required": True,
-            "description": PARAMETER_TEXT[name],
-            "schema": PARAMETER_SCHEMA.get(name, ID_SCHEMA),
-        }
-        for name in names
-    ]
-
-
-def _query_parameters(route: Route) -> list[dict[str, Any]]:
-    if route.query is None:
-        return []
-    properties = _components([route.query])[route.query.__name__].get("properties", {})
-    found = []
-    for name, schema in properties.items():
-        schema = _without_null(_plain(schema))
-        description = schema.pop("description", "")
-        found.append(
-            {
-                "name": name,
-                "in": "query",
-                "required": False,
-                "description": description,
-                "schema": schema,
-            }
-        )
+def _parameters(route: Route) -> Iterator[dict[str, Any]]:
+    """The parameters in the path, the query and the headers."""
+    for name in re.findall(r"\{(\w+)\}", route.path):
+        yield _parameter(name, "path", PARAMETER_TEXT[name], PARAMETER_SCHEMA.get(name, ID_SCHEMA))
+    if route.query is not None:
+        for name, field in _components([route.query])[route.query.__name__]["properties"].items():
+            schema = _without_null(_plain(field))
+            yield _parameter(name, "query", schema.pop("description", ""), schema)
     if "filters" in route.parameters:
-        found.append(dict(METADATA_FILTERS))
-    return found
-
-
-def _header_parameters(route: Route) -> list[dict[str, Any]]:
-    names = {
+        yield dict(METADATA_FILTERS)
+    headers = {
         "Idempotency-Key": "key" in route.parameters,
         "If-None-Match": 304 in route.statuses,
         "Range": route.has_ranges,
         "Last-Event-ID": route.query is queries.StreamQuery,
     }
-    return [
-        {
-            "name": name,
-            "in": "header",
-            "required": False,
-            "description": HEADERS[name][0],
-            "schema": HEADERS[name][1],
-        }
-        for name, is_read in names.items()
-        if is_read
-    ]
+    for name, is_read in headers.items():
+        if is_read:
+            yield _parameter(name, "header", *HEADERS[name])
+
+
+def _parameter(name: str, where: str, text: str, schema: object) -> dict[str, Any]:
+    required = where == "path"
+    return {"name": name, "in": where, "required": required, "description": text, "schema": schema}
 
 
 def _request_body(route: Route, shown: list[Example]) -> dict[str, Any]:
