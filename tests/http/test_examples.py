@@ -75,6 +75,8 @@ async def send_example(api: Api, example: Example) -> tuple[int, Any]:
                 events += await stream.content.readuntil(b"\n\n")
             return stream.status, events.decode()
     response = await api.call(route.method, path, example.body)
+    if "{id}" in route.path and response.status < 400:
+        assert response.headers["X-Context-Leader"] == "n1", example.name
     if example.name in LONG or not response.body:
         return response.status, None
     if response.headers["Content-Type"].startswith("application/json"):
