@@ -1,27 +1,19 @@
 """The OpenAPI document is complete, and a node conforms to it."""
 
-import asyncio
 import os
-import threading
-import time
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
+import httpx
 import msgspec
 import pytest
 import schemathesis
 from hypothesis import HealthCheck, Phase, settings
 from schemathesis.checks import CHECKS, load_all_checks
 
-from context_node.config.settings import HttpLimits
-from context_node.contexts.api.requests import Append, NewMessage, PutPolicy
 from context_node.http import openapi
-from context_node.http.app import build_app
 from context_node.http.routes import all_routes
-from context_node.http.server import serve
-from context_node.server.node import Node
-from context_node.server.options import NodeOptions
+from support.nodes.contextstore_process import running_node
 
 ROUTES = all_routes()
 DOCUMENT: dict[str, Any] = msgspec.json.decode(openapi.document(ROUTES, "0.0.0"))
@@ -53,67 +45,17 @@ def test_every_schema_of_the_document_exists_and_is_used() -> None:
     assert set(references(DOCUMENT)) == set(DOCUMENT["components"]["schemas"])
 
 
-class RunningNode:
-    """A real node in its own thread, because schemathesis sends requests synchronously."""
-
-    def __init__(self, data_dir: Path) -> None:
-        self.url = ""
-        self.failures: list[BaseException] = []
-        self._data_dir = data_dir
-        self._loop = asyncio.new_event_loop()
-        self._ready = threading.Event()
-        self._stop = asyncio.Event()
-        self._thread = threading.Thread(target=self._run)
-
-    def _run(self) -> None:
-        try:
-            self._loop.run_until_complete(self._serve())
-            self._loop.run_until_complete(self._loop.shutdown_default_executor())
-        except BaseException as error:
-            self.failures.append(error)
-        finally:
-            self._ready.set()
-
-    async def _serve(self) -> None:
-        options = NodeOptions(data_dir=self._data_dir, shards=4)
-        node = Node(
-            options,
-            now_ms=lambda: time.time_ns() // 10**6,
-            random_bytes=os.urandom,
-            on_fatal=self.failures.append,
-        )
-        await node.start()
-        message = NewMessage("user", [{"type": "text", "text": "hi"}])
-        await node.service.appends.append("c1", Append([message] * 3, create=True))
-        await node.service.policies.put_policy("p1", PutPolicy("last_n"))
-        limits = HttpLimits(
-            message_bytes_max=100_000, batch_bytes_max=200_000, request_timeout_s=10
-        )
-        server = await serve(
-            build_app(node.service, version="0.0.0", open_mode=True, limits=limits), "127.0.0.1", 0
-        )
-        self.url = server.url
-        self._ready.set()
-        await self._stop.wait()
-        await server.stop()
-        await node.stop()
-
-    def __enter__(self) -> "RunningNode":
-        self._thread.start()
-        assert self._ready.wait(30) and self.url, self.failures
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._loop.call_soon_threadsafe(self._stop.set)
-        self._thread.join(60)
-        self._loop.close()
-        assert self.failures == []
-
-
 @pytest.fixture(scope="module")
 def node_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with RunningNode(tmp_path_factory.mktemp("fuzzed")) as node:
+    """A node in a process of its own, because schemathesis sends requests synchronously."""
+    limits = "--message-bytes-max", "100000", "--batch-bytes-max", "200000"
+    with running_node(tmp_path_factory.mktemp("fuzzed"), "--shards", "4", *limits) as node:
+        with httpx.Client(base_url=node.url) as client:
+            messages = {"messages": [{"role": "user", "content": "hi"}] * 3}
+            client.post("/v1/contexts/c1/messages?create=true", json=messages).raise_for_status()
+            client.put("/v1/policies/p1", json={"strategy": "last_n"}).raise_for_status()
         yield node.url
+        assert node.process.poll() is None
 
 
 load_all_checks()
