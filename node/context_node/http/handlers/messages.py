@@ -202,11 +202,12 @@ async def send_lines(
     except ConnectionError:
         pass  # The client disconnected.
     except Exception as error:
-        fields = {"event": "export_failed", "context_id": context_id}
+        fields = {"context_id": context_id}
         if isinstance(error, ApiError):
-            logger.warning("an export ended early", extra={**fields, "reason": error.message})
+            fields["reason"] = error.message
+            logger.warning("an export ended early", extra={"event": "export_failed", **fields})
         else:
-            logger.exception("an export ended early", extra=fields)
+            logger.exception("an export ended early", extra={"event": "export_failed", **fields})
         call.abort()
     return response
 
