@@ -49,7 +49,6 @@ MISSING_POLL_S = 1.0
 EVENTS = "text/event-stream"
 CLIENT_MESSAGE_BYTES_MAX = 4096
 CLOSE_TIMEOUT_S = 2.0
-HEARTBEAT = b'{"event":"heartbeat"}'
 
 Send = Callable[[bytes], Awaitable[None]]
 Encode = Callable[[Frame | None], bytes]
@@ -256,9 +255,8 @@ async def _follow_by_events(
     async def pump() -> None:
         try:
             reason = await _pump(call, slot, source, response.write, partial(sse_frame, ids))
-            await response.write(
-                b'event: closing\ndata: {"reason":%b}\n\n' % msgspec.json.encode(reason)
-            )
+            closing = Frame("closing", None, msgspec.json.encode({"reason": reason}))
+            await response.write(sse_frame(ids, closing))
             await response.write_eof()
         except ConnectionError:
             pass  # The client disconnected first.
@@ -316,10 +314,9 @@ async def _pump_frames(call: Call, source: _Source, send: Send, encode: Encode) 
 def websocket_frame(frame: Frame | None) -> bytes:
     """Encode a frame as JSON: `{"event", "seq"?, "data"}`."""
     if frame is None:
-        return HEARTBEAT
-    if frame.seq is None:
-        return b'{"event":"%b","data":%b}' % (frame.event.encode(), frame.data)
-    return b'{"event":"%b","seq":%d,"data":%b}' % (frame.event.encode(), frame.seq, frame.data)
+        return msgspec.json.encode({"event": "heartbeat"})
+    position = {} if frame.seq is None else {"seq": frame.seq}
+    return msgspec.json.encode({"event": frame.event, **position, "data": msgspec.Raw(frame.data)})
 
 
 def sse_frame(ids: EventIds, frame: Frame | None) -> bytes:
@@ -327,10 +324,5 @@ def sse_frame(ids: EventIds, frame: Frame | None) -> bytes:
     (https://html.spec.whatwg.org/multipage/server-sent-events.html)."""
     if frame is None:
         return ids.heartbeat()
-    if frame.seq is None:
-        return b"event: %b\ndata: %b\n\n" % (frame.event.encode(), frame.data)
-    return b"id: %b\nevent: %b\ndata: %b\n\n" % (
-        ids.for_seq(frame.seq),
-        frame.event.encode(),
-        frame.data,
-    )
+    event = b"event: %b\ndata: %b\n\n" % (frame.event.encode(), frame.data)
+    return event if frame.seq is None else b"id: %b\n%b" % (ids.for_seq(frame.seq), event)
