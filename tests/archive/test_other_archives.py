@@ -177,7 +177,7 @@ def test_h6_a_context_with_lost_messages_is_not_trimmed_and_others_continue(
 
             def has_all() -> bool:
                 context = other.context("other")
-                return context is not None and context.meta.archived_seq == COUNT + 10
+                return context is not None and context.meta.archive.seq == COUNT + 10
 
             await until(has_all, "the other context to be archived")
             assert node.trimmed_seq("other") >= COUNT
@@ -223,7 +223,7 @@ def test_h6_a_context_is_archived_again_once_its_lost_rows_are_restored(
 
             def archived_seq(name: str) -> int:
                 context = shards.replica_for(name).context(name)
-                return 0 if context is None else context.meta.archived_seq
+                return 0 if context is None else context.meta.archive.seq
 
             await until(lambda: archived_seq("other") == 1, "the new context to be archived")
             assert node.archiver.health().cause == "hole", "the rows of `talk` are still missing"

@@ -253,7 +253,7 @@ async def test_h1_writes_that_read_old_messages_survive_a_replay_without_trims(
     assert context is not None
     mark = Archived("chat", context.meta.incarnation, 3, trimmed_seq=1)
     await replica.propose(NoteArchived(0, (mark,)))
-    assert context.meta.trimmed_seq == 1
+    assert context.meta.archive.trimmed_seq == 1
     await append(old.service, "chat", "four", parent=3)
     await old.service.erasures.erase_message("chat", 3)
     await old.kill()

@@ -180,7 +180,7 @@ def test_what_the_leader_read_before_an_erasure_does_not_bring_the_text_back() -
 
     shard.erase(1)
 
-    assert (run := context(shard).meta.run) is not None and not run.until_ms
+    assert (run := context(shard).meta.window.run) is not None and not run.until_ms
     late = shard.rewrite(user(note=SECRET), covers=(1, 6), if_version=version)
     error(late, "version_conflict")
     for command in (

@@ -83,7 +83,7 @@ def test_h1_the_next_message_seals_the_open_one(shard: StoredShard) -> None:
 def test_a_message_without_an_id_is_never_open(shard: StoredShard) -> None:
     appended(shard, Message("assistant", (("ui", "a", "input-available", 5),)))
     context = shard.context("c")
-    assert context is not None and context.meta.open_revision is None
+    assert context is not None and context.meta.newest.revision is None
 
 
 def test_h4_a_retry_of_any_form_changes_nothing(shard: StoredShard) -> None:
@@ -237,10 +237,10 @@ def test_the_archive_never_confirms_an_open_message(shard: StoredShard) -> None:
     assert context is not None
     mark = Archived("c", context.meta.incarnation, 2, 1, 2)
     shard.apply(NoteArchived(shard.at_ms, (mark,)))
-    assert (context.meta.archived_seq, context.meta.trimmed_seq) == (0, 0)
+    assert (context.meta.archive.seq, context.meta.archive.trimmed_seq) == (0, 0)
     appended(shard, prepared(5, open=False))
     shard.apply(NoteArchived(shard.at_ms, (mark,)))
-    assert context.meta.archived_seq == 2
+    assert context.meta.archive.seq == 2
 
 
 def test_a_deleted_context_seals_its_open_message(shard: StoredShard) -> None:

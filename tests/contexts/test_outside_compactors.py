@@ -116,8 +116,8 @@ class TestRuns:
 
     def last_run(self, shard: StoredShard) -> Run:
         context = shard.context("c")
-        assert context is not None and context.meta.run is not None
-        return context.meta.run
+        assert context is not None and context.meta.window.run is not None
+        return context.meta.window.run
 
     @pytest.fixture
     def shard(self) -> StoredShard:

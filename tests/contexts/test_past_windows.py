@@ -160,7 +160,7 @@ def test_w5_each_version_equals_the_window_that_was_served(
                 try:
                     found = shard.past_window(version, name)
                 except VersionGone:
-                    assert context.meta.grown_seq
+                    assert context.meta.history.grown_seq
                 else:
                     assert compared(found) == window
                     check_explanation(found, windows, context.meta.tree.switched_version > 0)

@@ -36,17 +36,7 @@ def context_meta(shard: StoredShard, context_id: str = "c") -> ContextMeta:
     return context.meta
 
 
-OWN = (
-    "incarnation",
-    "archived_seq",
-    "archived_revision",
-    "trimmed_seq",
-    "key_number",
-    "keys_from",
-    "keys_since_ms",
-    "history_bytes",
-    "has_recorded_open",
-)
+OWN = "incarnation", "archive", "keys"
 
 
 def shown(shard: StoredShard, context_id: str) -> dict[str, Any]:
@@ -55,6 +45,8 @@ def shown(shard: StoredShard, context_id: str) -> dict[str, Any]:
     shard.flush()
     context = shard.context(context_id)
     assert context is not None
+    meta = meta.copy()
+    meta.history.size_bytes, meta.newest.is_recorded = 0, False  # A restore has other rewrites.
     record = msgspec.structs.asdict(meta)
     ids = {name: row for (ordinal, name), row in shard.ids.items() if ordinal == context.ordinal}
     messages = {

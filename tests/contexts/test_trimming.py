@@ -50,18 +50,18 @@ def note(shard: StoredShard, seq: int, incarnation: int | None = None) -> None:
 def test_a_mark_is_stored_without_a_change_for_clients(shard: StoredShard) -> None:
     before = meta(shard).version, meta(shard).revision, meta(shard).updated_at_ms
     note(shard, 2)
-    assert meta(shard).archived_seq == 2
+    assert meta(shard).archive.seq == 2
     assert (meta(shard).version, meta(shard).revision, meta(shard).updated_at_ms) == before
     shard.flush()
     shard.machine.contexts.clear()
-    assert meta(shard).archived_seq == 2
+    assert meta(shard).archive.seq == 2
 
 
 @pytest.mark.parametrize("seq", [0, 1, 2, 4, 1_000_000])
 def test_marks_never_decrease_or_pass_the_newest_message(shard: StoredShard, seq: int) -> None:
     note(shard, 2)
     note(shard, seq)
-    assert meta(shard).archived_seq == 2
+    assert meta(shard).archive.seq == 2
 
 
 def test_a_mark_of_another_incarnation_is_ignored(shard: StoredShard) -> None:
@@ -70,7 +70,7 @@ def test_a_mark_of_another_incarnation_is_ignored(shard: StoredShard) -> None:
     shard.put()
     shard.append(user(), user(), user())
     note(shard, 3, old)
-    assert meta(shard).archived_seq == 0
+    assert meta(shard).archive.seq == 0
     assert shard.apply(NoteArchived(shard.at_ms, (Archived("missing", 1, 5),))) == (Done(), None)
 
 
@@ -79,7 +79,7 @@ def test_a_mark_of_a_context_that_is_not_in_memory_is_stored(shard: StoredShard)
     shard.flush()
     shard.machine.contexts.clear()
     shard.apply(NoteArchived(shard.at_ms, (Archived("c", incarnation, 3),)))
-    assert meta(shard).archived_seq == 3
+    assert meta(shard).archive.seq == 3
 
 
 def test_a_purge_is_remembered_until_the_archive_has_erased_it(shard: StoredShard) -> None:
@@ -118,7 +118,7 @@ def test_h6_another_archive_is_refused_after_a_trim(shard: StoredShard) -> None:
     shard.put(strategy="last_n", config=b'{"limit":1}')
     mark = Archived("c", meta(shard).incarnation, 3, 0, 1)
     shard.apply(NoteArchived(shard.at_ms, (mark,)))
-    assert meta(shard).trimmed_seq == 1
+    assert meta(shard).archive.trimmed_seq == 1
     error, _ = shard.apply(UseArchive(shard.at_ms, "second"))
     assert isinstance(error, ErrorResult)
     assert "exist only in archive first," in error.message
@@ -138,7 +138,7 @@ class TrimmedShard(StoredShard):
         self, context: Context, first: int, last: int
     ) -> list[tuple[int, bytes, bytes]]:
         self.archive.flush()
-        trimmed = min(context.meta.trimmed_seq, last)
+        trimmed = min(context.meta.archive.trimmed_seq, last)
         cold = self.archive.rows(context.ordinal, [(first, trimmed)])
         return cold + self.rows(context.ordinal, [(max(first, trimmed + 1), last)])
 
@@ -184,7 +184,7 @@ def test_h6_a_trim_removes_only_confirmed_messages(archived: int, asked: int, tr
     shard.trim(asked, archived)
     context = shard.context("c")
     assert context is not None
-    assert context.meta.trimmed_seq == trimmed
+    assert context.meta.archive.trimmed_seq == trimmed
     assert shard.hot() == [seq for seq in range(1, 7) if seq > trimmed or seq in shard.seqs()]
     assert 2 not in shard.seqs()
 
@@ -299,7 +299,7 @@ def _check_rows(whole: StoredShard, shard: TrimmedShard) -> None:
         held = {item.seq for item in context.window.items if item.kind == LIVE}
         for seq in range(1, context.meta.last_seq + 1):
             key = context.ordinal << 32 | seq
-            if seq > context.meta.trimmed_seq or seq in held:
+            if seq > context.meta.archive.trimmed_seq or seq in held:
                 assert shard.messages[key] == whole.messages[key]
             kept += key in shard.messages
     assert kept == len(shard.messages), "rows that belong to no context"

@@ -182,7 +182,7 @@ async def test_w1_the_bounds_of_an_open_messages_cuts_are_not_too_low(tmp_path: 
         for text in (" More.", "𒀀𒀁" * 300, " Plain again." * 50, "𒀂" * 100):
             version = (await grow(api, version, text)).json["version"]
         context = replica.context("c")
-        assert context is not None and context.meta.has_cut_bounds
+        assert context is not None and context.meta.newest.has_cut_bounds
         opened = open_message(context, replica.store)
         assert opened is not None
         (mark,) = info_decoder.decode(opened.info).marks

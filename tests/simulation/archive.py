@@ -147,19 +147,19 @@ class SimulatedPostgres:
             meta = context.meta
             known = self.confirmed.get((mark.context_id, mark.incarnation), 0)
             self.validator.check(
-                meta.archived_seq <= known,
+                meta.archive.seq <= known,
                 "H6",
                 f"{mark} is noted, but the archive has messages only up to {known}",
             )
             self.validator.check(
-                meta.trimmed_seq <= meta.archived_seq,
+                meta.archive.trimmed_seq <= meta.archive.seq,
                 "H6",
-                f"{mark} trims up to {meta.trimmed_seq}, but only {meta.archived_seq} are archived",
+                f"{mark} trims beyond what is archived: {meta.archive}",
             )
-            self.validator.mark("messages were trimmed", meta.trimmed_seq > 0)
+            self.validator.mark("messages were trimmed", meta.archive.trimmed_seq > 0)
             self.validator.mark(
                 "a window kept trimmed messages",
-                bool(context.held_ranges(meta.trimmed_seq)),
+                bool(context.held_ranges(meta.archive.trimmed_seq)),
             )
 
 

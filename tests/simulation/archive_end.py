@@ -86,8 +86,8 @@ def _behind(world: World) -> list[str]:
             meta = context.meta
             if limits.is_behind(meta, replica.machine.archive_epoch):
                 found.append(
-                    f"{context.id} {meta.archived_seq} of {meta.last_seq}, trimmed to"
-                    f" {meta.trimmed_seq}"
+                    f"{context.id} {meta.archive.seq} of {meta.last_seq}, trimmed to"
+                    f" {meta.archive.trimmed_seq}"
                 )
     return found
 

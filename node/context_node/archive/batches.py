@@ -50,10 +50,10 @@ class BatchLimits:
     def is_behind(self, meta: ContextMeta, archive_epoch: int) -> bool:
         """Whether the archive lacks something of a context, or the context has messages to trim."""
         return (
-            meta.archive_epoch != archive_epoch
-            or meta.archived_seq < meta.sealed_seq
-            or meta.archived_revision < meta.revision
-            or self.trim_to(meta, meta.archived_seq) > meta.trimmed_seq
+            meta.archive.epoch != archive_epoch
+            or meta.archive.seq < meta.sealed_seq
+            or meta.archive.revision < meta.revision
+            or self.trim_to(meta, meta.archive.seq) > meta.archive.trimmed_seq
         )
 
     def trim_to(self, meta: ContextMeta, archived_seq: int) -> int:
@@ -61,9 +61,9 @@ class BatchLimits:
         `archived_seq`."""
         keep = self.tail_keep
         return (
-            meta.trimmed_seq
+            meta.archive.trimmed_seq
             if keep is None
-            else max(meta.trimmed_seq, min(archived_seq, meta.last_seq - keep))
+            else max(meta.archive.trimmed_seq, min(archived_seq, meta.last_seq - keep))
         )
 
 
@@ -98,20 +98,20 @@ class Batch:
         copied a second time."""
         meta, epoch = context.meta, replica.machine.archive_epoch
         held = archived_upto(meta, epoch) if again is None else again
-        revision = meta.archived_revision if again is None and meta.archive_epoch == epoch else 0
+        revision = meta.archive.revision if again is None and meta.archive.epoch == epoch else 0
         last = min(meta.sealed_seq, held + limits.messages - len(self.messages))
         copied = self._take(replica, context, held, last, limits.bytes)
         trim_to = min(
-            limits.trim_to(meta, copied), meta.trimmed_seq + TRIMMED_AT_ONCE - self.trimmed
+            limits.trim_to(meta, copied), meta.archive.trimmed_seq + TRIMMED_AT_ONCE - self.trimmed
         )
-        self.trimmed += trim_to - meta.trimmed_seq
+        self.trimmed += trim_to - meta.archive.trimmed_seq
         patched = []
-        if meta.patched_revision > revision:
+        if meta.rows.patched_revision > revision:
             patched = list(patched_rows(replica, context, after_revision=revision).values())
         row = context_row(context, copied, held, _open_message(replica, context), revision, patched)
         self.contexts.append(row)
         self.bytes += len(row.preamble or b"") + sum(row_bytes(one.members) for one in patched)
-        if meta.file_changes:
+        if meta.rows.file_changes:
             self.files.append(context_files(context))
         self.marks.append(Archived(context.id, meta.incarnation, copied, meta.revision, trim_to))
 

@@ -269,7 +269,7 @@ class Copier:
             context = replica.context(context_id)
             if context is None or context.meta.incarnation != incarnations[context_id]:
                 continue  # purged in the meantime: nothing is missing
-            if held >= context.meta.trimmed_seq:
+            if held >= context.meta.archive.trimmed_seq:
                 led.again[context_id] = held
                 led.lost.pop(context_id, None)
                 continue

@@ -43,14 +43,16 @@ class ContextFiles(NamedTuple):
     key: tuple[str, int]
     """(id, incarnation)."""
     changes: int
-    """`ContextMeta.file_changes`."""
+    """`SideRows.file_changes`."""
     sizes: dict[bytes, int]
     """In bytes, by digest."""
 
 
 def context_files(context: Context) -> ContextFiles:
     sizes = {digest: file.size_bytes for digest, file in context.files.items()}
-    return ContextFiles((context.id, context.meta.incarnation), context.meta.file_changes, sizes)
+    return ContextFiles(
+        (context.id, context.meta.incarnation), context.meta.rows.file_changes, sizes
+    )
 
 
 class FileCopier:

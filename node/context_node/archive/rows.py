@@ -153,8 +153,8 @@ def context_row(
     those up to `held`, and its record as of `held_revision`. The open message is part of the
     record. `patched` has the rows that changed since."""
     meta = context.meta
-    is_new = meta.preamble_revision > held_revision
-    changes = [meta.preamble_revision, *(each.revision for each in meta.erasures)]
+    is_new = meta.rows.preamble_revision > held_revision
+    changes = [meta.rows.preamble_revision, *(each.revision for each in meta.history.erasures)]
     return ArchivedContext(
         context.id,
         meta.incarnation,
@@ -169,14 +169,14 @@ def context_row(
         encode_preamble(context.preamble) if is_new else None,
         max(
             [
-                min(held_revision, meta.patched_revision),
+                min(held_revision, meta.rows.patched_revision),
                 *(at for at in changes if at <= held_revision),
             ]
         ),
         patched=patched,
-        erasures=tuple(each for each in meta.erasures if each.revision > held_revision),
+        erasures=tuple(each for each in meta.history.erasures if each.revision > held_revision),
         last_message_at_ms=meta.last_message_at_ms if meta.last_seq else None,
-        preview=meta.preview.text,
+        preview=meta.history.preview.text,
         lineage=meta.lineage,
     )
 

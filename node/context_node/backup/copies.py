@@ -17,8 +17,11 @@ from context_node.contexts.api.held_files import HeldFile
 from context_node.contexts.api.loads import ContextEnd, RowBatch
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.context import (
+    ArchivePosition,
     ContextMeta,
     IdRow,
+    KeyRange,
+    NewestMessage,
     Preview,
     WindowRecord,
     encode_record,
@@ -85,8 +88,7 @@ class ContextCopy:
         if meta.last_seq > (last_seq := self.last_seq):
             meta = meta_upto(meta, last_seq, Branch(meta.branch.between(1, last_seq)).head)
             window = new_window(extents_upto(window.extents, last_seq), meta.version)
-        meta = replace(meta, key_number=0, keys_from=1, keys_since_ms=0)
-        return self.end(context_id, meta, window, preamble)
+        return self.end(context_id, replace(meta, keys=KeyRange()), window, preamble)
 
 
 def chunks(digest: bytes, start: int, data: bytes) -> RowBatch:
@@ -98,10 +100,9 @@ def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
     """The end with the record that a shard stores: without what belongs to another cluster."""
     meta, window = read_record(end.record)
     meta.incarnation = incarnation
-    meta.file_bytes = sum(file.size_bytes for file in dict(end.files).values())
-    meta.file_changes = max(meta.file_changes, len(end.files))
-    # No archive of this cluster has the context yet.
-    meta.archived_seq = meta.archived_revision = meta.archive_epoch = meta.trimmed_seq = 0
+    meta.rows.file_bytes = sum(file.size_bytes for file in dict(end.files).values())
+    meta.rows.file_changes = max(meta.rows.file_changes, len(end.files))
+    meta.archive = ArchivePosition()  # No archive of this cluster has the context yet.
     # The first load then computes the totals from the messages.
     window.closed = Totals()
     return replace(end, record=encode_record(meta, window))
@@ -109,23 +110,19 @@ def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
 
 def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
     """The record of a context without its messages after `last_seq`, and with this head."""
-    return replace(
-        meta,
-        last_seq=last_seq,
-        tree=meta.tree.up_to(last_seq, head, meta.version),
-        lineage=meta.lineage and meta.lineage.up_to(last_seq),
-        prompt_seq=min(meta.prompt_seq, head),
-        recounted_seq=min(meta.recounted_seq, last_seq),
-        grown_seq=min(meta.grown_seq, last_seq),
-        erasures=tuple(each for each in meta.erasures if each.seq <= last_seq),
-        provider_summaries=tuple(seq for seq in meta.provider_summaries if seq <= last_seq),
-        preview=meta.preview if meta.preview.seq in meta.tree.branch(head) else Preview(),
-        open_revision=None,
-        has_recorded_open=False,
-        has_cut_bounds=False,
-        newest_bytes=0,
-        newest_usage=None,
-    )
+    new = meta.copy()
+    new.last_seq, new.newest = last_seq, NewestMessage()
+    new.tree = meta.tree.up_to(last_seq, head, meta.version)
+    new.lineage = meta.lineage and meta.lineage.up_to(last_seq)
+    history = new.history
+    history.prompt_seq = min(history.prompt_seq, head)
+    history.recounted_seq = min(history.recounted_seq, last_seq)
+    history.grown_seq = min(history.grown_seq, last_seq)
+    history.erasures = tuple(each for each in history.erasures if each.seq <= last_seq)
+    history.provider_summaries = tuple(seq for seq in history.provider_summaries if seq <= last_seq)
+    if history.preview.seq not in meta.tree.branch(head):
+        history.preview = Preview()
+    return new
 
 
 def new_window(extents: list[Extent], version: int) -> WindowRecord:

@@ -72,7 +72,7 @@ class KnownErasures:
             and seq <= meta.last_seq
             and ((cluster, incarnation) == (cluster_id, meta.incarnation) or at_ms > since_ms)
         }
-        return [0] if 0 in seqs else sorted(seqs - set(erased_seqs(meta.erasures)))
+        return [0] if 0 in seqs else sorted(seqs - set(erased_seqs(meta.history.erasures)))
 
 
 async def shard_erasures(

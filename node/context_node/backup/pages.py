@@ -247,7 +247,7 @@ class _Page:
             else:
                 seq = known.sealed_seq
                 cursor = Cursor(part.mark, seq, known.version, seq, known.key_number)
-        is_done = self._fill(part, cursor, meta.trimmed_seq)
+        is_done = self._fill(part, cursor, meta.archive.trimmed_seq)
         return RowsResponse(part, known is not None, None if is_done else cursor)
 
     def _continues(self, row: ContextRow, meta: ContextMeta, known: Mark) -> bool:
@@ -259,9 +259,9 @@ class _Page:
             and (checksum == known.checksum or not (checksum and known.checksum))
             and meta.sealed_seq >= known.sealed_seq
             and meta.version >= known.version
-            and meta.key_number >= known.key_number
-            and meta.patched_revision >= known.patched_revision
-            and meta.preamble_revision >= known.preamble_revision
+            and meta.keys.newest >= known.key_number
+            and meta.rows.patched_revision >= known.patched_revision
+            and meta.rows.preamble_revision >= known.preamble_revision
         )
 
     def _anchor(
@@ -269,7 +269,7 @@ class _Page:
     ) -> tuple[bytes, bytes]:
         values = (rowid(row.ordinal, seq), row.ordinal, version)
         ((checksum, rewrite),) = self._execute(_ANCHOR, values)
-        identity = row.id, row.created_at, meta.incarnation, meta.erasures
+        identity = row.id, row.created_at, meta.incarnation, meta.history.erasures
         return _digest((*identity, rewrite)), checksum or b""
 
     def _mark(self, row: ContextRow, meta: ContextMeta) -> Mark:
@@ -281,22 +281,22 @@ class _Page:
             checksum,
             meta.sealed_seq,
             meta.version,
-            meta.key_number,
-            meta.preamble_revision,
+            meta.keys.newest,
+            meta.rows.preamble_revision,
             meta.last_seq,
-            patched_revision=meta.patched_revision,
+            patched_revision=meta.rows.patched_revision,
         )
 
     def _header(self, row: ContextRow, meta: ContextMeta, known: Mark | None) -> Header:
         header, ordinal = Header(row), row.ordinal
-        if meta.preamble_revision != (0 if known is None else known.preamble_revision):
+        if meta.rows.preamble_revision != (0 if known is None else known.preamble_revision):
             statement = "SELECT record FROM preambles WHERE ordinal=?"
             header.preamble = self._execute(statement, (ordinal,)).get
         if seq := meta.open_seq:
             key = rowid(ordinal, seq)
             header.open_message = self._execute(_MESSAGES, (key - 1, key)).get
             header.open_id = self._execute(_IDS, (ordinal, b"", seq - 1, seq)).get
-        if meta.file_bytes:
+        if meta.rows.file_bytes:
             held: list[Any] = self._execute(HELD, (ordinal,)).fetchall()
             header.files = [(digest, decode_held(record)) for digest, record in held]
         self._room -= len(_encode(header))
@@ -305,7 +305,7 @@ class _Page:
     def _patched(self, ordinal: int, meta: ContextMeta, known: Mark | None) -> list[PatchedRow]:
         """All in the first page, because a later one would find them changed."""
         after = 0 if known is None else known.patched_revision
-        if meta.patched_revision == after:
+        if meta.rows.patched_revision == after:
             return []
         rows = [PatchedRow(*row) for row in self._execute(PATCHED, (ordinal, 1, SEQ_MASK, after))]
         self._room -= sum(row_bytes(row.members) for row in rows)

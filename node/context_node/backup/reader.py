@@ -38,7 +38,7 @@ async def read_parts(destination: Destination, shard: ShardBackup) -> AsyncItera
             opened = _take_open_message(part.ordinal, header)
             if part.mark is not None and part.mark.key_number:
                 meta = read_meta(header.context.record)
-                keys_from, keys_since_ms = meta.keys_from, meta.keys_since_ms
+                keys_from, keys_since_ms = meta.keys.first, meta.keys.since_ms
         part.keys = [key for key in part.keys if key[1] >= keys_from and key[2] >= keys_since_ms]
         yield part
     if opened is not None:

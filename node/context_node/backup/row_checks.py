@@ -223,31 +223,43 @@ def _meta_problem(meta: ContextMeta) -> str:
     times = meta.created_at_ms, meta.updated_at_ms, meta.last_message_at_ms
     if not all(0 <= at_ms <= TIME_MAX_MS for at_ms in (*times, meta.tombstoned_at_ms or 0)):
         return "a time is out of range"
-    run = meta.run or Run(0, (0, 0), 0, 0, 0)
+    run = meta.window.run or Run(0, (0, 0), 0, 0, 0)
     if not _are_numbers(
-        *(meta.version, meta.revision - 1, meta.policy_generation, meta.used_tokens),
-        *(meta.key_number, meta.keys_from, meta.keys_since_ms, meta.config.opening_tokens),
-        *(meta.open_revision or 0, meta.grown_seq, run.number, run.count, run.failures),
-        meta.recounted_seq,
-        *(meta.patched_bytes, meta.patched_revision, meta.revision - meta.patched_revision),
-        *(meta.history_bytes, meta.newest_bytes, meta.history_bytes - meta.newest_bytes),
-        *(abs(meta.history_tokens), meta.preview.seq, meta.lineage.seq if meta.lineage else 0),
+        *(meta.version, meta.revision - 1, meta.window.policy_generation, meta.window.tokens),
+        *(meta.keys.newest, meta.keys.first, meta.keys.since_ms, meta.config.opening_tokens),
+        *(meta.newest.revision or 0, meta.history.grown_seq, run.number, run.count, run.failures),
+        meta.history.recounted_seq,
+        *(
+            meta.rows.patched_bytes,
+            meta.rows.patched_revision,
+            meta.revision - meta.rows.patched_revision,
+        ),
+        *(
+            meta.history.size_bytes,
+            meta.newest.size_bytes,
+            meta.history.size_bytes - meta.newest.size_bytes,
+        ),
+        *(
+            abs(meta.history.tokens),
+            meta.history.preview.seq,
+            meta.lineage.seq if meta.lineage else 0,
+        ),
     ):
         return "a counter is out of range"
-    if any(abs(extra) > NUMBER_MAX for extra in meta.extras):
+    if any(abs(extra) > NUMBER_MAX for extra in meta.window.extras):
         return "a token count is out of range"
-    sums = [*meta.usage, *filter(None, [meta.newest_usage])]
+    sums = [*meta.history.usage, *filter(None, [meta.newest.usage])]
     if len(sums) > MODELS_MAX + 2 or not _are_numbers(*(n for each in sums for n in each.counts)):
         return "its usage is out of range"
-    mark = meta.preamble
+    mark = meta.window.preamble
     if not (
         _are_counts(mark.sizes.instructions, mark.sizes.tools)
         and mark.version is not None
         and 0 <= mark.version <= meta.version
-        and 0 <= meta.preamble_revision <= meta.revision
+        and 0 <= meta.rows.preamble_revision <= meta.revision
     ):
         return "the mark of its instructions and tools is out of range"
-    if not 0 <= meta.prompt_seq <= meta.last_seq < SEQ_MASK:
+    if not 0 <= meta.history.prompt_seq <= meta.last_seq < SEQ_MASK:
         return "last_seq is out of range"
     if not meta.tree.is_valid(meta.last_seq, meta.version) or meta.open_seq > meta.head_seq:
         return "its branches do not match its messages"

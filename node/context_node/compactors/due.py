@@ -167,7 +167,7 @@ class DueContexts:
                 strategy = strategy_for(config.policy, machine.policies)
                 # A necessary condition, which needs no window.
                 is_above = (
-                    meta.used_tokens
+                    meta.window.tokens
                     > messages_budget(meta)
                     * resolve_ratios(config.trigger_ratio, config.target_ratio, strategy).trigger
                 )

@@ -196,7 +196,7 @@ class Scheduler:
         if compactor is None or not is_above_trigger(context.window, plan):
             self.due.drop(key)
             return None
-        next_ms = next_run_ms(context.meta.run, now_ms, compactor.runs_per_hour)
+        next_ms = next_run_ms(context.meta.window.run, now_ms, compactor.runs_per_hour)
         if next_ms > now_ms:
             due.at_ms = next_ms
         elif compactor.is_worker != due.is_for_worker:
@@ -250,7 +250,7 @@ class Scheduler:
             b"[]",
             meta.config.model,
             meta.config.tokenizer,
-            0 if meta.run is None else meta.run.failures,
+            0 if meta.window.run is None else meta.window.run.failures,
         )
         items = list(context.window.items)
         return await _examined(items, _with_messages, run, items, meta.last_seq)

@@ -86,7 +86,7 @@ class Embeddings:
         done = await self._embedded_seq(context_id, meta)
         if done < last:
             self.indexer.enqueue(context_id)
-        erased = [each.seq for each in meta.erasures]
+        erased = [each.seq for each in meta.history.erasures]
         seqs, found = [np.empty(0, np.int64)], [np.empty(0)]
 
         def compare(ranges: list[Range]) -> None:

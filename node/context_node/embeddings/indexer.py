@@ -294,7 +294,7 @@ class Indexer:
             if replica is None or context is None or not is_of(progress, context.meta):
                 return None
             meta = context.meta
-            erased = {each.seq for each in meta.erasures}
+            erased = {each.seq for each in meta.history.erasures}
             if meta.lineage is not None and progress.seq < meta.lineage.seq:
                 copy = partial(self._copied, progress, meta.lineage, meta.sealed_seq)
                 if step := await self.in_thread(copy):
@@ -351,7 +351,7 @@ class Indexer:
                 for step in steps
                 if (meta := metas.get(step.before.id)) is not None
                 and is_of(step.before, meta)
-                and step.before.erasures == len(meta.erasures)
+                and step.before.erasures == len(meta.history.erasures)
             ]
             await self.in_thread(partial(self._store.add, batch))
         done = {
@@ -410,12 +410,15 @@ class Indexer:
                     continue
                 # After a repair that lost writes, a seq may get another message.
                 seq = 0 if known is None else min(known.seq, meta.sealed_seq)
-                shard, erasures = shard_for(context_id, self._shards.count), len(meta.erasures)
+                shard, erasures = (
+                    shard_for(context_id, self._shards.count),
+                    len(meta.history.erasures),
+                )
                 now = Progress(
                     context_id, shard, meta.incarnation, meta.created_at_ms, seq, erasures
                 )
                 if known is not None and known != now:
-                    kept.append((now, [each.seq for each in meta.erasures]))
+                    kept.append((now, [each.seq for each in meta.history.erasures]))
                 present.append((now, meta))
             if gone or kept:
                 await self.in_thread(partial(self._store.delete, gone, kept), is_deleting=True)

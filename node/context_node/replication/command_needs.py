@@ -148,7 +148,7 @@ def may_have_erased_text(command: Command, state: ShardState) -> bool:
     if isinstance(command, LoadRows):
         return command.part.name.encode() not in state.uploads
     context = state.contexts.get(command.context_id) if isinstance(command, WithText) else None
-    return context is not None and bool(context.meta.erasures)
+    return context is not None and bool(context.meta.history.erasures)
 
 
 def added_bytes(

@@ -484,9 +484,9 @@ class Replica:
             if row is None or row.ordinal in self.machine.changes.purged:
                 return None
             context = read_context(context_id, row.ordinal, row.record, self.rows(row.ordinal))
-            if context.meta.preamble_revision:
+            if context.meta.rows.preamble_revision:
                 context.preamble = self.store.preamble(row.ordinal)
-            if context.meta.file_bytes:
+            if context.meta.rows.file_bytes:
                 context.files = self.store.files.held(row.ordinal)
             self.machine.contexts[context_id] = context
         return context

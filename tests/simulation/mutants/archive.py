@@ -58,7 +58,7 @@ MUTANTS = (
             (
                 BATCHES,
                 "        copied = self._take(replica, context, held, last, limits.bytes)\n",
-                "        meta.archived_seq = copied = self._take(replica, context, held, last, limits.bytes)\n",
+                "        meta.archive.seq = copied = self._take(replica, context, held, last, limits.bytes)\n",
             ),
         ),
     ),
@@ -97,8 +97,8 @@ MUTANTS = (
         (
             (
                 ARCHIVE_MARKS,
-                "upto = min(mark.trimmed_seq, meta.archived_seq)",
-                "upto = min(mark.trimmed_seq, meta.archived_seq, context.tail_from - 1)",
+                "upto = min(mark.trimmed_seq, meta.archive.seq)",
+                "upto = min(mark.trimmed_seq, meta.archive.seq, context.tail_from - 1)",
             ),
         ),
     ),
@@ -108,13 +108,13 @@ MUTANTS = (
         (
             (
                 ARCHIVE_MARKS,
-                "upto = min(mark.trimmed_seq, meta.archived_seq)",
+                "upto = min(mark.trimmed_seq, meta.archive.seq)",
                 "upto = mark.trimmed_seq",
             ),
             (
                 BATCHES,
-                "max(meta.trimmed_seq, min(archived_seq, meta.last_seq - keep))",
-                "max(meta.trimmed_seq, meta.last_seq - keep)",
+                "max(meta.archive.trimmed_seq, min(archived_seq, meta.last_seq - keep))",
+                "max(meta.archive.trimmed_seq, meta.last_seq - keep)",
             ),
         ),
     ),
@@ -124,8 +124,8 @@ MUTANTS = (
         (
             (
                 CONTEXT,
-                "return min(self.meta.trimmed_seq, self.meta.last_seq - len(self.tail))",
-                "return min(self.meta.trimmed_seq, self.meta.last_seq - len(self.tail)) - 1",
+                "return min(self.meta.archive.trimmed_seq, self.meta.last_seq - len(self.tail))",
+                "return min(self.meta.archive.trimmed_seq, self.meta.last_seq - len(self.tail)) - 1",
             ),
         ),
     ),

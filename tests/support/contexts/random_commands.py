@@ -311,7 +311,7 @@ def _grow(shard: StoredShard, name: str, messages: list[Message], open: bool) ->
     context = shard.context(name)
     last, ordinal = (0, 0) if context is None else (context.meta.last_seq, context.ordinal)
     ids = [key[1] for key, row in shard.ids.items() if key[0] == ordinal and row.seq == last]
-    is_open = context is not None and context.meta.open_revision is not None
+    is_open = context is not None and context.meta.newest.revision is not None
     message_id = ids[0] if is_open else f"g{last + 1}"
     first = replace(messages[0], id=message_id, open=open)
     result, _event = shard.append(
@@ -512,7 +512,7 @@ def _run(shard: StoredShard, name: str, back: int, lasts_ms: int) -> CommandResu
 
 def _fail_run(shard: StoredShard, name: str, lag: int, pause_ms: int) -> CommandResult:
     context = shard.context(name)
-    run = context.meta.run if context is not None else None
+    run = context.meta.window.run if context is not None else None
     number = 1 if run is None else run.number - lag
     command = FailRun(name, shard.at_ms, RULES, number, "It failed.", shard.at_ms + pause_ms)
     return shard.apply(command)[0]

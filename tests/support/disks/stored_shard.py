@@ -113,7 +113,7 @@ class StoredShard:
             if ordinal in self.machine.changes.purged:
                 return None
             context = read_context(context_id, ordinal, record, partial(self._window_rows, ordinal))
-            if context.meta.preamble_revision:
+            if context.meta.rows.preamble_revision:
                 context.preamble = decode_preamble(self.preambles[ordinal])
             self.machine.contexts[context_id] = context
         return context
@@ -315,7 +315,7 @@ class StoredShard:
 
     def _archived(self, context: Context, seq: int) -> tuple[StoredMessage, ...]:
         self.flush()
-        rows = self.history_rows(context, 1, context.meta.trimmed_seq)
+        rows = self.history_rows(context, 1, context.meta.archive.trimmed_seq)
         return tuple(StoredMessage(*row) for row in rows if row[0] != seq)
 
     def ratios(self, context_id: str = "c") -> tuple[float, float]:

@@ -63,7 +63,7 @@ class ArchivedNode:
 
     def trimmed_seq(self, context_id: str) -> int:
         context = self.life.node.shards.replica_for(context_id).context(context_id)
-        return 0 if context is None else context.meta.trimmed_seq
+        return 0 if context is None else context.meta.archive.trimmed_seq
 
 
 @asynccontextmanager

@@ -117,7 +117,7 @@ async def node_rows(life: NodeLife) -> AllRows:
             found[shard, ordinal].ids[name] = tuple(rest)
         for ordinal, name, *rest in execute("SELECT * FROM keys"):
             rows = found[shard, ordinal]
-            if rows.context is not None and rest[0] >= read_meta(rows.context.record).keys_from:
+            if rows.context is not None and rest[0] >= read_meta(rows.context.record).keys.first:
                 rows.keys[name] = tuple(rest)
         for ordinal, version, record in execute("SELECT * FROM rewrites"):
             found[shard, ordinal].rewrites[version] = record

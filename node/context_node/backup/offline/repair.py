@@ -154,7 +154,7 @@ class Repair:
             if len(found) < len(seqs) and self._archive is not None:
                 archived = await self._archive(row.id, meta.incarnation, low, seqs[-1])
                 # The archive may not have all erasures yet (H8).
-                found = {one.seq: one for one in all_left(archived, meta.erasures)} | found
+                found = {one.seq: one for one in all_left(archived, meta.history.erasures)} | found
             for seq in seqs:
                 yield seq, found.get(seq)
 
@@ -181,14 +181,14 @@ class Repair:
         async for seq, message in self._messages(row, meta):
             if message is None:
                 lost.add(seq)
-            found = message or left(_placeholder(seq, meta), meta.erasures)
+            found = message or left(_placeholder(seq, meta), meta.history.erasures)
             if digests := self._files_lost_by(found):
                 found = _without_files(found, digests)
                 changed.add(seq)
                 lost_files |= digests
             page.append(CopiedMessage(found.body, found.info, self._id_row(row, found)))
             if seq == meta.open_seq and page[-1].id_row is None:
-                meta.open_revision = None
+                meta.newest.revision = None
             if len(page) == PAGE_MESSAGES:
                 send()
         send()
@@ -202,7 +202,7 @@ class Repair:
         if gone := (lost | changed) & held:
             self.rebuilt.append(row.id)
             window = new_window(_without(window.extents, gone), meta.version)
-            meta.open_revision = None
+            meta.newest.revision = None
         # `files.find_lost` looks at the contents of its files later.
         end = as_loaded(copy.end(row.id, meta, window, encode_preamble(preamble)), 0)
         completion = Completion(end, tuple(patched.values()), is_rebuilt=bool(gone))
@@ -294,7 +294,7 @@ def _loss(context_id: str, lost: set[int], meta: ContextMeta, result: object) ->
     others = "its past windows and idempotency keys"
     if not lost:
         return f"{context_id} has lost {others}, and maybe message ids and instructions."
-    why = "only in the archive" if max(lost) <= meta.trimmed_seq else "damaged"
+    why = "only in the archive" if max(lost) <= meta.archive.trimmed_seq else "damaged"
     return (
         f"{context_id} has lost {len(lost):,} of the messages {min(lost)} to {max(lost)} ({why}),"
         f" {others}."

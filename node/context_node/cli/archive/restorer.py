@@ -89,7 +89,7 @@ async def restorable(archive: ArchiveReader, row: ArchivedContextRow) -> Restora
         raise ContextFailed(
             "Its record in the archive cannot be read; it may be of a newer version."
         ) from error
-    preamble = await archive.preamble(row) if meta.preamble_revision else b""
+    preamble = await archive.preamble(row) if meta.rows.preamble_revision else b""
     if preamble is None:
         raise ContextFailed(
             "Its instructions and tools in the archive are damaged. Restore its row from a backup."
@@ -263,7 +263,9 @@ class Restorer:
     ) -> Completion:
         row, meta = context.row, context.meta
         patched = (
-            await self._archive.patched(row.id, row.incarnation) if meta.patched_revision else []
+            await self._archive.patched(row.id, row.incarnation)
+            if meta.rows.patched_revision
+            else []
         )
         if patched is None:
             raise ContextFailed(
@@ -271,7 +273,7 @@ class Restorer:
                 " a backup, or delete the row."
             )
         if meta.config.policy.ref not in self._policies:
-            meta.policy_generation = 0  # It matches no policy that was created since.
+            meta.window.policy_generation = 0  # It matches no policy that was created since.
         end = copy.archived_end(row.id, meta, context.window, context.preamble)
         return Completion(end, tuple(patched), meta.last_seq > copy.last_seq, tuple(erasures))
 

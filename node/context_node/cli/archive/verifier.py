@@ -199,7 +199,7 @@ class Verifier:
         """Check the files of the archived messages up to `upto` against their hashes."""
         with suppress(*MALFORMED):
             record = row.node_data and verified(row.node_data, row.id, row.incarnation)
-            if record and not read_meta(record).file_changes:
+            if record and not read_meta(record).rows.file_changes:
                 return
         digests: set[bytes] = set()
         read, first = partial(self._archive.messages, row.id, row.incarnation), 1

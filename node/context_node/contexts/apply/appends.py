@@ -93,7 +93,7 @@ def append(
         check_guards(command, context.meta.version, context.meta.last_seq)
         if command.parent is not None or context.meta.tree.head is not None:
             return _branch_off(state, context, command)
-        is_beginning = context.meta.prompt_seq == context.meta.last_seq
+        is_beginning = context.meta.history.prompt_seq == context.meta.last_seq
         check_floor(context.window, command, is_beginning=is_beginning)
         missing = missing_calls(context.window, command.messages)
         if missing and context.meta.last_seq:
@@ -110,7 +110,7 @@ def _branch_off(
     meta, switch = context.meta, None
     if command.parent is not None:
         switch = prepare_switch(state, context, command.parent, command.rules)
-    window, parent, prompt_seq = context.window, meta.head_seq, meta.prompt_seq
+    window, parent, prompt_seq = context.window, meta.head_seq, meta.history.prompt_seq
     if switch is not None:
         window, parent, prompt_seq = switch.window, switch.head.seq, switch.head.prompt_seq
     check_may_branch(meta, parent)
@@ -152,7 +152,7 @@ def _grow(
         window.fold_closed(seq)  # the message and its unit remain as `recent`
         is_pinned = any(item.pinned and item.is_message(seq) for item in window.recent)
         window, is_rewritten = without_message(window, seq)
-    check_floor(window, command, is_beginning=meta.prompt_seq >= head)
+    check_floor(window, command, is_beginning=meta.history.prompt_seq >= head)
     missing = missing_calls(window, command.messages)
     _check_found(command, missing)
     # Nothing is refused from here on.
@@ -162,12 +162,12 @@ def _grow(
     left = context.window.count - window.count
     context.window = window
     late = _return_calls(context, command, missing)
-    revision = (meta.open_revision or 0) + 1
+    revision = (meta.newest.revision or 0) + 1
     former = Former(
-        growth.former, revision, is_pinned, is_rewritten, meta.has_recorded_open, thinking, left
+        growth.former, revision, is_pinned, is_rewritten, meta.newest.is_recorded, thinking, left
     )
     # The message gets its seq again.
-    meta.last_seq, meta.prompt_seq = seq - 1, min(meta.prompt_seq, head)
+    meta.last_seq, meta.history.prompt_seq = seq - 1, min(meta.history.prompt_seq, head)
     meta.tree = meta.tree.without_message(seq)
     return _join(state, context, command, late, known, former)
 
@@ -240,7 +240,9 @@ def _join(
     for found in command.found:
         bring_back(state, context, found.unit)
     is_rewritten = outcome.changed or bool(late) or (former is not None and former.is_rewritten)
-    is_rewritten |= meta.preamble.version is None  # its policy has other instructions or tools
+    is_rewritten |= (
+        meta.window.preamble.version is None
+    )  # its policy has other instructions or tools
     if is_rewritten:
         state.note_rewrite(context, outcome, "append")
     else:
@@ -290,8 +292,8 @@ def _add_messages(
 def _note_provider_summary(context: Context, item: Item) -> None:
     meta = context.meta
     has_one = any(mark.kind == PROVIDER_SUMMARY for mark in item.marks)
-    if has_one and item.seq not in meta.provider_summaries[-1:]:
-        meta.provider_summaries += (item.seq,)
+    if has_one and item.seq not in meta.history.provider_summaries[-1:]:
+        meta.history.provider_summaries += (item.seq,)
 
 
 def _mark_changes(
@@ -299,13 +301,13 @@ def _mark_changes(
 ) -> None:
     """Note whether the newest message is open, and which earlier messages have changed (W6)."""
     meta = context.meta
-    meta.open_revision, meta.has_recorded_open, meta.has_cut_bounds = None, False, False
+    meta.newest.revision, meta.newest.is_recorded, meta.newest.has_cut_bounds = None, False, False
     if added[-1].stays_open():
-        meta.open_revision = former.revision if former is not None and len(added) == 1 else 0
+        meta.newest.revision = former.revision if former is not None and len(added) == 1 else 0
     for call_seq in late:
         context.mark_rewritten(meta.version, call_seq, call_seq)
     if former is not None:
-        meta.grown_seq = former.row.seq
+        meta.history.grown_seq = former.row.seq
         context.mark_grown(meta.version, former.row.seq)
 
 
@@ -330,7 +332,7 @@ def _note_extension(
     if (
         has_block
         or (former is not None and former.is_recorded)
-        or (meta.open_revision is not None and len(added) > 1)
+        or (meta.newest.revision is not None and len(added) > 1)
         or any(item.pinned for item in added)
     ):
         state.record_window(context)
@@ -343,10 +345,10 @@ def _record_message(
     parent = meta.head_seq
     meta.last_seq = seq = meta.last_seq + 1
     is_prompt = False
-    if meta.prompt_seq == parent:
+    if meta.history.prompt_seq == parent:
         is_prompt = message.role in SYSTEM_ROLES
         if is_prompt or all(mark.is_unseen() for mark in message.marks):
-            meta.prompt_seq = seq
+            meta.history.prompt_seq = seq
     fields, digest, pinned = message.fields, message.digest, message.pinned
     if message.id is not None or message.window_version is not None:
         fields += _answered(meta.version, message, former)
@@ -358,21 +360,21 @@ def _record_message(
         digest = with_former(digest, former.row)
         pinned = pinned or former.is_pinned
         state.changes.drop_form(context)
-        meta.history_bytes -= meta.newest_bytes
-        meta.history_tokens -= former.row.estimate
+        meta.history.size_bytes -= meta.newest.size_bytes
+        meta.history.tokens -= former.row.estimate
         drop_files(state, context, seq, kept=message.files)
     if message.files:
         add_files(state, context, seq, message.files)
-    if message.usage is not None or meta.newest_usage is not None:
+    if message.usage is not None or meta.newest.usage is not None:
         fields += _count_usage(meta, message, former is not None)
     body = b'{"seq":%d,%b,"inserted_at":"%b"}' % (seq, fields, state.timestamp())
     info = Info(message.role, message.tokens, message.marks, meta.version, is_prompt, message.files)
     meta.last_message_at_ms = state.clock_ms
     if message.role == "user":
         note_question(meta, seq, body)
-    meta.newest_bytes = len(body)
-    meta.history_bytes += len(body)
-    meta.history_tokens = min(meta.history_tokens + message.tokens, HISTORY_TOKENS_MAX)
+    meta.newest.size_bytes = len(body)
+    meta.history.size_bytes += len(body)
+    meta.history.tokens = min(meta.history.tokens + message.tokens, HISTORY_TOKENS_MAX)
     item = live_item(seq, body, info, pinned)
     row = (rowid(context.ordinal, seq), body, info_encoder.encode(info))
     state.changes.add_message(context, row)
@@ -384,7 +386,7 @@ def _record_message(
 def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
     """Take the preview from this user message, if there is none or if the message is an edit of
     the one that gave it. A message without text gives none."""
-    tree, former = meta.tree, meta.preview.seq
+    tree, former = meta.tree, meta.history.preview.seq
     if former not in (0, seq) and not (tree.parents and tree.parent(seq) == tree.parent(former)):
         return
     said = said_text(msgspec.json.decode(body)["parts"])
@@ -392,20 +394,20 @@ def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
     if len(text) > PREVIEW_CHARS_MAX:
         text = text[: PREVIEW_CHARS_MAX - 1].rstrip() + "…"
     if text or former == seq:
-        meta.preview = Preview(text, seq if text else 0)
+        meta.history.preview = Preview(text, seq if text else 0)
 
 
 def _count_usage(meta: ContextMeta, message: PreparedMessage, is_replacement: bool) -> bytes:
     """Add the usage of a message to the sums, in place of that of its former form. Returns it as a
     JSON member."""
     usage = message.usage
-    if is_replacement and meta.newest_usage is not None:
-        meta.usage = add_usage(meta.usage, meta.newest_usage, -1)
-        usage = usage or meta.newest_usage
-    meta.newest_usage = usage if message.stays_open() else None
+    if is_replacement and meta.newest.usage is not None:
+        meta.history.usage = add_usage(meta.history.usage, meta.newest.usage, -1)
+        usage = usage or meta.newest.usage
+    meta.newest.usage = usage if message.stays_open() else None
     if usage is None:
         return b""
-    meta.usage = add_usage(meta.usage, usage)
+    meta.history.usage = add_usage(meta.history.usage, usage)
     return b',"usage":%b' % usage.as_json()
 
 

@@ -11,7 +11,7 @@ from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.api.results import CommandResult, Done
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import NoteArchived, StoredMessage, UseArchive
-from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.context import ArchivePosition, Context
 from context_node.contexts.shard.shard_state import ShardState
 from context_node.contexts.window.items import LIVE
 
@@ -42,16 +42,15 @@ def note_archived(state: ShardState, command: NoteArchived) -> CommandResult:
         if context is None or context.meta.incarnation != mark.incarnation:
             continue
         meta = context.meta
-        if meta.archive_epoch != state.archive_epoch:
-            meta.archived_seq = meta.archived_revision = 0
-            meta.archive_epoch = state.archive_epoch
-        if meta.archived_seq < mark.seq <= meta.sealed_seq:
-            meta.archived_seq = mark.seq
-        if meta.archived_revision < mark.revision <= meta.revision:
-            meta.archived_revision = mark.revision
-        upto = min(mark.trimmed_seq, meta.archived_seq)
-        if upto > meta.trimmed_seq:
-            meta.trimmed_seq = upto
+        if meta.archive.epoch != state.archive_epoch:
+            meta.archive = ArchivePosition(state.archive_epoch)
+        if meta.archive.seq < mark.seq <= meta.sealed_seq:
+            meta.archive.seq = mark.seq
+        if meta.archive.revision < mark.revision <= meta.revision:
+            meta.archive.revision = mark.revision
+        upto = min(mark.trimmed_seq, meta.archive.seq)
+        if upto > meta.archive.trimmed_seq:
+            meta.archive.trimmed_seq = upto
             state.has_trimmed = True
             # Trim from the first message on: messages that an earlier trim had to leave in the
             # window may have left it since.
@@ -78,7 +77,7 @@ def _gaps(held: Iterable[tuple[int, int]], upto: int) -> Iterable[tuple[int, int
 def bring_back(state: ShardState, context: Context, restored: Iterable[StoredMessage]) -> None:
     """Put messages that a command brought from the archive back into the hot store if the window
     holds them, because windows are read from there."""
-    trimmed = context.meta.trimmed_seq
+    trimmed = context.meta.archive.trimmed_seq
     if not trimmed:
         return
     held = {item.seq for item in context.window.items if item.kind == LIVE}

@@ -21,7 +21,9 @@ def window_basis(context: Context) -> Basis:
     """For a command that returns old messages to a window. It becomes stale with any rewrite, such
     as an erasure or a switch of the branch."""
     meta = context.meta
-    return Basis(meta.config.tokenizer, meta.config.model, len(meta.erasures), context.epoch)
+    return Basis(
+        meta.config.tokenizer, meta.config.model, len(meta.history.erasures), context.epoch
+    )
 
 
 def version_basis(context: Context) -> Basis:
@@ -36,9 +38,9 @@ def check_basis(context: Context, basis: Basis) -> None:
     if (
         basis.tokenizer != meta.config.tokenizer
         or basis.model != meta.config.model
-        or (basis.erasures is not None and basis.erasures != len(meta.erasures))
+        or (basis.erasures is not None and basis.erasures != len(meta.history.erasures))
         or (basis.epoch is not None and basis.epoch != context.epoch)
         or (basis.version is not None and basis.version != meta.version)
-        or (basis.trimmed_seq is not None and basis.trimmed_seq < meta.trimmed_seq)
+        or (basis.trimmed_seq is not None and basis.trimmed_seq < meta.archive.trimmed_seq)
     ):
         raise Stale("The context has changed since the command was prepared.")

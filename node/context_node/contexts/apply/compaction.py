@@ -57,7 +57,7 @@ def replace_messages(
     if is_relisted:
         list_identifiers(context.window, plan, before)
     context.mark_rewritten(version, *covers)
-    context.meta.run = rewritten(context.meta.run, covers)
+    context.meta.window.run = rewritten(context.meta.window.run, covers)
     # The next append may compact the rewritten window. This command compacts it only if the
     # named policy has a newer generation, which acts at every command.
     outcome = NOTHING
@@ -77,7 +77,7 @@ def rebuild(
     bring_back(state, context, command.messages)
     covers = (1, context.meta.last_seq)
     context.mark_rewritten(context.meta.version + 1, *covers)
-    context.meta.run = rewritten(context.meta.run, covers)
+    context.meta.window.run = rewritten(context.meta.window.run, covers)
     return finish_rewrite(state, context, command, NOTHING)
 
 
@@ -102,22 +102,22 @@ def begin_run(state: ShardState, command: BeginRun) -> CommandResult:
     context = state.existing(command)
     check_active(context)
     meta = context.meta
-    if next_run_ms(meta.run, state.clock_ms, command.per_hour) > state.clock_ms:
+    if next_run_ms(meta.window.run, state.clock_ms, command.per_hour) > state.clock_ms:
         raise VersionConflict(
             "Another compaction of this context is in progress, or too many have begun.",
             version=meta.version,
             last_seq=meta.last_seq,
         )
-    meta.run = begun(meta.run, command.covers, state.clock_ms, command.until_ms)
+    meta.window.run = begun(meta.window.run, command.covers, state.clock_ms, command.until_ms)
     state.touch(context)
-    return Begun(meta.run.number, meta.version)
+    return Begun(meta.window.run.number, meta.version)
 
 
 def fail_run(state: ShardState, command: FailRun) -> CommandResult:
     """A run that has ended already stays as it is."""
     context = state.existing(command)
-    run = context.meta.run
+    run = context.meta.window.run
     if run is not None and run.until_ms and run.number == command.number:
-        context.meta.run = failed(run, command.error, command.retry_at_ms)
+        context.meta.window.run = failed(run, command.error, command.retry_at_ms)
         state.touch(context)
     return Done()

@@ -71,7 +71,7 @@ def grow(
     result, event = append(state, index, whole, found)
     if event is None:
         return result, None  # The message has had this form before.
-    context.meta.has_cut_bounds = command.has_cut_bounds and message.stays_open()
+    context.meta.newest.has_cut_bounds = command.has_cut_bounds and message.stays_open()
     row = with_delta(context.fresh_ids[message_id], command.delta_digest)
     state.changes.put_id(context, message_id, row)
     return result, replace(event, is_delta=True)
@@ -82,12 +82,12 @@ def count_cuts(state: ShardState, command: CountCuts, found: Found) -> CommandRe
     afterwards. So the bounds stay if it has the message cut by them, or counted otherwise."""
     context, opened = state.existing(command), found.opened
     meta, window = context.meta, context.window
-    if opened is None or not meta.has_cut_bounds or meta.incarnation != command.incarnation:
+    if opened is None or not meta.newest.has_cut_bounds or meta.incarnation != command.incarnation:
         return Done()
     info = info_decoder.decode(opened.info)
     if info.version != command.base_version:
         raise Stale("The message has just grown.")
-    meta.has_cut_bounds = False
+    meta.newest.has_cut_bounds = False
     state.touch(context)
     window.fold_closed(opened.seq)
     # A recount has given an item costs of its own.

@@ -69,7 +69,11 @@ class Loss(NamedTuple):
     @classmethod
     def of(cls, context: Context, seq: int) -> "Loss":
         meta = context.meta
-        later = [at for at in meta.provider_summaries if at >= seq and seq in meta.tree.branch(at)]
+        later = [
+            at
+            for at in meta.history.provider_summaries
+            if at >= seq and seq in meta.tree.branch(at)
+        ]
         return cls(seq, tuple(later))
 
     @property
@@ -170,7 +174,7 @@ def window_left(
     first: list[Item] = []
     if _has_system_summary(old) and not _has_system_summary([*items, *earlier]):
         prompt = without(
-            context.meta.branch.between(1, context.meta.prompt_seq), held_ranges(extents)
+            context.meta.branch.between(1, context.meta.history.prompt_seq), held_ranges(extents)
         )
         first = [restored_item(row) for row in history.read(prompt)]
     done = merged([(item.seq, item.to_seq) for item in (*first, *earlier)])
@@ -185,7 +189,7 @@ def window_left(
 def uncounted(context: Context, items: Sequence[Item]) -> list[Item]:
     """Those items of `window_left` that may have the counts of an earlier model: the ones that have
     returned, or have their cost again."""
-    recounted_seq = context.meta.recounted_seq
+    recounted_seq = context.meta.history.recounted_seq
     if not recounted_seq:
         return []
     counted = {(item.kind, item.seq, item.origin, item.tokens) for item in context.window.items}

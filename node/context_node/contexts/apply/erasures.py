@@ -46,7 +46,7 @@ def erase(
     if meta.incarnation != command.incarnation:
         raise not_found(context.id)
     check_seq(meta, command.seq)
-    if command.seq in erased_seqs(meta.erasures):
+    if command.seq in erased_seqs(meta.history.erasures):
         return Rewritten(meta.version), None
     assert rows is not None
     loss = Loss.of(context, command.seq)
@@ -69,18 +69,20 @@ def erase(
 
 def _note(meta: ContextMeta, loss: Loss) -> None:
     if loss.seq == meta.open_seq:
-        meta.open_revision, meta.has_cut_bounds = None, False
+        meta.newest.revision, meta.newest.has_cut_bounds = None, False
     meta.tree = replace(meta.tree, pins=tuple(at for at in meta.tree.pins if at != loss.seq))
-    if loss.reaches(meta.preview):
-        meta.preview = Preview()
+    if loss.reaches(meta.history.preview):
+        meta.history.preview = Preview()
     revision = meta.revision + 1
     # The open message is in no archive yet, and its next form is the client's to choose.
     sealed = [seq for seq in loss.seqs[1:] if seq != meta.open_seq]
-    meta.erasures += (
+    meta.history.erasures += (
         Erasure(loss.seq, revision),
         *[Erasure(seq, revision, is_whole=False) for seq in sealed],
     )
-    meta.provider_summaries = tuple(seq for seq in meta.provider_summaries if seq not in loss.seqs)
+    meta.history.provider_summaries = tuple(
+        seq for seq in meta.history.provider_summaries if seq not in loss.seqs
+    )
 
 
 def _erase_messages(state: ShardState, context: Context, loss: Loss, rows: StoredRows) -> None:
@@ -129,7 +131,10 @@ def _rewrite_window(
     """It is a rewrite also if the window stays as it is: that ends what was prepared for the
     window before, such as a summary that is being written."""
     meta, window = context.meta, context.window
-    plan, archived = state.plan(context, command.rules), all_left(command.archived, meta.erasures)
+    plan, archived = (
+        state.plan(context, command.rules),
+        all_left(command.archived, meta.history.erasures),
+    )
     if (lost := loss.on(meta.branch)) is not None:
         items = window_left(context, lost, plan, rows, archived)
         window.replace_items(_counted(context, items, command.recounts))
@@ -137,7 +142,7 @@ def _rewrite_window(
     context.recounted = None
     meta.version += 1
     context.mark_rewritten(meta.version, 0, meta.last_seq)
-    meta.run = rewritten(meta.run, (0, meta.last_seq))
+    meta.window.run = rewritten(meta.window.run, (0, meta.last_seq))
     outcome = compact(window, plan)
     bring_back(state, context, archived)
     state.note_rewrite(context, outcome, "erasure")

@@ -101,12 +101,12 @@ def _hold(
 ) -> None:
     """Set the messages that have a file. Without any, the context lets it go."""
     changes, key = state.changes.files, (context.ordinal, digest)
-    context.meta.file_changes += bool(seqs) != (digest in context.files)
+    context.meta.rows.file_changes += bool(seqs) != (digest in context.files)
     if seqs:
-        context.meta.file_bytes += 0 if digest in context.files else held.size_bytes
+        context.meta.rows.file_bytes += 0 if digest in context.files else held.size_bytes
         context.files[digest] = changes.held[key] = HeldFile(held.size_bytes, held.media_type, seqs)
     else:
-        context.meta.file_bytes -= held.size_bytes
+        context.meta.rows.file_bytes -= held.size_bytes
         del context.files[digest]
         changes.held[key] = None
         changes.released.add(digest)

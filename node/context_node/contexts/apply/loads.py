@@ -111,7 +111,7 @@ def finish_load(
     meta = context.meta
     _check_policy(state, meta.config)
     meta.incarnation = state.restore.incarnation_base + index
-    if meta.preamble_revision and end.preamble:
+    if meta.rows.preamble_revision and end.preamble:
         context.preamble = decode_preamble(end.preamble)
         state.changes.preambles.add(context.ordinal)
     context.files = dict(end.files)
@@ -164,9 +164,9 @@ def _finish_fork(state: ShardState, context: Context, rules: Rules, base_version
     """Fit the window of an earlier time to the present settings."""
     meta = context.meta
     meta.created_at_ms = meta.updated_at_ms = meta.last_message_at_ms = state.clock_ms
-    meta.history_tokens = context.window.tokens
+    meta.history.tokens = context.window.tokens
     for item in context.window.items:  # The source's preview may be of another branch.
-        if item.kind == LIVE and item.role == "user" and not meta.preview.seq:
+        if item.kind == LIVE and item.role == "user" and not meta.history.preview.seq:
             note_question(meta, item.seq, item.original)
     outcome = compact(context.window, state.plan(context, rules))
     context.window.extents = None
@@ -179,7 +179,7 @@ def _finish_restored(
     """Record the window of a context from the archive, and repeat its erasures. Returns the event
     of the last erasure."""
     meta, event = context.meta, None
-    meta.has_recorded_open = meta.open_revision is not None
+    meta.newest.is_recorded = meta.newest.revision is not None
     state.changes.rewrites.append((context.ordinal, 0, restored_record(context)))
     state.changes.rewrites.append((context.ordinal, meta.version, rewrite_record(context)))
     state.retention = held(state.retention, command.at_ms)
@@ -206,7 +206,7 @@ def _rebuild(state: ShardState, context: Context, rules: Rules, rows: StoredRows
             break
         for row in reversed(rows.messages(context.ordinal, ranges)):
             item = rewrites.restored_item(StoredMessage(*row))
-            recount = upper_bound(item) if item.seq <= meta.recounted_seq else None
+            recount = upper_bound(item) if item.seq <= meta.history.recounted_seq else None
             messages.append(StoredMessage(*row, recount=recount))
             tokens, size = tokens + item.tokens, size + len(item.body)
     window = rewrites.rebuilt(context, messages[::-1], meta.last_seq, plan)

@@ -265,8 +265,8 @@ class Machine(ShardState):
         if not is_same:
             before = messages_budget(meta)
             if config.tokenizer != meta.config.tokenizer or command.recounts is not None:
-                meta.extras = (0, 0, 0)  # they belong to the old counts
-                meta.recounted_seq = meta.last_seq
+                meta.window.extras = (0, 0, 0)  # they belong to the old counts
+                meta.history.recounted_seq = meta.last_seq
             old = meta.config
             meta.config, meta.metadata = config, metadata
             meta.status, meta.tombstoned_at_ms = ACTIVE, None
@@ -319,7 +319,7 @@ class Machine(ShardState):
     ) -> tuple[CommandResult, Event | None]:
         meta = context.meta
         before = messages_budget(meta)
-        meta.extras = (*meta.extras[1:], command.extra_tokens)
+        meta.window.extras = (*meta.window.extras[1:], command.extra_tokens)
         is_bound = messages_budget(meta) != before
         if is_bound:
             context.plan = None
@@ -334,7 +334,7 @@ class Machine(ShardState):
             return Done(), None
         context.meta.status = TOMBSTONED
         context.meta.tombstoned_at_ms = self.clock_ms
-        context.meta.open_revision, context.meta.has_cut_bounds = None, False
+        context.meta.newest.revision, context.meta.newest.has_cut_bounds = None, False
         self.touch(context)
         return Done(), Event("tombstoned", context.id)
 

@@ -31,7 +31,7 @@ def find_growth(
 ) -> Growth | None:
     """How an append continues with the open message; None if it does not. `rows` are the known ids
     of the prepared messages."""
-    if meta.open_revision is None:
+    if meta.newest.revision is None:
         return None
     position = len(rows) - 1
     former, seq = None, meta.last_seq

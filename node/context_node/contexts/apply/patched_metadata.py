@@ -39,7 +39,7 @@ def patch_message(
         return known, None
     check_active(context)
     check_seq(meta, seq)
-    if seq in erased_seqs(meta.erasures):
+    if seq in erased_seqs(meta.history.erasures):
         raise Unprocessable(f"Message {seq} was erased, and takes no metadata.", seq=seq)
     row = state.changes.patched.get(context.ordinal, {}).get(seq) or found.patched.get(seq)
     old, appended = (
@@ -51,9 +51,11 @@ def patch_message(
     growth = row_bytes(members) - (0 if row is None else row_bytes(old))
     event = None
     if members != old:
-        _check_sizes(len(metadata), command.rules.metadata_bytes_max, meta.patched_bytes + growth)
+        _check_sizes(
+            len(metadata), command.rules.metadata_bytes_max, meta.rows.patched_bytes + growth
+        )
         meta.revision += 1
-        meta.patched_bytes += growth
+        meta.rows.patched_bytes += growth
         _store(state, context, seq, members)
         event = Event("metadata", context.id, seq, metadata=metadata)
     if command.key is not None:
@@ -65,23 +67,23 @@ def patch_message(
 def put_rows(state: ShardState, context: Context, rows: Iterable[PatchedRow]) -> None:
     """Give a new context those of the rows whose messages it has, as of its present revision."""
     meta = context.meta
-    meta.patched_bytes = meta.patched_revision = 0
+    meta.rows.patched_bytes = meta.rows.patched_revision = 0
     for seq, _, members in rows:
         if seq <= meta.last_seq and not meta.omits(seq) and members != NO_MEMBERS:
-            meta.patched_bytes += row_bytes(members)
+            meta.rows.patched_bytes += row_bytes(members)
             _store(state, context, seq, members)
 
 
 def clear_row(state: ShardState, context: Context, row: PatchedRow) -> None:
     """Remove all members of an erased message, as of the context's present revision. The row stays,
     so that the archive learns of it."""
-    context.meta.patched_bytes -= row_bytes(row.members) - row_bytes(NO_MEMBERS)
+    context.meta.rows.patched_bytes -= row_bytes(row.members) - row_bytes(NO_MEMBERS)
     _store(state, context, row.seq, NO_MEMBERS)
 
 
 def _store(state: ShardState, context: Context, seq: int, members: bytes) -> None:
     changes, meta = state.changes, context.meta
-    meta.patched_revision = meta.revision
+    meta.rows.patched_revision = meta.revision
     changes.patched.setdefault(context.ordinal, {})[seq] = PatchedRow(seq, meta.revision, members)
     changes.pending_bytes += len(members)
     changes.touch(context)

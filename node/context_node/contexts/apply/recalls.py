@@ -111,7 +111,7 @@ class _Choice:
 
     def __init__(self, meta: ContextMeta, candidates: Candidates, question_seq: int) -> None:
         # The leader may have searched before an erasure, or before a switch of the branch.
-        erased, branch = {each.seq for each in meta.erasures if each.is_whole}, meta.branch
+        erased, branch = {each.seq for each in meta.history.erasures if each.is_whole}, meta.branch
         self._quotes = [
             quote for quote in candidates.quotes if quote.seq in branch and quote.seq not in erased
         ]

@@ -76,15 +76,15 @@ def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules:
     meta.version += 1
     pins = pinned_seqs(context.window_extents())
     meta.tree = meta.tree.switched(head.seq, meta.last_seq, meta.version, pins)
-    meta.prompt_seq = head.prompt_seq
-    meta.open_revision, meta.has_cut_bounds = None, False
+    meta.history.prompt_seq = head.prompt_seq
+    meta.newest.revision, meta.newest.has_cut_bounds = None, False
     context.window = switch.window
     state.plan(context, rules)  # adopts the policy that `prepare_switch` has used
     bring_back(state, context, head.messages)
     # A summary in progress stays valid if both branches have all of its messages.
     changed = before.shared_seq(meta.branch) + 1, meta.last_seq
     context.mark_rewritten(meta.version, *changed)
-    meta.run = rewritten(meta.run, changed)
+    meta.window.run = rewritten(meta.window.run, changed)
     state.note_rewrite(context, switch.outcome, "branch", head.base_version)
 
 

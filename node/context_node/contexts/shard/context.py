@@ -11,6 +11,7 @@ from functools import partial
 from typing import Literal, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.api.held_files import HeldFile
@@ -80,79 +81,129 @@ class Preview(msgspec.Struct, frozen=True, array_like=True):
         return ((self.seq, self.seq),)
 
 
-class ContextMeta(msgspec.Struct, array_like=True):
-    """The part of a record that can be read without the window. Lists of contexts need no more."""
+class HistoryMeta(msgspec.Struct, array_like=True):
+    """What follows from a context's messages. A copy of the messages keeps it."""
 
-    status: int
-    incarnation: int
-    config: Config
-    metadata: bytes
-    version: int
-    revision: int
-    last_seq: int
-    archived_seq: int
-    """The archive has the messages up to here. Valid only for this `archive_epoch`: see
-    `archived_upto`."""
-    created_at_ms: int
-    updated_at_ms: int
-    tombstoned_at_ms: int | None
-    used_tokens: int
-    key_number: int
-    """The number of the newest idempotency key."""
-    policy_generation: int
-    keys_from: int = 1
-    """Keys with lower numbers are forgotten for good, even if the settings change."""
-    keys_since_ms: int = 0
-    """Keys from before this time are forgotten for good."""
-    archived_revision: int = 0
-    """The archive has the record of this revision."""
-    trimmed_seq: int = 0
-    """Messages up to here are only in the archive, except those in the window."""
-    archive_epoch: int = 0
-    """The archive that the marks refer to: the shard's present one if the epochs are equal."""
-    tree: Tree = Tree()
+    size_bytes: int = 0
+    """Size of all messages as JSON and of the records of all rewrites, which have the summaries.
+    It includes what is only in the archive."""
+    tokens: int = 0
+    """The tokens of all messages. A fork begins with those of its first window."""
+    usage: Sums = ()
+    """Of its own messages on all branches. A fork begins without any."""
     prompt_seq: int = 0
     """The last message of the active branch before the first one that is not a system message.
     Messages without anything for a model do not count."""
     recounted_seq: int = 0
     """The newest message at the last change of the model. Messages up to here have the token counts
     of another model in the history, and so may past windows."""
-    open_revision: int | None = None
-    """How often the newest message was replaced, if it is open; None if it is sealed."""
-    has_recorded_open: bool = False
-    """Whether the record of the last rewrite has the open message in its window."""
     grown_seq: int = 0
     """The newest message that was ever replaced."""
+    erasures: tuple[Erasure, ...] = ()
+    provider_summaries: tuple[int, ...] = ()
+    """The messages with a provider's own summary, which the erasure of an earlier one removes."""
+    preview: Preview = Preview()
+
+
+class WindowMeta(msgspec.Struct, array_like=True):
+    """How a context's window is fitted to its budget."""
+
+    tokens: int = 0
+    """The tokens of the stored window."""
+    policy_generation: int = 0
+    """The generation of its named policy that last compacted the window."""
     extras: tuple[int, int, int] = (0, 0, 0)
     """The last three reports of `ReportUsage`; see `calibration`."""
     run: Run | None = None
     """The newest run of the external compactor, if there was one."""
     preamble: PreambleMark = PreambleMark()
     """Of the instructions and tools in force: its own, or those of its policy."""
+
+
+class NewestMessage(msgspec.Struct, array_like=True):
+    """What is needed to replace a context's newest message while it is open."""
+
+    revision: int | None = None
+    """How often it was replaced; None if it is sealed."""
+    is_recorded: bool = False
+    """Whether the record of the last rewrite has the open message in its window."""
+    has_cut_bounds: bool = False
+    """Whether it has upper bounds for the costs of its cuts, as deltas leave it."""
+    size_bytes: int = 0
+    usage: TokenUsage | None = None
+    """Its shares of the history's size and usage."""
+
+
+class KeyRange(msgspec.Struct, array_like=True):
+    """Which idempotency keys of a context are valid. Keys are numbered. Those with a number below
+    `first`, or from before `since_ms`, are forgotten for good, even if the settings change."""
+
+    newest: int = 0
+    first: int = 1
+    since_ms: int = 0
+
+
+class ArchivePosition(msgspec.Struct, array_like=True):
+    """How much of a context an archive has."""
+
+    epoch: int = 0
+    """Which archive: the shard's present one if the epochs are equal. See `archived_upto`."""
+    seq: int = 0
+    """The archive has the messages up to here."""
+    revision: int = 0
+    """The archive has the record of this revision."""
+    trimmed_seq: int = 0
+    """Messages up to here are only in the archive, except those in the window."""
+
+
+class SideRows(msgspec.Struct, array_like=True):
+    """The rows that a context has besides its messages. Backups and the archive copy them again
+    when these numbers change."""
+
     preamble_revision: int = 0
     """The revision that last changed its own preamble; 0 if it never had one."""
-    has_cut_bounds: bool = False
-    """Whether the open message has upper bounds for the costs of its cuts, as deltas leave it."""
-    history_bytes: int = 0
-    """Size of all messages as JSON and of the records of all rewrites, which have the summaries.
-    It includes what is only in the archive."""
-    newest_bytes: int = 0
-    """The part of `history_bytes` that is the newest message, for the time when it is replaced."""
-    history_tokens: int = 0
-    """The tokens of all messages. A fork begins with those of its first window."""
-    erasures: tuple[Erasure, ...] = ()
-    """Its erased messages."""
-    provider_summaries: tuple[int, ...] = ()
-    """The messages with a provider's own summary, which the erasure of an earlier one removes."""
-    file_bytes: int = 0
-    """Size of its files, each counted once."""
-    last_message_at_ms: int = 0
-    """When a message was last appended or replaced; before that, when the context was created."""
-    preview: Preview = Preview()
-    lineage: Lineage | None = None
-    """If it is a fork: where it comes from."""
+    patched_revision: int = 0
+    """The revision that last patched the metadata of a message; 0 if none did."""
+    patched_bytes: int = 0
+    """Size of the rows with that metadata."""
     file_changes: int = 0
     """How often it has got or lost a file."""
+    file_bytes: int = 0
+    """Size of its files, each counted once."""
+
+
+class ContextMeta(msgspec.Struct, array_like=True):
+    """The part of a record that can be read without the window. Lists of contexts need no more.
+
+    A fork or a restore keeps or resets each group as a whole where it can, so that a new field of
+    a group needs no rule of its own. The groups change in place: see `copy`."""
+
+    incarnation: int
+    config: Config
+    created_at_ms: int
+    updated_at_ms: int
+    last_message_at_ms: int
+    """When a message was last appended or replaced; before that, when the context was created."""
+    status: int = ACTIVE
+    tombstoned_at_ms: int | None = None
+    metadata: bytes = b"{}"
+    version: int = 0
+    revision: int = 0
+    last_seq: int = 0
+    tree: Tree = Tree()
+    lineage: Lineage | None = None
+    """If it is a fork: where it comes from."""
+    history: HistoryMeta = msgspec.field(default_factory=HistoryMeta)
+    window: WindowMeta = msgspec.field(default_factory=WindowMeta)
+    newest: NewestMessage = msgspec.field(default_factory=NewestMessage)
+    keys: KeyRange = msgspec.field(default_factory=KeyRange)
+    archive: ArchivePosition = msgspec.field(default_factory=ArchivePosition)
+    rows: SideRows = msgspec.field(default_factory=SideRows)
+
+    def copy(self) -> "ContextMeta":
+        """A record that shares no group with this one."""
+        groups = "history", "window", "newest", "keys", "archive", "rows"
+        return replace(self, **{name: replace(getattr(self, name)) for name in groups})
 
     @property
     def head_seq(self) -> int:
@@ -164,33 +215,24 @@ class ContextMeta(msgspec.Struct, array_like=True):
         """The active branch."""
         return self.tree.branch(self.head_seq)
 
-    patched_revision: int = 0
-    """The revision that last patched the metadata of a message; 0 if none did."""
-    patched_bytes: int = 0
-    """Size of the rows with that metadata."""
-    usage: Sums = ()
-    """Of its own messages on all branches. A fork begins without any."""
-    newest_usage: TokenUsage | None = None
-    """The part of `usage` that is the open message, for the time when it is replaced."""
-
     @property
     def sealed_seq(self) -> int:
         """The newest message that never changes again."""
-        return self.last_seq if self.open_revision is None else self.last_seq - 1
+        return self.last_seq if self.newest.revision is None else self.last_seq - 1
+
+    @property
+    def open_seq(self) -> int:
+        """The open message; 0 if there is none."""
+        return 0 if self.newest.revision is None else self.last_seq
 
     def omits(self, seq: int) -> bool:
         """Whether it is a fork that has left this message out."""
         return self.lineage is not None and self.lineage.omits(seq)
 
-    @property
-    def open_seq(self) -> int:
-        """The open message; 0 if there is none."""
-        return 0 if self.open_revision is None else self.last_seq
-
 
 def extra_tokens(meta: ContextMeta) -> int:
     """What providers count more than the messages of the window."""
-    return meta.preamble.sizes.tokens + opening_tokens(meta.config) + calibration(meta)
+    return meta.window.preamble.sizes.tokens + opening_tokens(meta.config) + calibration(meta)
 
 
 def opening_tokens(config: Config) -> int:
@@ -203,13 +245,18 @@ def calibration(meta: ContextMeta) -> int:
     counts. It is the median of three reports, so that one wrong report changes nothing, and at most
     `calibration_max`."""
     bound = calibration_max(meta)
-    return max(-bound, min(bound, sorted(meta.extras)[1]))
+    return max(-bound, min(bound, sorted(meta.window.extras)[1]))
 
 
 def calibration_max(meta: ContextMeta) -> int:
     """Half of what the preamble leaves of the budget."""
     return (
-        max(0, meta.config.token_budget - meta.preamble.sizes.tokens - opening_tokens(meta.config))
+        max(
+            0,
+            meta.config.token_budget
+            - meta.window.preamble.sizes.tokens
+            - opening_tokens(meta.config),
+        )
         // 2
     )
 
@@ -217,13 +264,13 @@ def calibration_max(meta: ContextMeta) -> int:
 def adopt_preamble(meta: ContextMeta, preamble: Preamble) -> None:
     """Put a preamble in force. If it is another one and there are messages, the command must
     rewrite the window (`PreambleMark.version`)."""
-    old, digest = meta.preamble, preamble.digest()
+    old, digest = meta.window.preamble, preamble.digest()
     # Earlier reports may contain what the preamble now adds, or the error of what it drops.
     step = abs(preamble.sizes.tokens - old.sizes.tokens)
-    first, second, third = (extra - max(-step, min(step, extra)) for extra in meta.extras)
-    meta.extras = first, second, third
+    first, second, third = (extra - max(-step, min(step, extra)) for extra in meta.window.extras)
+    meta.window.extras = first, second, third
     is_same = digest == old.digest or not meta.last_seq
-    meta.preamble = PreambleMark(digest, preamble.sizes, old.version if is_same else None)
+    meta.window.preamble = PreambleMark(digest, preamble.sizes, old.version if is_same else None)
 
 
 def messages_budget(meta: ContextMeta) -> int:
@@ -302,7 +349,7 @@ CONTEXT_BYTES = 1024
 """What a context counts for its id and its record; see `context_size_bytes`."""
 
 HISTORY_TOKENS_MAX = 2**53 - 1
-"""Where `history_tokens` stops. Clients may give any count, and the database has 64 bits."""
+"""Where `HistoryMeta.tokens` stops. Clients may give any count, and the database has 64 bits."""
 
 REWRITTEN_MAX = 256
 """Maximum number of rewrites by hand that are remembered with their ranges. An `if_version` from
@@ -388,7 +435,7 @@ class Context:
     @property
     def cold_seq(self) -> int:
         """Messages up to here must be read from the archive."""
-        return min(self.meta.trimmed_seq, self.meta.last_seq - len(self.tail))
+        return min(self.meta.archive.trimmed_seq, self.meta.last_seq - len(self.tail))
 
     def index_terms(self) -> frozenset[int]:
         """Its terms in the index of lists. They are cached while their inputs stay."""
@@ -461,7 +508,7 @@ class Context:
 
     def record(self, opened: OpenMessage | None = None) -> bytes:
         """The bytes to store. `opened` is for an archive."""
-        self.meta.used_tokens = self.window.tokens
+        self.meta.window.tokens = self.window.tokens
         window = self.window
         stored = WindowRecord(
             self.window_extents(),
@@ -486,12 +533,12 @@ def encode_record(
 
 def saved_tokens(meta: ContextMeta) -> int:
     """By how many tokens the stored window is shorter than the history."""
-    return max(0, meta.history_tokens - meta.used_tokens)
+    return max(0, meta.history.tokens - meta.window.tokens)
 
 
 def is_over_budget(meta: ContextMeta) -> bool:
     """Whether the stored window of an active context exceeds its budget."""
-    return meta.status == ACTIVE and meta.used_tokens > messages_budget(meta)
+    return meta.status == ACTIVE and meta.window.tokens > messages_budget(meta)
 
 
 def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:
@@ -500,16 +547,16 @@ def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:
     settings = meta.metadata, meta.config.policy.config, own.instructions, own.tools
     return (
         CONTEXT_BYTES
-        + meta.patched_bytes
-        + meta.history_bytes
-        + meta.file_bytes
+        + meta.rows.patched_bytes
+        + meta.history.size_bytes
+        + meta.rows.file_bytes
         + sum(map(len, settings))
     )
 
 
 def archived_upto(meta: ContextMeta, archive_epoch: int) -> int:
     """The newest message that the shard's present archive has confirmed; 0 without one."""
-    return meta.archived_seq if meta.archive_epoch == archive_epoch else 0
+    return meta.archive.seq if meta.archive.epoch == archive_epoch else 0
 
 
 def read_meta(record: bytes) -> ContextMeta:

@@ -1,6 +1,6 @@
 """Tombstones of erased messages, and the record of a context's erasures.
 
-    left(StoredMessage(3, body, info), meta.erasures)    # {"seq": 3, "parts": [], "erased": true}
+    left(StoredMessage(3, body, info), erasures)    # {"seq": 3, "parts": [], "erased": true}
 
 A provider's own summary stands for all messages before it, so it is erased with any of them. The
 rest of its message stays.

@@ -60,9 +60,9 @@ def known_key(
     if row is None:
         return None
     meta = context.meta
-    if row.number < max(meta.keys_from, meta.key_number - rules.keys_max + 1):
+    if row.number < max(meta.keys.first, meta.keys.newest - rules.keys_max + 1):
         return None
-    if row.at_ms < max(since_ms, meta.keys_since_ms, clock_ms - rules.keys_ttl_ms + 1):
+    if row.at_ms < max(since_ms, meta.keys.since_ms, clock_ms - rules.keys_ttl_ms + 1):
         return None
     if row.digest not in (use.digest, ERASED_DIGEST):
         raise IdempotencyConflict(
@@ -78,10 +78,10 @@ def remember(
     """Store the result under the key, and forget keys that are too old. Forgotten keys stay
     forgotten even if a setting grows, because some replicas may have deleted them already."""
     meta = context.meta
-    meta.key_number += 1
-    meta.keys_from = max(meta.keys_from, meta.key_number - rules.keys_max + 1)
-    meta.keys_since_ms = max(meta.keys_since_ms, clock_ms - rules.keys_ttl_ms + 1)
-    context.fresh_keys[use.key] = KeyRow(meta.key_number, clock_ms, use.digest, result)
+    meta.keys.newest += 1
+    meta.keys.first = max(meta.keys.first, meta.keys.newest - rules.keys_max + 1)
+    meta.keys.since_ms = max(meta.keys.since_ms, clock_ms - rules.keys_ttl_ms + 1)
+    context.fresh_keys[use.key] = KeyRow(meta.keys.newest, clock_ms, use.digest, result)
 
 
 def known_rows(

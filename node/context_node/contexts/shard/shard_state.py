@@ -18,7 +18,7 @@ from context_node.contexts.shard.changes import Changes
 from context_node.contexts.shard.cluster_state import ClusterState
 from context_node.contexts.shard.commands import ContextCommand, KeyUse, Rules
 from context_node.contexts.shard.context import (
-    ACTIVE,
+    ArchivePosition,
     Config,
     Context,
     ContextMeta,
@@ -136,8 +136,8 @@ class ShardState:
             return
         idempotency.remember(context, use, rules, result, self.clock_ms)
         meta = context.meta
-        if meta.key_number % idempotency.KEYS_PER_SWEEP == 0:
-            self.changes.keys_below[context.ordinal] = (meta.keys_from, meta.keys_since_ms)
+        if meta.keys.newest % idempotency.KEYS_PER_SWEEP == 0:
+            self.changes.keys_below[context.ordinal] = (meta.keys.first, meta.keys.since_ms)
 
     def follow(self, tokenizer: str, old: str | None, new: str | None) -> None:
         """Update the number of contexts that refer to each named policy, and note the context's
@@ -167,7 +167,7 @@ class ShardState:
         """Give a context its own preamble. `touch` must follow."""
         if own != context.preamble:
             context.preamble = own
-            context.meta.preamble_revision = context.meta.revision + 1
+            context.meta.rows.preamble_revision = context.meta.revision + 1
             self.changes.preambles.add(context.ordinal)
             self.changes.pending_bytes += len(own.instructions) + len(own.tools)
 
@@ -179,12 +179,12 @@ class ShardState:
         if (
             plan is not None
             and plan.items_max == rules.window_items_max
-            and (ref is None or self._generation(ref) == meta.policy_generation)
+            and (ref is None or self._generation(ref) == meta.window.policy_generation)
         ):
             return plan
         if self.follows_newer_policy(context):
             adopt_preamble(meta, self.preamble(meta.config, context.preamble))
-        meta.policy_generation = self._generation(ref) if ref is not None else 0
+        meta.window.policy_generation = self._generation(ref) if ref is not None else 0
         context.plan = plan = self.live_plan(context, rules.window_items_max)
         return plan
 
@@ -197,7 +197,7 @@ class ShardState:
         """A context's `meta`, or a copy with the preamble of a policy that has changed since."""
         if not self.follows_newer_policy(context):
             return context.meta
-        meta = msgspec.structs.replace(context.meta)
+        meta = context.meta.copy()
         adopt_preamble(meta, self.preamble(meta.config, context.preamble))
         return meta
 
@@ -210,7 +210,7 @@ class ShardState:
     def follows_newer_policy(self, context: Context) -> bool:
         """Whether the named policy is newer than the generation that last compacted the window."""
         ref = context.meta.config.policy.ref
-        return ref is not None and self._generation(ref) != context.meta.policy_generation
+        return ref is not None and self._generation(ref) != context.meta.window.policy_generation
 
     def _generation(self, name: str) -> int:
         policy = self.policies.get(name)
@@ -222,22 +222,12 @@ class ShardState:
         """Create an empty context with its `own` preamble. `index` is that of the log entry, which
         gives its incarnation."""
         meta = ContextMeta(
-            status=ACTIVE,
             incarnation=self.restore.incarnation_base + index,
             config=config,
-            metadata=b"{}",
-            version=0,
-            revision=0,
-            last_seq=0,
-            archived_seq=0,
             created_at_ms=self.clock_ms,
             updated_at_ms=self.clock_ms,
-            tombstoned_at_ms=None,
-            used_tokens=0,
-            key_number=0,
-            policy_generation=0,
-            archive_epoch=self.archive_epoch,
             last_message_at_ms=self.clock_ms,
+            archive=ArchivePosition(self.archive_epoch),
         )
         context = Context(context_id, self.next_ordinal, meta, Window(extents=[]))
         self.next_ordinal += 1
@@ -246,7 +236,7 @@ class ShardState:
         self.set_preamble(context, own)
         adopt_preamble(meta, self.preamble(config, own))
         if config.policy.ref is not None:
-            meta.policy_generation = self._generation(config.policy.ref)
+            meta.window.policy_generation = self._generation(config.policy.ref)
         return context
 
     def existing(self, command: ContextCommand) -> Context:
@@ -268,7 +258,7 @@ class ShardState:
         if is_bound or self.follows_newer_policy(context):
             outcome = compact(context.window, self.plan(context, rules))
         event = None
-        if outcome.changed or is_changed or context.meta.preamble.version is None:
+        if outcome.changed or is_changed or context.meta.window.preamble.version is None:
             context.meta.version += 1
             self.note_rewrite(context, outcome, "configuration")
             event = compaction_event(context)
@@ -287,8 +277,10 @@ class ShardState:
         context.fitted = None
         context.mark_stable()
         context.window.rewritten_version = context.meta.version
-        if (mark := context.meta.preamble).version is None:
-            context.meta.preamble = msgspec.structs.replace(mark, version=context.meta.version)
+        if (mark := context.meta.window.preamble).version is None:
+            context.meta.window.preamble = msgspec.structs.replace(
+                mark, version=context.meta.version
+            )
         context.window.forced = outcome.forced
         why = diff_extents(before, context.window_extents(), outcome, command)
         self.record_window(context, why, base_version)
@@ -297,9 +289,9 @@ class ShardState:
         self, context: Context, why: Why = UNCHANGED, base_version: int | None = None
     ) -> None:
         """Store the present window for `at_version`."""
-        context.meta.has_recorded_open = context.meta.open_revision is not None
+        context.meta.newest.is_recorded = context.meta.newest.revision is not None
         record = rewrite_record(context, why, base_version)
-        context.meta.history_bytes += len(record)
+        context.meta.history.size_bytes += len(record)
         self.changes.rewrites.append((context.ordinal, context.meta.version, record))
 
     def expires_at_ms(self, meta: ContextMeta) -> int | None:

@@ -24,7 +24,7 @@ async def count_open_cuts(
     """Replace the bounds that deltas have left for the cuts of the open message, unless it has
     `replaced_id`. Raises `Stale` if another delta comes first, and as `Replica.propose`."""
     context = replica.context(context_id)
-    if context is None or not context.meta.has_cut_bounds:
+    if context is None or not context.meta.newest.has_cut_bounds:
         return
     opened = open_message(context, replica.store)
     assert opened is not None

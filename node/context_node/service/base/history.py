@@ -112,7 +112,7 @@ class HistoryReader:
             present = replica.context(context.id)
             if present is None or present.ordinal != context.ordinal:
                 return []
-            cold_seq = min(present.meta.trimmed_seq, last)
+            cold_seq = min(present.meta.archive.trimmed_seq, last)
             if first > cold_seq:
                 high = min(last, first + ROWS_PER_READ - 1)
                 rows = replica.store.messages(context.ordinal, [(first, high)])
@@ -183,7 +183,7 @@ class HistoryReader:
         if present is None or present.ordinal != context.ordinal:
             return []
         # The archive may not know of an erasure yet.
-        return all_left(found, present.meta.erasures)
+        return all_left(found, present.meta.history.erasures)
 
 
 class _Revised(msgspec.Struct, frozen=True, gc=False):

@@ -107,7 +107,7 @@ def describe_context(
     replica: Replica, context: Context, *, has_preamble: bool = False
 ) -> ContextView:
     """A context as GET returns it; with its own instructions and tools if `has_preamble`."""
-    context.meta.used_tokens = context.window.tokens
+    context.meta.window.tokens = context.window.tokens
     own = context.preamble if has_preamble else NO_PREAMBLE
     return context_view(context.id, replica.machine.live_meta(context), replica.machine, own)
 
@@ -135,20 +135,20 @@ def context_view(
         last_seq=meta.last_seq,
         head_seq=meta.head_seq,
         archived_seq=archived_upto(meta, state.archive_epoch),
-        used_tokens=max(0, meta.used_tokens + extra_tokens(meta)),
+        used_tokens=max(0, meta.window.tokens + extra_tokens(meta)),
         created_at=timestamp(meta.created_at_ms),
         updated_at=timestamp(meta.updated_at_ms),
         tombstoned_at=None if meta.tombstoned_at_ms is None else timestamp(meta.tombstoned_at_ms),
-        usage={each.model: UsageSum(*each.counts) for each in meta.usage},
+        usage={each.model: UsageSum(*each.counts) for each in meta.history.usage},
         last_message_at=timestamp(meta.last_message_at_ms) if meta.last_seq else None,
-        preview=meta.preview.text or None,
+        preview=meta.history.preview.text or None,
         forked_from=None if lineage is None else ForkedFrom(lineage.source_id, lineage.seq),
         model=config.alias or config.model or UNSET,
         model_family=config.model if config.alias else UNSET,
         **about_model(config.model, config.token_budget),
-        compaction=UNSET if meta.run is None else _compaction_view(meta.run),
-        instructions_tokens=meta.preamble.sizes.instructions or UNSET,
-        tools_tokens=meta.preamble.sizes.tools or UNSET,
+        compaction=UNSET if meta.window.run is None else _compaction_view(meta.window.run),
+        instructions_tokens=meta.window.preamble.sizes.instructions or UNSET,
+        tools_tokens=meta.window.preamble.sizes.tools or UNSET,
         instructions=shown_setting(own.instructions),
         tools=shown_setting(own.tools),
         retention=config.retention or UNSET,

@@ -89,7 +89,7 @@ def patched_rows(
 
 def with_patches(replica: Replica, context: Context, rows: Iterable[BodyRow]) -> Iterable[BodyRow]:
     """Messages of a context, with their present metadata."""
-    return _with_patches(replica, context, rows) if context.meta.patched_revision else rows
+    return _with_patches(replica, context, rows) if context.meta.rows.patched_revision else rows
 
 
 def _with_patches(replica: Replica, context: Context, rows: Iterable[BodyRow]) -> Iterator[BodyRow]:

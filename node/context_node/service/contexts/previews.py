@@ -204,7 +204,7 @@ def _tried(state: ShardState, context: Context, command: RewriteWindow | Rebuild
     copy = Context(
         context.id,
         context.ordinal,
-        msgspec.structs.replace(context.meta),
+        context.meta.copy(),
         Window(
             stable_seq=window.stable_seq,
             stable_count=window.stable_count,

@@ -203,7 +203,7 @@ class Writes:
             request.is_sum
             or not request.input_tokens
             or extra > calibration_max(context.meta) + tolerance
-            or all(abs(known - extra) <= tolerance for known in context.meta.extras)
+            or all(abs(known - extra) <= tolerance for known in context.meta.window.extras)
             or may_be_a_sum(request.input_tokens, used, context.window.newest_first())
         ):
             return describe_context(replica, context)
@@ -237,7 +237,7 @@ class Writes:
         self, replica: Replica, context_id: str, actor: Actor, incarnation: int | None = None
     ) -> Purge:
         is_archived = self.has_archive or (
-            (context := replica.context(context_id)) is not None and context.meta.archived_seq > 0
+            (context := replica.context(context_id)) is not None and context.meta.archive.seq > 0
         )
         return Purge(
             context_id, self.now_ms(), self.rules, actor, incarnation, is_archived=is_archived

@@ -160,7 +160,7 @@ class Expiry:
         for row in rows:
             meta = read_meta(row.record)
             if replica.machine.has_expired(meta, now_ms):
-                is_archived = self._has_archive or meta.archived_seq > 0
+                is_archived = self._has_archive or meta.archive.seq > 0
                 commands.append(
                     Purge(
                         row.id,

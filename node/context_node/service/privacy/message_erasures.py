@@ -177,7 +177,9 @@ class MessageErasures:
             raise not_found(context_id)
         check_seq(context.meta, seq)
         # Messages that are trimmed from now on would not return.
-        basis = replace(model_basis(context.meta.config), trimmed_seq=context.meta.trimmed_seq)
+        basis = replace(
+            model_basis(context.meta.config), trimmed_seq=context.meta.archive.trimmed_seq
+        )
         archived = await self._archived_copies(replica, context, Loss.of(context, seq))
         command = EraseMessage(
             context_id=context_id,
@@ -198,14 +200,14 @@ class MessageErasures:
         """The trimmed messages that may return to the window. An erasure never fails because of the
         archive."""
         meta = context.meta
-        if not meta.trimmed_seq or (on_branch := loss.on(meta.branch)) is None:
+        if not meta.archive.trimmed_seq or (on_branch := loss.on(meta.branch)) is None:
             return ()
         if not (ranges := returning_ranges(context, on_branch)):
             return ()
         found: dict[int, StoredMessage] = {}
         with suppress(ArchiveUnavailable):
-            for wanted in (meta.branch.between(1, meta.prompt_seq), ranges):
-                trimmed = Branch(Branch(wanted).between(1, meta.trimmed_seq))
+            for wanted in (meta.branch.between(1, meta.history.prompt_seq), ranges):
+                trimmed = Branch(Branch(wanted).between(1, meta.archive.trimmed_seq))
                 for row in await self.loader.newest(replica, context, trimmed):
                     found[row.seq] = loss.left(row)
         return tuple(found[seq] for seq in sorted(found))
@@ -215,7 +217,7 @@ class MessageErasures:
     ) -> tuple[Recount, ...]:
         """`EraseMessage.recounts`. The state machine reads most returning messages itself, so the
         leader makes the new window beforehand to count it."""
-        if not context.meta.recounted_seq:
+        if not context.meta.history.recounted_seq:
             return ()
         await replica.stored()
         if replica.context(context.id) is not context:
@@ -256,7 +258,7 @@ def _holders_among(replica: Replica, ids: list[str], original: Original) -> list
 
 def _holder(context_id: str, meta: ContextMeta, original: Original) -> Holder:
     is_appender = ancestor_mark(context_id, meta.created_at_ms) == original.mark
-    is_erased = original.seq in erased_seqs(meta.erasures)
+    is_erased = original.seq in erased_seqs(meta.history.erasures)
     return Holder(context_id, meta.incarnation, is_appender, is_erased)
 
 

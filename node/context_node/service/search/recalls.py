@@ -170,7 +170,7 @@ class Recaller:
         if search.free_tokens < search.tokens_max:
             # Some of these stay in the window, so there must be more than a block takes.
             quotes += await read(inside, 2 * search.tokens_max)
-        erased = {each.seq for each in context.meta.erasures if each.is_whole}
+        erased = {each.seq for each in context.meta.history.erasures if each.is_whole}
         quotes = [quote for quote in quotes if quote.seq not in erased]
         quoted = {quote.seq for quote in quotes}
         return replace(

@@ -147,6 +147,6 @@ def _without_erased(
     present = replica.context(context.id)
     if present is None or present.ordinal != context.ordinal:
         return {}
-    for seq in erased_seqs(present.meta.erasures):
+    for seq in erased_seqs(present.meta.history.erasures):
         scores.pop(seq, None)
     return scores

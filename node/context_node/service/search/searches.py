@@ -353,7 +353,7 @@ def _holder(replica: Replica, context: Context, seq: int) -> Context | None:
     present = replica.context(context.id)
     if present is None or present.ordinal != context.ordinal:
         return None
-    return None if seq in erased_seqs(present.meta.erasures) else present
+    return None if seq in erased_seqs(present.meta.history.erasures) else present
 
 
 def _with_snippet(hit: Hit, body: bytes, weights: Mapping[str, float]) -> Hit:

@@ -97,7 +97,7 @@ class StreamReads:
         meta = context.meta
         begin = meta.head_seq if cursor < 0 else cursor
         if (
-            0 < cursor <= meta.grown_seq
+            0 < cursor <= meta.history.grown_seq
             and cursor in meta.branch
             and _may_have_grown(replica, context, cursor)
         ):
@@ -137,7 +137,7 @@ class StreamReads:
             format=format,
         )
         # A client that connects again may have missed some.
-        for seq in sorted(erased_seqs(context.meta.erasures)):
+        for seq in sorted(erased_seqs(context.meta.history.erasures)):
             if seq <= cursor:
                 subscription.report_erased(seq)
         return subscription

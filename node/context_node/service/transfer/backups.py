@@ -95,7 +95,7 @@ class Backups:
         found = []
         if context is not None and context.ordinal == query.ordinal:
             last = min(query.last, query.first + ROWS_PER_READ - 1)
-            if not 1 <= query.first <= last <= context.meta.trimmed_seq:
+            if not 1 <= query.first <= last <= context.meta.archive.trimmed_seq:
                 raise Unprocessable("These messages are not trimmed.")
             found = await self.histories.cold_messages(replica, context, query.first, last)
         if not found:

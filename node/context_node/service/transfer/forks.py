@@ -37,7 +37,14 @@ from context_node.contexts.apply.checks import check_seq
 from context_node.contexts.apply.loads import INTERRUPTED, exists
 from context_node.contexts.shard.audit import NO_ACTOR
 from context_node.contexts.shard.commands import KeyUse, Rules, StoredMessage
-from context_node.contexts.shard.context import ACTIVE, Context, ContextMeta, context_size_bytes
+from context_node.contexts.shard.context import (
+    ACTIVE,
+    Context,
+    ContextMeta,
+    KeyRange,
+    SideRows,
+    context_size_bytes,
+)
 from context_node.contexts.shard.erasures import erased_seqs, omitted
 from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.idempotency import Found, key_use
@@ -151,11 +158,13 @@ class Forks:
     ) -> tuple[int, Completion]:
         """Load all rows. Returns the number of parts, and what completes the fork."""
         meta, copy, parts = plan.meta, ContextCopy(), 0
-        start = Upload(fork_id, lineage=meta.lineage, erased=tuple(erased_seqs(meta.erasures)))
+        start = Upload(
+            fork_id, lineage=meta.lineage, erased=tuple(erased_seqs(meta.history.erasures))
+        )
         try:
             async for batch in self._batches(source_id, plan.point, copy):
-                meta.history_bytes = copy.history_bytes
-                meta.file_bytes = sum(file.size_bytes for file in copy.files.values())
+                meta.history.size_bytes = copy.history_bytes
+                meta.rows.file_bytes = sum(file.size_bytes for file in copy.files.values())
                 room = room_bytes()
                 if room is not None and context_size_bytes(meta, plan.preamble) > room:
                     raise StorageLimitExceeded("This write does not fit into the storage limit.")
@@ -207,12 +216,12 @@ class Forks:
     async def plan_fork(self, source_id: str, request: Fork) -> ForkPlan:
         """The record of a fork, with the window that the source had at the fork's message."""
         replica, source = await find_context(self.shards, source_id)
-        old = replace(replica.machine.live_meta(source))
+        old = replica.machine.live_meta(source).copy()
         seq, histories = _checked_seq(old, request.seq), self.loader.histories
         preamble, version = source.preamble, old.version
         if seq == old.last_seq == old.head_seq:
             extents = [replace(extent) for extent in source.window_extents()]
-            base_version, prompt_seq = version, old.prompt_seq
+            base_version, prompt_seq = version, old.history.prompt_seq
         else:
             if seq < old.last_seq:
                 version = await read_version_at_message(histories, replica, source, seq)
@@ -221,10 +230,10 @@ class Forks:
             base_version = min(version, window.base_version)
             prompt_seq = await read_prompt_seq(histories, replica, source, seq)
         await replica.stored()
-        point = ForkPoint(old.incarnation, len(old.erasures), seq, version)
+        point = ForkPoint(old.incarnation, len(old.history.erasures), seq, version)
         check_basis(_unchanged(replica, source_id, point), model_basis(old.config))
         meta = _fork_meta(source_id, old, point, prompt_seq)
-        meta.preamble_revision = int(bool(preamble))
+        meta.rows.preamble_revision = int(bool(preamble))
         if request.metadata is not None:
             meta.metadata = encode_json(request.metadata)
         # The fork lacks the rewrites after `version`, and all if the source was restored later.
@@ -291,7 +300,7 @@ def _unchanged(replica: Replica, source_id: str, point: ForkPoint) -> Context:
     source = replica.context(source_id)
     if source is None or source.meta.incarnation != point.incarnation:
         raise not_found(source_id)
-    if len(source.meta.erasures) != point.erasures:
+    if len(source.meta.history.erasures) != point.erasures:
         raise Stale("A message of the source was just erased.")
     return source
 
@@ -314,30 +323,21 @@ def _checked_seq(meta: ContextMeta, seq: int | None) -> int:
 def _fork_meta(source_id: str, old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMeta:
     """The record of a fork. The end of its load gives it its times and its first window."""
     branch, version = old.tree.branch(point.seq), point.version + 1
-    kept = meta_upto(replace(old, version=point.version), point.seq, point.seq)
-    mark = old.preamble
-    is_copied = mark.version is not None and mark.version < version
-    return replace(
-        kept,
-        status=ACTIVE,
-        tombstoned_at_ms=None,
-        version=version,
-        revision=1,
-        tree=replace(kept.tree, pins=()),
-        lineage=fork_lineage(source_id, old.created_at_ms, old.lineage, branch),
-        prompt_seq=prompt_seq,
-        # No archive has had the text of its copies.
-        erasures=tuple(replace(each, revision=0) for each in old.erasures if each.seq in branch),
-        provider_summaries=tuple(seq for seq in old.provider_summaries if seq in branch),
-        preamble=mark if is_copied else replace(mark, version=version),
-        key_number=0,
-        keys_from=1,
-        keys_since_ms=0,
-        patched_revision=0,
-        file_changes=0,
-        run=None,
-        usage=(),
-    )
+    meta = meta_upto(replace(old, version=point.version), point.seq, point.seq)
+    meta.status, meta.tombstoned_at_ms = ACTIVE, None
+    meta.version, meta.revision = version, 1
+    meta.tree = replace(meta.tree, pins=())
+    meta.lineage = fork_lineage(source_id, old.created_at_ms, old.lineage, branch)
+    meta.keys, meta.rows = KeyRange(), SideRows(patched_bytes=old.rows.patched_bytes)
+    history, window = meta.history, meta.window
+    history.prompt_seq, history.usage = prompt_seq, ()
+    # No archive has had the text of its copies.
+    history.erasures = tuple(replace(e, revision=0) for e in history.erasures if e.seq in branch)
+    history.provider_summaries = tuple(seq for seq in history.provider_summaries if seq in branch)
+    window.run = None
+    if window.preamble.version is None or window.preamble.version >= version:
+        window.preamble = replace(window.preamble, version=version)
+    return meta
 
 
 def _with_own_summaries(extents: list[Extent], lacks_from: int, version: int) -> list[Extent]:

@@ -154,7 +154,7 @@ class LoadChecker:
             _require(hashed.digest() == digest, "a file is damaged")
 
     def _check_open_message(self, meta: ContextMeta) -> None:
-        if meta.open_revision is not None:
+        if meta.newest.revision is not None:
             name = message_id(self._message(meta.last_seq)[0]) or ""
             row = name_hash(name), meta.last_seq
             stored = self._store.message_ids(self._load.ordinal, [name]).get(name)

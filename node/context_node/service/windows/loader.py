@@ -6,7 +6,7 @@ erased, and counted for the context's present model (W1, H8). Their commands car
 from before the read.
 
 The history keeps the counts that a message got at its append. They are those of another model if
-its seq is at most `ContextMeta.recounted_seq`.
+its seq is at most `HistoryMeta.recounted_seq`.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -110,7 +110,7 @@ class WindowLoader:
         self, context: Context, extents: list[Extent], rows: Iterable[StoredMessage]
     ) -> list[Extent]:
         """An earlier window with the counts of the present model. `rows` are its messages."""
-        if not context.meta.recounted_seq:
+        if not context.meta.history.recounted_seq:
             return extents
         items = items_at(extents, {row.seq: row for row in rows})
         return to_extents(recounted_items(items, await self.recounts(context, items)))
@@ -121,14 +121,14 @@ class WindowLoader:
         old = [
             item
             for item in items
-            if item.kind != MARKER and (item.kind != LIVE or item.seq <= meta.recounted_seq)
+            if item.kind != MARKER and (item.kind != LIVE or item.seq <= meta.history.recounted_seq)
         ]
-        if not meta.recounted_seq or not old:
+        if not meta.history.recounted_seq or not old:
             return ()
         return await self._recount(old, meta.config.tokenizer, meta.config.model)
 
     async def _counted(self, context: Context, rows: list[StoredMessage]) -> list[StoredMessage]:
-        old = [restored_item(row) for row in rows if row.seq <= context.meta.recounted_seq]
+        old = [restored_item(row) for row in rows if row.seq <= context.meta.history.recounted_seq]
         recounts = {each.seq: each for each in await self.recounts(context, old)}
         return [replace(row, recount=recounts.get(row.seq)) for row in rows] if recounts else rows
 

@@ -208,11 +208,11 @@ async def read_version_at_message(
 async def read_prompt_seq(
     histories: HistoryReader, replica: Replica, context: Context, head: int
 ) -> int:
-    """`ContextMeta.prompt_seq` for the branch that ends at message `head`."""
+    """`HistoryMeta.prompt_seq` for the branch that ends at message `head`."""
     meta, branch = context.meta, context.meta.tree.branch(head)
     prompt_seq = branch.shared_seq(meta.branch)
-    if prompt_seq > meta.prompt_seq:
-        return meta.prompt_seq
+    if prompt_seq > meta.history.prompt_seq:
+        return meta.history.prompt_seq
     while ranges := branch.after(prompt_seq, PROMPT_MESSAGES_PER_READ):
         await replica.stored()
         for row in await _read(histories, replica, context, ranges):
@@ -244,7 +244,7 @@ async def _last_rewrite_on(
         rewrite = read_rewrite(found.record)
         head = rewrite.head_seq
         is_usable = not head or not found.version or head in branch
-        if is_usable and 0 < head == rewrite.last_seq <= context.meta.grown_seq:
+        if is_usable and 0 < head == rewrite.last_seq <= context.meta.history.grown_seq:
             # It may have an earlier form of its head, whose last one came in a batch.
             (row,) = await _read(histories, replica, context, [(head, head)])
             is_usable = info_decoder.decode(row.info).version <= found.version

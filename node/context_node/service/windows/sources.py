@@ -66,7 +66,7 @@ class Source:
         """The source as it is now."""
         stored = self.stored.copy()
         window = stored if self.window is self.stored else self.window.copy()
-        return replace(self, meta=msgspec.structs.replace(self.meta), window=window, stored=stored)
+        return replace(self, meta=self.meta.copy(), window=window, stored=stored)
 
     def metadata(self) -> WindowMetadata:
         """What the window says besides its messages."""
@@ -101,12 +101,12 @@ async def past_source(
 ) -> Source:
     """The window at an earlier version. Budget and flags follow the present configuration, which
     has no versions. Instructions and tools are left out if they have changed since."""
-    meta = msgspec.structs.replace(replica.machine.live_meta(context))
+    meta = replica.machine.live_meta(context).copy()
     preamble = replica.machine.preamble(meta.config, context.preamble)
     plan = replica.machine.live_plan(context, items_max)
     window, last_seq, head_seq = await read_past_window(histories, replica, context, version)
-    if meta.preamble.version is None or version < meta.preamble.version:
-        preamble, meta.preamble = NO_PREAMBLE, PreambleMark()
+    if meta.window.preamble.version is None or version < meta.window.preamble.version:
+        preamble, meta.window.preamble = NO_PREAMBLE, PreambleMark()
         plan = replace(plan, budget=messages_budget(meta))
     position = version, last_seq, head_seq, object(), window.count
     return Source(meta, preamble, plan, window, window, *position)
@@ -135,7 +135,7 @@ async def fitted(
 
 def after_adoption(meta: ContextMeta, window: Window) -> Window:
     """The window as rewritten now, if its policy has a new preamble that no command has adopted."""
-    if meta.preamble.version is not None:
+    if meta.window.preamble.version is not None:
         return window
     window = window.copy()
     window.rewritten_version = meta.version
@@ -172,11 +172,11 @@ class OtherCount:
         """Whether the window fits `model`, as it is at the call."""
         if source.epoch != self._epoch:
             self._epoch, self._position, self._tokens = source.epoch, 0, 0
-        meta, wanted = msgspec.structs.replace(source.meta), defaults_for(model, Defaults())
+        meta, wanted = source.meta.copy(), defaults_for(model, Defaults())
         items = await _recounted(source.window.items_from(self._position), wanted, preparer)
-        if meta.preamble.digest != self._preamble[0]:
+        if meta.window.preamble.digest != self._preamble[0]:
             sizes = await count_preamble(source.preamble, wanted.tokenizer)
-            self._preamble = meta.preamble.digest, sizes
+            self._preamble = meta.window.preamble.digest, sizes
         tokens = self._tokens + sum(item.tokens for item in items)
         sealed = items[: max(0, source.sealed_count - self._position)]
         self._position += len(sealed)
@@ -191,9 +191,9 @@ async def fitted_to_model(
     """The source if it fits `model`; otherwise fitted to it, with that model's counts. The context
     keeps the counts, so that the next read counts and fits only new messages."""
     source, wanted, last = source.copy(), defaults_for(model, Defaults()), context.recounted
-    if last is None or (last.model, last.digest) != (model, source.meta.preamble.digest):
+    if last is None or (last.model, last.digest) != (model, source.meta.window.preamble.digest):
         sizes = await count_preamble(source.preamble, wanted.tokenizer)
-        last = Recounted(model, source.meta.preamble.digest, sizes, {})
+        last = Recounted(model, source.meta.window.preamble.digest, sizes, {})
     new = [item for item in source.window.items if item not in last.items]
     fresh = dict(zip(new, await _recounted(new, wanted, preparer), strict=True))
     counted = {item: fresh.get(item) or last.items[item] for item in source.window.items}
@@ -237,6 +237,7 @@ def _as_if(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMeta:
     )
     # Reports may stand for tools that every model gets. That a count was too high does not carry
     # over.
-    extras = tuple(max(0, extra) for extra in meta.extras)
-    preamble = msgspec.structs.replace(meta.preamble, sizes=sizes)
-    return msgspec.structs.replace(meta, config=config, extras=extras, preamble=preamble)
+    extras = tuple(max(0, extra) for extra in meta.window.extras)
+    preamble = msgspec.structs.replace(meta.window.preamble, sizes=sizes)
+    window = msgspec.structs.replace(meta.window, extras=extras, preamble=preamble)
+    return msgspec.structs.replace(meta, config=config, window=window)

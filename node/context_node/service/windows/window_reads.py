@@ -308,7 +308,7 @@ class WindowReads:
                 "version": meta.version,
                 "last_seq": meta.last_seq,
                 "head_seq": meta.head_seq,
-                "open_revision": meta.open_revision,
+                "open_revision": meta.newest.revision,
                 "token_budget": meta.config.token_budget,
                 "used_tokens": max(0, window.tokens + extra_tokens(meta)),
                 "needs_compaction": needs_compaction(window, plan),
@@ -387,7 +387,7 @@ async def _explained(replica: Replica, context: Context, source: Source) -> Wind
         version = found.version - 1 if rewrite.base_version is None else rewrite.base_version
         # Other requests run between, because the window of a rewrite may have many entries.
         await next_slice()
-    ranges = explanation.end(unknown_to, erased_seqs(context.meta.erasures))
+    ranges = explanation.end(unknown_to, erased_seqs(context.meta.history.erasures))
     explained = [
         Explained(first, last, **cause.fields(), **explanation.additions(first, last))
         for first, last, cause in ranges
