@@ -173,7 +173,7 @@ def print_savings(
     print(f"\n{len(outputs):,} tool results, {tokens:,} tokens ({DEFAULT_TOKENIZER})")
     for method, all_messages in prepared.items():
         if method is not None:
-            saved = sum(saved_tokens(each.marks) for history in all_messages for each in history)
+            saved = sum(saved_tokens(each.parts) for history in all_messages for each in history)
             print(f"compress: {method} saves {saved / max(1, tokens):.1%}")
 
 

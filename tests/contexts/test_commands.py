@@ -61,10 +61,10 @@ from context_node.contexts.shard.prepared_messages import PreparedMessage, prepa
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
 from context_node.contexts.window.items import Info, info_decoder, info_encoder
 from context_node.contexts.window.preambles import Sizes
-from context_node.messages.parts import CALL, TEXT, Mark
+from context_node.messages.parts import CALL, TEXT, PartInfo
 
 PREPARED = PreparedMessage(
-    "user", b'"role":"user"', 9, (Mark(TEXT, "text", 5),), b"d" * 16, "m", True, 8, True
+    "user", b'"role":"user"', 9, (PartInfo(TEXT, "text", 5),), b"d" * 16, "m", True, 8, True
 )
 RULES = Rules(1, 2, 3, 4)
 KEY = KeyUse("k", b"k" * 16)
@@ -127,7 +127,7 @@ GOLDEN: list[tuple[Command, str]] = [
         "90c092c40161920405c40164c39090c0",
     ),
     (
-        CountCuts("c", 1, RULES, 2, 3, PREPARED.marks),
+        CountCuts("c", 1, RULES, 2, 3, PREPARED.parts),
         "97a6637574732f31a1630194010203040203919e00a47465787405a0a0c2c200c2009000c0c400",
     ),
     (Tombstone("c", 1, RULES), ("94ab746f6d6273746f6e652f31a163019401020304")),
@@ -248,7 +248,7 @@ def test_every_type_of_command_has_golden_bytes() -> None:
 
 
 def test_the_bytes_of_an_info_never_change() -> None:
-    info = Info("assistant", 9, (Mark(CALL, "tool_call", 5, "a", "search"),), 3)
+    info = Info("assistant", 9, (PartInfo(CALL, "tool_call", 5, "a", "search"),), 3)
     expected = (
         "96a9617373697374616e7409919e02a9746f6f6c5f63616c6c05a161a6736561726368c2c200c2009000"
         "c0c40003c290"

@@ -31,7 +31,7 @@ from context_node.messages.parts import (
     TEXT,
     UNSEEN,
     check_part,
-    mark_part,
+    describe_part,
     part_kind,
     shown_part,
 )
@@ -53,7 +53,7 @@ CALL_IDS = [
 
 def make_item(message: Message) -> Item:
     made = prepare_one(message)
-    return live_item(1, b'{"seq":1,%b}' % made.fields, Info(made.role, made.tokens, made.marks, 1))
+    return live_item(1, b'{"seq":1,%b}' % made.fields, Info(made.role, made.tokens, made.parts, 1))
 
 
 class TestEdits:
@@ -87,7 +87,7 @@ class TestEdits:
                     item.skipped,
                     item.cleared,
                     item.counts,
-                    item.marks,
+                    item.parts,
                     item.pinned,
                     item.in_prefix_itself,
                 )
@@ -195,7 +195,7 @@ class TestParts:
 
         check_part(part)
 
-        mark = mark_part(part, 5)
+        mark = describe_part(part, 5)
         assert (mark.kind, mark.name, mark.ended) == (CALL_AND_RESULT, tool, True)
 
     @pytest.mark.parametrize("approved", [True, False])
@@ -203,15 +203,15 @@ class TestParts:
         approval = {"id": "p", "approved": approved}
         part = {"type": "tool-n", "toolCallId": "a", "state": "approval-responded"}
 
-        mark = mark_part({**part, "approval": approval}, 5)
+        mark = describe_part({**part, "approval": approval}, 5)
 
         assert mark.ended == mark.fixed == (not approved)
 
     def test_preliminary_output_is_no_result(self) -> None:
         part = {"type": "tool-n", "toolCallId": "a", "state": "output-available"}
 
-        assert mark_part(part, 5).ended
-        assert not mark_part({**part, "preliminary": True}, 5).ended
+        assert describe_part(part, 5).ended
+        assert not describe_part({**part, "preliminary": True}, 5).ended
 
     @pytest.mark.parametrize(
         ("part", "call_id"),
@@ -236,7 +236,7 @@ class TestParts:
     )
     def test_call_ids_are_found_in_every_format(self, part: dict[str, Any], call_id: str) -> None:
         check_part(part)
-        assert mark_part(part, 5).call_id == call_id
+        assert describe_part(part, 5).call_id == call_id
 
     @pytest.mark.parametrize(
         ("part", "field"),
@@ -306,7 +306,7 @@ class TestParts:
     def test_some_parts_have_nothing_for_a_model(
         self, part: dict[str, Any], is_unseen: bool
     ) -> None:
-        assert mark_part(part, 5).is_unseen() is is_unseen
+        assert describe_part(part, 5).is_unseen() is is_unseen
 
     @pytest.mark.parametrize(
         ("part", "error"),
@@ -326,4 +326,4 @@ class TestParts:
         ],
     )
     def test_errors_are_recognized_by_their_flags(self, part: dict[str, Any], error: bool) -> None:
-        assert mark_part(part, 5).fixed is error
+        assert describe_part(part, 5).fixed is error

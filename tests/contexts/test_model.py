@@ -30,7 +30,7 @@ from context_node.contexts.shard.commands import (
     Tombstone,
 )
 from context_node.contexts.window.items import LIVE, MARKER, SUMMARY, Item
-from context_node.messages.parts import Mark
+from context_node.messages.parts import PartInfo
 from support.contexts import window_rules
 from support.contexts.random_commands import random_messages
 from support.contexts.reference import Entry, Model, Refused, read
@@ -53,7 +53,7 @@ def _plain(rng: Random, *sizes: int) -> list[Message]:
 
 
 def _seen(item: Item) -> tuple[Any, ...]:
-    active: Sequence[tuple[int, Mark]] = list(item.active_marks())
+    active: Sequence[tuple[int, PartInfo]] = list(item.active_parts())
     return (
         KINDS[item.kind],
         item.seq,

@@ -210,7 +210,7 @@ def test_the_cost_of_a_cut_has_the_markup_of_a_chat_template() -> None:
     part = {"type": "text", "text": words(200)}
     (message,) = prepare_all([NewMessage("user", [part])], "o200k_base", False, "kimi-k3")
     (sent,) = tokens.count_parts("o200k_base", [cut_part(part, 1, 7)], "kimi-k3")
-    assert message.marks[0].cut_tokens[0] >= sent
+    assert message.parts[0].cut_tokens[0] >= sent
 
 
 BOUND_OPTIONS = {"openai": {"itemId": "msg_BOUND"}}

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from context_node.formats import FORMATS, write_window
-from context_node.messages.parts import MEDIA, mark_part, to_pieces
+from context_node.messages.parts import MEDIA, describe_part, to_pieces
 from support.formats.stored_messages import stored
 
 Message = dict[str, Any]
@@ -296,7 +296,7 @@ def test_windows_and_writers_agree_that_a_result_is_an_error(failure: dict[str, 
 
     (piece,) = to_pieces({"parts": [part]})
 
-    assert piece.is_error and mark_part(part, 9).fixed
+    assert piece.is_error and describe_part(part, 9).fixed
 
 
 @pytest.mark.parametrize("part_type", ["image-data", "file-data", "media"])
@@ -305,4 +305,4 @@ def test_what_is_counted_as_a_file_is_written_as_a_file(part_type: str) -> None:
 
     (piece,) = to_pieces({"parts": [part]})
 
-    assert piece.kind == mark_part(part, 9).kind == MEDIA
+    assert piece.kind == describe_part(part, 9).kind == MEDIA

@@ -211,7 +211,7 @@ def test_windows_are_folded_before_contexts_are_dropped(tmp_path: Path) -> None:
             await append(node.service, context_id, "words " * 5_000)
         follower = await node.service.streams.subscribe(ids[0], -1)
         cache.shrink()
-        assert cache.folded == 0 and cache.bytes > 240_000, "unstored messages stay"
+        assert cache.unloaded == 0 and cache.bytes > 240_000, "unstored messages stay"
 
         await node.flush_all()
         await append(node.service, ids[1], "unstored")

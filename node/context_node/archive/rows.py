@@ -17,7 +17,7 @@ import msgspec
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import Context, IdRow, OpenMessage
-from context_node.contexts.shard.erasures import ERASED_DIGEST, Erasure, left
+from context_node.contexts.shard.erasures import ERASED_DIGEST, Erasure, redacted
 from context_node.contexts.shard.lineage import Lineage
 from context_node.contexts.window.preambles import encode_preamble
 
@@ -124,7 +124,7 @@ def erased_row(
     key = context.context_id, context.incarnation, seq
     if (data := message_data(*key, raw, node_data)) is None:
         return *key, 0, "{}", True, b""
-    new = left(StoredMessage(seq, raw, data.info), context.erasures)
+    new = redacted(StoredMessage(seq, raw, data.info), context.erasures)
     id_row = data.id and msgspec.structs.replace(data.id, digest=ERASED_DIGEST)
     row = message_row(*key, new.body, new.info, column_values(new.body), id_row)
     return *key, row.columns.token_count, row.raw.decode(), fits_jsonb(row.raw), row.node_data

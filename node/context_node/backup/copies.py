@@ -29,8 +29,8 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.shard.file_state import split_chunks
 from context_node.contexts.window.extents import Extent, extents_upto
-from context_node.contexts.window.folds import Totals
 from context_node.contexts.window.items import FileRef, info_decoder
+from context_node.contexts.window.unloaded import Totals
 from context_node.storage.state.packing import name_hash, pack
 
 

@@ -103,11 +103,11 @@ def read_message(seq: int, body_json: bytes, packed_info: bytes) -> str | None:
     is_sound = (
         body.seq == seq
         and body.role == info.role
-        and len(body.parts) == len(info.marks)
+        and len(body.parts) == len(info.parts)
         and 0 <= body.token_count == info.tokens <= MESSAGE_TOKENS_MAX
         and 0 <= info.version <= NUMBER_MAX
     )
-    for mark in info.marks:
+    for mark in info.parts:
         is_sound &= (
             0 <= mark.tokens <= MESSAGE_TOKENS_MAX and 0 <= mark.output_tokens <= MESSAGE_TOKENS_MAX
         )
@@ -130,7 +130,7 @@ def checked_items(extents: Sequence[Extent], messages: Mapping[int, BodyWithInfo
     items = restore_items(extents, messages)
     for item in items:
         edited = *item.skipped, *item.cleared, *item.shortened, *item.stripped
-        if any(at >= len(item.marks) for at in edited):
+        if any(at >= len(item.parts) for at in edited):
             raise LookupError(f"message {item.seq} lacks an edited part")
     return items
 
@@ -316,7 +316,7 @@ def _extents_problem(extents: Sequence[Extent], last_seq: int) -> str:
                 _check_object(extent.body)
             numbers += [
                 *extent.origin,
-                *(number for mark in extent.marks for number in (mark.tokens, mark.output_tokens)),
+                *(number for mark in extent.parts for number in (mark.tokens, mark.output_tokens)),
             ]
         elif not (0 if isinstance(extent, Marker) else 1) <= extent.seq <= last_seq:
             # A call in a summary before the first message has seq 0.

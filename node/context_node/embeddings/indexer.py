@@ -23,7 +23,7 @@ from context_node.backoff import Backoff
 from context_node.compactors.calls import RunError
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.shard.context import BodyRow, Context, ContextMeta, read_meta
-from context_node.contexts.shard.lineage import Lineage, ancestor_mark
+from context_node.contexts.shard.lineage import Lineage, ancestor_id
 from context_node.contexts.shard.shard_state import Event
 from context_node.embeddings.model import Model, is_same_model, model_input
 from context_node.embeddings.options import EmbeddingCounters
@@ -318,7 +318,7 @@ class Indexer:
         if source is None or source.erasures:
             return None
         last = min(source.seq, lineage.seq, sealed_seq, progress.seq + COPIED_AT_ONCE)
-        is_source = ancestor_mark(source.id, source.created_at_ms) == lineage.ancestors[-1]
+        is_source = ancestor_id(source.id, source.created_at_ms) == lineage.ancestors[-1]
         if not is_source or last <= progress.seq:
             return None
         return _Step(progress, last, rows=self._store.rows(source.id, [(progress.seq + 1, last)]))

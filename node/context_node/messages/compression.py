@@ -16,8 +16,8 @@ from context_node.messages.outputs import split_media
 from context_node.messages.parts import (
     CALL_AND_RESULT,
     RESULT,
+    describe_part,
     encode_json,
-    mark_part,
     output_field,
 )
 
@@ -45,7 +45,7 @@ _INVALID = (ValueError, RecursionError, ArithmeticError, TypeError)
 def compressed(part: Mapping[str, Any], method: Compression, count: Count) -> Mapping[str, Any]:
     """A result with its output compressed. The part itself if it is none, if nothing is gained, or
     if it is an error, has media, or has a shape that its provider prescribes."""
-    mark = mark_part(part, 0)
+    mark = describe_part(part, 0)
     if mark.kind not in (RESULT, CALL_AND_RESULT) or mark.fixed or "item" in part:
         return part
     name = output_field(part)

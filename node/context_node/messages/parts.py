@@ -2,11 +2,11 @@
 
     part = {"type": "tool_use", "id": "a", "name": "search", "input": {}}
     part_kind(part)                 # CALL
-    mark_part(part, tokens=9)       # what the window rules need of it
+    describe_part(part, tokens=9)   # what the window rules need of it
     to_pieces({"parts": [part]})    # what the writers of all formats need of it
 
-A `Mark` contains everything that the window rules need from a part, so applying a command normally
-parses no message bodies. A mark depends on its part alone.
+A `PartInfo` contains everything that the window rules need from a part, so applying a command
+normally parses no message bodies. It depends on its part alone.
 
 A `Piece` has the content of a part in one neutral shape that all formats are written from.
 `to_pieces` is the first of the three steps from stored messages to a provider's request.
@@ -116,7 +116,7 @@ class Compressed(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """How much more the output of the history cost at its append."""
 
 
-class Mark(msgspec.Struct, frozen=True, gc=False, array_like=True):
+class PartInfo(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The properties of a part that the window rules use."""
 
     kind: int
@@ -339,39 +339,39 @@ def reasoning_text(part: Mapping[str, Any]) -> str:
     return ""
 
 
-# --- marks --------------------------------------------------------------------------------------
+# --- part infos ---------------------------------------------------------------------------------
 
 
-def mark_part(
+def describe_part(
     part: Mapping[str, Any], tokens: int, output_tokens: int = 0, argument_tokens: int = 0
-) -> Mark:
-    """The mark of a part that `check_part` accepted. `tokens` is its cost, `output_tokens` the cost
+) -> PartInfo:
+    """The info of a part that `check_part` accepted. `tokens` is its cost, `output_tokens` the cost
     of the output alone for a `CALL_AND_RESULT` part, and `argument_tokens` what shortening the
     arguments of a call saves."""
     part_type: str = part["type"]
     if part_type == "text":
         text = part["text"]
         kind = TEXT if len(part) == 2 else part_kind(part)
-        return Mark(kind, "text", tokens, blank=not text or text.isspace())
+        return PartInfo(kind, "text", tokens, blank=not text or text.isspace())
     row = _type_of(part)
     kind = row.kind
     if kind == REASONING:
         is_blank = part.keys() <= _PLAIN_REASONING_FIELDS and _is_blank_text(reasoning_text(part))
-        return Mark(kind, part_type, tokens, blank=is_blank)
+        return PartInfo(kind, part_type, tokens, blank=is_blank)
     if kind not in (CALL, RESULT, CALL_AND_RESULT):
-        return Mark(kind, part_type, tokens, blank=kind == UNSEEN)
+        return PartInfo(kind, part_type, tokens, blank=kind == UNSEEN)
     call_id, name = part[_id_field(part, row)], _tool_name(part, row)
     if kind == CALL:
         saved = min(argument_tokens, tokens)
-        return Mark(kind, part_type, tokens, call_id, name, argument_tokens=saved)
+        return PartInfo(kind, part_type, tokens, call_id, name, argument_tokens=saved)
     outcome = _outcome(part, kind)
     is_error = outcome is not None and outcome[1]
     fixed = is_error or part.get("providerExecuted") is True or part_type == APPROVAL_RESPONSE
     if kind == RESULT:
         ended, is_blank = part.get("status") != "running", shown_part(part) is not part
-        return Mark(kind, part_type, tokens, call_id, ended=ended, fixed=fixed, blank=is_blank)
+        return PartInfo(kind, part_type, tokens, call_id, ended=ended, fixed=fixed, blank=is_blank)
     output_tokens = min(output_tokens, tokens)
-    return Mark(
+    return PartInfo(
         kind,
         part_type,
         tokens,
@@ -384,17 +384,17 @@ def mark_part(
     )
 
 
-def with_compressed(message: dict[str, Any], marks: Sequence[Mark]) -> dict[str, Any]:
-    """A decoded message, changed to have the compressed outputs of its `marks`."""
-    for part, mark in zip(message["parts"], marks, strict=True):
-        if mark.compressed is not None:
-            part[output_field(part)] = msgspec.json.decode(mark.compressed.output)
+def with_compressed(message: dict[str, Any], parts: Sequence[PartInfo]) -> dict[str, Any]:
+    """A decoded message, changed to have the compressed outputs of its `parts`."""
+    for part, info in zip(message["parts"], parts, strict=True):
+        if info.compressed is not None:
+            part[output_field(part)] = msgspec.json.decode(info.compressed.output)
     return message
 
 
-def saved_tokens(marks: Sequence[Mark]) -> int:
+def saved_tokens(parts: Sequence[PartInfo]) -> int:
     """What compression has saved in a message."""
-    return sum([mark.compressed.saved_tokens for mark in marks if mark.compressed is not None])
+    return sum([part.compressed.saved_tokens for part in parts if part.compressed is not None])
 
 
 # --- pieces -------------------------------------------------------------------------------------

@@ -163,9 +163,9 @@ class NodeMetrics(Collector):
         yield gauge("hot_contexts", "Contexts in memory.", maintenance.cache.contexts)
         yield gauge("hot_bytes", "Estimated memory of those contexts.", maintenance.cache.bytes)
         yield counter(
-            "contexts_folded",
+            "window_prefixes_unloaded",
             "Windows whose older messages left memory; a compaction reads them from disk.",
-            maintenance.cache.folded,
+            maintenance.cache.unloaded,
         )
         yield counter(
             "contexts_evicted",

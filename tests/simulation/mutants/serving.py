@@ -198,8 +198,8 @@ MUTANTS = (
         (
             (
                 WINDOW,
-                "released(min(self.stored_count, self.fold.totals.count),",
-                "released(self.fold.totals.count,",
+                "released(min(self.stored_count, self.unloaded.totals.count),",
+                "released(self.unloaded.totals.count,",
             ),
         ),
     ),

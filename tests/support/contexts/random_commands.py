@@ -482,8 +482,8 @@ def _recount(shard: StoredShard, name: str, cost: int) -> CommandResult:
         Recount(
             item.kind,
             item.seq,
-            tuple(cost + position for position in range(len(item.marks))),
-            tuple(tuple(each // 2 for each in mark.cut_tokens) for mark in item.marks),
+            tuple(cost + position for position in range(len(item.parts))),
+            tuple(tuple(each // 2 for each in mark.cut_tokens) for mark in item.parts),
         )
         for item in items
     )

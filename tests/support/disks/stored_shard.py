@@ -218,7 +218,7 @@ class StoredShard:
     def fold(self) -> None:
         """Fold every window, as a full cache does."""
         for context in self.machine.contexts.values():
-            context.fold(partial(self._window_rows, context.ordinal))
+            context.unload_prefix(partial(self._window_rows, context.ordinal))
 
     def forget(self) -> None:
         """Drop every context from memory, as a full cache does."""

@@ -29,14 +29,14 @@ from context_node.contexts.shard.context import (
     read_meta,
     read_record,
 )
-from context_node.contexts.shard.erasures import all_left, left
+from context_node.contexts.shard.erasures import all_redacted, redacted
 from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.loads import LoadRows
 from context_node.contexts.window.extents import Extent, Unchanged, held_ranges
 from context_node.contexts.window.items import Info, info_decoder, info_encoder, timestamp
 from context_node.contexts.window.preambles import NO_PREAMBLE, encode_preamble
 from context_node.messages.file_stubs import find_stubs
-from context_node.messages.parts import TEXT, Mark, encode_json
+from context_node.messages.parts import TEXT, PartInfo, encode_json
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageCorrupt
 from context_node.storage.sqlite import connect
@@ -154,7 +154,9 @@ class Repair:
             if len(found) < len(seqs) and self._archive is not None:
                 archived = await self._archive(row.id, meta.incarnation, low, seqs[-1])
                 # The archive may not have all erasures yet (H8).
-                found = {one.seq: one for one in all_left(archived, meta.history.erasures)} | found
+                found = {
+                    one.seq: one for one in all_redacted(archived, meta.history.erasures)
+                } | found
             for seq in seqs:
                 yield seq, found.get(seq)
 
@@ -181,7 +183,7 @@ class Repair:
         async for seq, message in self._messages(row, meta):
             if message is None:
                 lost.add(seq)
-            found = message or left(_placeholder(seq, meta), meta.history.erasures)
+            found = message or redacted(_placeholder(seq, meta), meta.history.erasures)
             if digests := self._files_lost_by(found):
                 found = _without_files(found, digests)
                 changed.add(seq)
@@ -255,19 +257,19 @@ def _placeholder(seq: int, meta: ContextMeta) -> StoredMessage:
         "token_count": LOST_TOKENS,
         "inserted_at": timestamp(meta.created_at_ms),
     }
-    info = Info("user", LOST_TOKENS, (Mark(TEXT, "text", LOST_TOKENS - 4),), 0)
+    info = Info("user", LOST_TOKENS, (PartInfo(TEXT, "text", LOST_TOKENS - 4),), 0)
     return StoredMessage(seq, encode_json(body), info_encoder.encode(info))
 
 
 def _without_files(message: StoredMessage, digests: set[bytes]) -> StoredMessage:
     """The message with a note in place of each part that has one of these files."""
     body, info = msgspec.json.decode(message.body), info_decoder.decode(message.info)
-    marks, tokens = list(info.marks), info.tokens
-    for position, mark in enumerate(info.marks):
+    marks, tokens = list(info.parts), info.tokens
+    for position, mark in enumerate(info.parts):
         stubs = find_stubs(encode_json(body["parts"][position]))
         if any(stub.digest in digests for _, stub in stubs):
             body["parts"][position] = {"type": "text", "text": LOST_FILE_TEXT}
-            marks[position] = Mark(TEXT, "text", LOST_TOKENS)
+            marks[position] = PartInfo(TEXT, "text", LOST_TOKENS)
             tokens += LOST_TOKENS - min(tokens, mark.tokens)
     body.pop("source", None)  # It may have the files too, and no longer fits the parts.
     body["token_count"] = tokens

@@ -26,7 +26,7 @@ from context_node.cli.remote.client import open_client
 from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.api.loads import ClusterRestore
-from context_node.contexts.apply.loads import check_takes
+from context_node.contexts.apply.loads import check_can_restore
 from contextstore import AsyncStore
 
 PARTS_AT_ONCE = 8
@@ -79,7 +79,7 @@ async def _restore(
     quiet: bool,
 ) -> None:
     try:
-        check_takes(found, restore_id(manifest))
+        check_can_restore(found, restore_id(manifest))
     except Unprocessable as error:
         raise BackupRefused(error.message) from None
     for warning in manifest.warnings:

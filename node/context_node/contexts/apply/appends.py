@@ -149,7 +149,7 @@ def _grow(
     is_rewritten = is_pinned = False
     if growth.former is not None:
         head = meta.tree.parent(seq)
-        window.fold_closed(seq)  # the message and its unit remain as `recent`
+        window.unload_closed(seq)  # the message and its unit remain as `recent`
         is_pinned = any(item.pinned and item.is_message(seq) for item in window.recent)
         window, is_rewritten = without_message(window, seq)
     check_floor(window, command, is_beginning=meta.history.prompt_seq >= head)
@@ -291,7 +291,7 @@ def _add_messages(
 
 def _note_provider_summary(context: Context, item: Item) -> None:
     meta = context.meta
-    has_one = any(mark.kind == PROVIDER_SUMMARY for mark in item.marks)
+    has_one = any(part.kind == PROVIDER_SUMMARY for part in item.parts)
     if has_one and item.seq not in meta.history.provider_summaries[-1:]:
         meta.history.provider_summaries += (item.seq,)
 
@@ -347,7 +347,7 @@ def _record_message(
     is_prompt = False
     if meta.history.prompt_seq == parent:
         is_prompt = message.role in SYSTEM_ROLES
-        if is_prompt or all(mark.is_unseen() for mark in message.marks):
+        if is_prompt or all(part.is_unseen() for part in message.parts):
             meta.history.prompt_seq = seq
     fields, digest, pinned = message.fields, message.digest, message.pinned
     if message.id is not None or message.window_version is not None:
@@ -368,7 +368,7 @@ def _record_message(
     if message.usage is not None or meta.newest.usage is not None:
         fields += _count_usage(meta, message, former is not None)
     body = b'{"seq":%d,%b,"inserted_at":"%b"}' % (seq, fields, state.timestamp())
-    info = Info(message.role, message.tokens, message.marks, meta.version, is_prompt, message.files)
+    info = Info(message.role, message.tokens, message.parts, meta.version, is_prompt, message.files)
     meta.last_message_at_ms = state.clock_ms
     if message.role == "user":
         note_question(meta, seq, body)
@@ -424,6 +424,6 @@ def _answered(version: int, message: PreparedMessage, former: Former | None) -> 
         fields = b',"window_version":%d' % answered
     elif not 1 <= version - answered <= 1 + (0 if former is None else former.revision):
         # Other messages than the former ones of this message came in between.
-        return b',"overtaken":%d' % len(message.marks)
+        return b',"overtaken":%d' % len(message.parts)
     overtaken = 0 if thinking is None else thinking.overtaken_in(message)
     return fields + (b',"overtaken":%d' % overtaken if overtaken else b"")

@@ -108,13 +108,13 @@ def check_floor(window: Window, command: AppendMessages, *, is_beginning: bool) 
     messages = command.messages
     parts = 0
     for message in messages:
-        parts += len(message.marks)
+        parts += len(message.parts)
     if (
         window.prefix_count + window.waiting + parts <= WAITING_CALLS_MAX
         and window.size_bytes <= WINDOW_BYTES_MAX
     ):
         return
-    kinds = [mark.kind for message in messages for mark in message.marks]
+    kinds = [part.kind for message in messages for part in message.parts]
     calls = sum(kind in (CALL, CALL_AND_RESULT) for kind in kinds)
     waiting = window.waiting + calls - kinds.count(RESULT)
     if calls and waiting > WAITING_CALLS_MAX:

@@ -89,16 +89,16 @@ def count_cuts(state: ShardState, command: CountCuts, found: Found) -> CommandRe
         raise Stale("The message has just grown.")
     meta.newest.has_cut_bounds = False
     state.touch(context)
-    window.fold_closed(opened.seq)
+    window.unload_closed(opened.seq)
     # A recount has given an item costs of its own.
     own = [item for item in window.recent if item.is_message(opened.seq) and item.counts is None]
-    costs, counted = ([mark.tokens for mark in marks] for marks in (info.marks, command.marks))
+    costs, counted = ([part.tokens for part in parts] for parts in (info.parts, command.parts))
     if costs != counted or any(item.cuts for item in own):
         return Done()
     context.window = window.with_recent(
-        [replace(item, marks=command.marks) if item in own else item for item in window.recent]
+        [replace(item, parts=command.parts) if item in own else item for item in window.recent]
     )
-    stored = info_encoder.encode(replace(info, marks=command.marks))
+    stored = info_encoder.encode(replace(info, parts=command.parts))
     state.changes.drop_form(context)
     state.changes.add_message(context, (rowid(context.ordinal, opened.seq), opened.body, stored))
     return Done()

@@ -17,7 +17,7 @@ from context_node.contexts.compaction.plan import Plan
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import Context
-from context_node.contexts.shard.erasures import Erasure, left
+from context_node.contexts.shard.erasures import Erasure, redacted
 from context_node.contexts.shard.past_windows import RewriteRecord, read_rewrite
 from context_node.contexts.shard.stored_rows import StoredRows
 from context_node.contexts.window.blocks import without_blocks
@@ -59,7 +59,7 @@ class Derived(Protocol):
         ...
 
 
-class Loss(NamedTuple):
+class ErasureScope(NamedTuple):
     """What the erasure of message `seq` takes from a context."""
 
     seq: int
@@ -67,7 +67,7 @@ class Loss(NamedTuple):
     """The messages from `seq` on that have a provider's summary, ascending."""
 
     @classmethod
-    def of(cls, context: Context, seq: int) -> "Loss":
+    def of(cls, context: Context, seq: int) -> "ErasureScope":
         meta = context.meta
         later = [
             at
@@ -81,96 +81,100 @@ class Loss(NamedTuple):
         """The messages that change."""
         return self.seq, *[at for at in self.provider_summaries if at != self.seq]
 
-    def on(self, branch: Branch) -> "Loss | None":
+    def on(self, branch: Branch) -> "ErasureScope | None":
         """What the windows of a branch lose; None if it does not have the message."""
         if self.seq not in branch:
             return None
-        return Loss(self.seq, tuple(seq for seq in self.provider_summaries if seq in branch))
+        return ErasureScope(
+            self.seq, tuple(seq for seq in self.provider_summaries if seq in branch)
+        )
 
     def reaches(self, derived: Derived) -> bool:
         """Whether a text was made from one of `seqs`. This is the one rule for all such texts."""
         return any(first <= seq <= last for first, last in derived.made_from for seq in self.seqs)
 
-    def left(self, message: StoredMessage) -> StoredMessage:
+    def redacted(self, message: StoredMessage) -> StoredMessage:
         """What is left of a message."""
         if message.seq not in self.seqs:
             return message
-        return left(message, [Erasure(message.seq, 0, message.seq == self.seq)])
+        return redacted(message, [Erasure(message.seq, 0, message.seq == self.seq)])
 
 
-def extents_left(extents: Sequence[Extent], loss: Loss) -> list[Extent]:
+def redacted_extents(extents: Sequence[Extent], scope: ErasureScope) -> list[Extent]:
     """The extents of a window without all that was made from the message. They name its tombstone:
     see `without_tombstones`."""
-    return _without_derived(extents, loss, _holds_any(extents, loss.provider_summaries))
+    return _without_derived(extents, scope, _holds_any(extents, scope.provider_summaries))
 
 
-def _without_derived(extents: Sequence[Extent], loss: Loss, is_discounted: bool) -> list[Extent]:
+def _without_derived(
+    extents: Sequence[Extent], scope: ErasureScope, is_discounted: bool
+) -> list[Extent]:
     """`is_discounted`: whether the window loses a provider's summary. What stood before that has
     had no cost."""
     kept: list[Extent] = []
     for extent in extents:
         match extent:
-            case Edited(seq=loss.seq):
-                kept.append(Unchanged(loss.seq, loss.seq))
+            case Edited(seq=scope.seq):
+                kept.append(Unchanged(scope.seq, scope.seq))
             case Edited(counts=tuple(counts)) if is_discounted and (
-                extent.seq in loss.seqs or not all(counts[:1])
+                extent.seq in scope.seqs or not all(counts[:1])
             ):
                 kept.append(replace(extent, counts=None, cut_tokens=()))
-            case Marker(seq=loss.seq):
+            case Marker(seq=scope.seq):
                 pass
             case Unchanged() | Edited() | Marker():  # They have no text of their own.
                 kept.append(extent)
             case Identifiers():
-                kept += extent.with_entries(lambda entry: not loss.reaches(entry))
+                kept += extent.with_entries(lambda entry: not scope.reaches(entry))
             case Summary(tokens=0) if is_discounted:
                 pass
-            case _ if not loss.reaches(extent):  # A new kind of extent must be `Derived`.
+            case _ if not scope.reaches(extent):  # A new kind of extent must be `Derived`.
                 kept.append(extent)
     return kept
 
 
-def uncovered(extents: Sequence[Extent], loss: Loss) -> list[Range]:
+def uncovered(extents: Sequence[Extent], scope: ErasureScope) -> list[Range]:
     """The messages for which only the lost summaries of a window stood, ascending."""
-    new = extents_left(extents, loss)
+    new = redacted_extents(extents, scope)
     kept = {each.origin: (each.first, each.last) for each in new if type(each) is Summary}
     lost = [(at.first, at.last) for at in extents if type(at) is Summary and at.origin not in kept]
-    lost += [(1, seq) for seq in loss.provider_summaries if _holds_any(extents, [seq])]
+    lost += [(1, seq) for seq in scope.provider_summaries if _holds_any(extents, [seq])]
     return without(merged(lost), merged([*kept.values(), *held_ranges(new)]))
 
 
-def returning_ranges(context: Context, loss: Loss) -> list[Range]:
+def returning_ranges(context: Context, scope: ErasureScope) -> list[Range]:
     """The messages that may return to the window, ascending."""
     extents, branch = context.window_extents(), context.meta.branch
-    ranges = uncovered(extents, loss)
-    if _holds_any(extents, [loss.seq]) and not any(
-        item.role == "user" and not item.is_results_alone() and not item.is_message(loss.seq)
+    ranges = uncovered(extents, scope)
+    if _holds_any(extents, [scope.seq]) and not any(
+        item.role == "user" and not item.is_results_alone() and not item.is_message(scope.seq)
         for item in without_lists(without_blocks(context.window.items))
     ):  # The window would have no question.
         present = [(item.seq, item.to_seq) for item in context.window.items if item.kind != MARKER]
-        ranges = merged([*ranges, *without([(1, loss.seq)], merged(present))])
+        ranges = merged([*ranges, *without([(1, scope.seq)], merged(present))])
     return [each for first, last in ranges for each in branch.between(first, last)]
 
 
-def window_left(
+def redacted_window(
     context: Context,
-    loss: Loss,
+    scope: ErasureScope,
     plan: Plan,
     rows: StoredRows,
     archived: Sequence[StoredMessage],
 ) -> list[Item]:
     """The items of the window after the erasure. `archived` are trimmed messages that may
     return. Items that return have the counts of their time."""
-    history = _History(context, loss, rows, archived)
+    history = _History(context, scope, rows, archived)
     old = context.window.items
-    items = without_erased(old, loss.seq)
-    is_discounted = _holds_any(context.window_extents(), loss.provider_summaries)
-    extents = _without_derived(to_extents(items), loss, is_discounted)
+    items = without_erased(old, scope.seq)
+    is_discounted = _holds_any(context.window_extents(), scope.provider_summaries)
+    extents = _without_derived(to_extents(items), scope, is_discounted)
     if extents != to_extents(items) or is_discounted:
         held = history.read(held_ranges(extents))
         messages = {each.seq: (each.body, info_decoder.decode(each.info)) for each in held}
         items = rejoined(restore_items(extents, messages))
-    ranges = returning_ranges(context, loss)
-    earlier = _earlier_summaries(context, loss, rows)
+    ranges = returning_ranges(context, scope)
+    earlier = _earlier_summaries(context, scope, rows)
     first: list[Item] = []
     if _has_system_summary(old) and not _has_system_summary([*items, *earlier]):
         prompt = without(
@@ -187,7 +191,7 @@ def window_left(
 
 
 def uncounted(context: Context, items: Sequence[Item]) -> list[Item]:
-    """Those items of `window_left` that may have the counts of an earlier model: the ones that have
+    """The items of `redacted_window` that may have the counts of an earlier model: those that have
     returned, or have their cost again."""
     recounted_seq = context.meta.history.recounted_seq
     if not recounted_seq:
@@ -220,10 +224,14 @@ class _History:
     """The messages of a context as they are after the erasure, as far as they can be read."""
 
     def __init__(
-        self, context: Context, loss: Loss, rows: StoredRows, archived: Sequence[StoredMessage]
+        self,
+        context: Context,
+        scope: ErasureScope,
+        rows: StoredRows,
+        archived: Sequence[StoredMessage],
     ) -> None:
         self._context = context
-        self._loss = loss
+        self._scope = scope
         self._rows = rows
         self._archived = archived
 
@@ -231,7 +239,7 @@ class _History:
         """Ascending."""
         context = self._context
         stored = self._rows.messages(context.ordinal, ranges)
-        found = {row[0]: self._loss.left(StoredMessage(*row)) for row in stored}
+        found = {row[0]: self._scope.redacted(StoredMessage(*row)) for row in stored}
         for each in self._archived:
             if any(first <= each.seq <= last for first, last in ranges):
                 found.setdefault(each.seq, each)
@@ -248,11 +256,11 @@ class _History:
                     return
 
 
-def _earlier_summaries(context: Context, loss: Loss, rows: StoredRows) -> list[Item]:
+def _earlier_summaries(context: Context, scope: ErasureScope, rows: StoredRows) -> list[Item]:
     """Those that the lost summaries had replaced, and that do not cover the message. Of two for the
     same messages it takes the newer."""
     lost = [
-        each for each in context.window_extents() if type(each) is Summary and loss.reaches(each)
+        each for each in context.window_extents() if type(each) is Summary and scope.reaches(each)
     ]
     if not lost:
         return []
@@ -262,7 +270,7 @@ def _earlier_summaries(context: Context, loss: Loss, rows: StoredRows) -> list[I
         each
         for record in records
         for each in own_summaries(record)
-        if not loss.reaches(each)
+        if not scope.reaches(each)
         and each.last
         and any(one.first <= each.first and each.last <= one.last for one in lost)
     ]

@@ -12,13 +12,13 @@ from context_node.contexts.api.results import Appended, CommandResult, Done, Rew
 from context_node.contexts.apply.archive_marks import bring_back
 from context_node.contexts.apply.checks import check_seq
 from context_node.contexts.apply.erased_windows import (
-    Loss,
-    extents_left,
+    ErasureScope,
     own_summaries,
     past_records,
+    redacted_extents,
+    redacted_window,
     uncounted,
     uncovered,
-    window_left,
 )
 from context_node.contexts.apply.files import drop_files
 from context_node.contexts.apply.patched_metadata import clear_row
@@ -28,7 +28,7 @@ from context_node.contexts.compaction.run_state import rewritten
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import EraseMessage, Recount, StoredMessage
 from context_node.contexts.shard.context import Context, ContextMeta, Preview
-from context_node.contexts.shard.erasures import Erasure, all_left, erased_seqs
+from context_node.contexts.shard.erasures import Erasure, all_redacted, erased_seqs
 from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.past_windows import encode_rewrite
 from context_node.contexts.shard.shard_state import Event, ShardState, compaction_event, not_found
@@ -49,63 +49,65 @@ def erase(
     if command.seq in erased_seqs(meta.history.erasures):
         return Rewritten(meta.version), None
     assert rows is not None
-    loss = Loss.of(context, command.seq)
-    _note(meta, loss)
-    _erase_messages(state, context, loss, rows)
-    drop_files(state, context, loss.seq)
-    versions = _erase_past_windows(state, context, loss, rows)
-    patched = rows.patched(context.ordinal, loss.seq)
+    scope = ErasureScope.of(context, command.seq)
+    _note(meta, scope)
+    _erase_messages(state, context, scope, rows)
+    drop_files(state, context, scope.seq)
+    versions = _erase_past_windows(state, context, scope, rows)
+    patched = rows.patched(context.ordinal, scope.seq)
     for key, result in rows.keys(context.ordinal):
-        if _had_text(result, loss, versions, was_patched=patched is not None):
+        if _had_text(result, scope, versions, was_patched=patched is not None):
             state.changes.erased_keys.append((context.ordinal, key))
-    _rewrite_window(state, context, command, loss, rows)
+    _rewrite_window(state, context, command, scope, rows)
     if patched is not None:
         clear_row(state, context, patched)
-    state.record_erasure(context, command.actor, loss.seq)
+    state.record_erasure(context, command.actor, scope.seq)
     state.erased_messages += 1
-    event = replace(compaction_event(context), kind="message_erased", first_seq=loss.seq)
+    event = replace(compaction_event(context), kind="message_erased", first_seq=scope.seq)
     return Rewritten(meta.version), event
 
 
-def _note(meta: ContextMeta, loss: Loss) -> None:
-    if loss.seq == meta.open_seq:
+def _note(meta: ContextMeta, scope: ErasureScope) -> None:
+    if scope.seq == meta.open_seq:
         meta.newest.revision, meta.newest.has_cut_bounds = None, False
-    meta.tree = replace(meta.tree, pins=tuple(at for at in meta.tree.pins if at != loss.seq))
-    if loss.reaches(meta.history.preview):
+    meta.tree = replace(meta.tree, pins=tuple(at for at in meta.tree.pins if at != scope.seq))
+    if scope.reaches(meta.history.preview):
         meta.history.preview = Preview()
     revision = meta.revision + 1
     # The open message is in no archive yet, and its next form is the client's to choose.
-    sealed = [seq for seq in loss.seqs[1:] if seq != meta.open_seq]
+    sealed = [seq for seq in scope.seqs[1:] if seq != meta.open_seq]
     meta.history.erasures += (
-        Erasure(loss.seq, revision),
+        Erasure(scope.seq, revision),
         *[Erasure(seq, revision, is_whole=False) for seq in sealed],
     )
     meta.history.provider_summaries = tuple(
-        seq for seq in meta.history.provider_summaries if seq not in loss.seqs
+        seq for seq in meta.history.provider_summaries if seq not in scope.seqs
     )
 
 
-def _erase_messages(state: ShardState, context: Context, loss: Loss, rows: StoredRows) -> None:
+def _erase_messages(
+    state: ShardState, context: Context, scope: ErasureScope, rows: StoredRows
+) -> None:
     changes, ordinal = state.changes, context.ordinal
-    changes.erased_messages.append(rowid(ordinal, loss.seq))
-    for seq in loss.seqs:
+    changes.erased_messages.append(rowid(ordinal, scope.seq))
+    for seq in scope.seqs:
         if seq != context.meta.open_seq:
             changes.erased_ids.append((ordinal, seq))
         for row in rows.messages(ordinal, [(seq, seq)]):  # none if it is trimmed
-            new = loss.left(StoredMessage(*row))
+            new = scope.redacted(StoredMessage(*row))
             changes.messages.append((rowid(ordinal, seq), new.body, new.info))
 
 
 def _erase_past_windows(
-    state: ShardState, context: Context, loss: Loss, rows: StoredRows
+    state: ShardState, context: Context, scope: ErasureScope, rows: StoredRows
 ) -> set[int]:
     """Returns the versions of the rewrites that gave an erased summary."""
     versions: set[int] = set()
     for version, head, old in past_records(context, rows):
-        if (lost := loss.on(context.meta.tree.branch(head))) is None:
+        if (lost := scope.on(context.meta.tree.branch(head))) is None:
             continue
         versions.update(each.origin[0] for each in own_summaries(old) if lost.reaches(each))
-        extents = extents_left(old.extents, lost)
+        extents = redacted_extents(old.extents, lost)
         if extents != old.extents:
             ranges = merged([*old.uncovered, *uncovered(old.extents, lost)])
             new = replace(old, extents=extents, uncovered=tuple(ranges))
@@ -113,11 +115,13 @@ def _erase_past_windows(
     return versions
 
 
-def _had_text(result: CommandResult, loss: Loss, versions: set[int], *, was_patched: bool) -> bool:
+def _had_text(
+    result: CommandResult, scope: ErasureScope, versions: set[int], *, was_patched: bool
+) -> bool:
     """Whether the request with this result had some of the erased text. Its digest must go."""
     match result:
         case Appended(first_seq, last_seq):
-            return any(first_seq <= seq <= last_seq for seq in loss.seqs)
+            return any(first_seq <= seq <= last_seq for seq in scope.seqs)
         case Rewritten(version):
             return version in versions
         case Done():  # It does not say which message was patched.
@@ -126,17 +130,21 @@ def _had_text(result: CommandResult, loss: Loss, versions: set[int], *, was_patc
 
 
 def _rewrite_window(
-    state: ShardState, context: Context, command: EraseMessage, loss: Loss, rows: StoredRows
+    state: ShardState,
+    context: Context,
+    command: EraseMessage,
+    scope: ErasureScope,
+    rows: StoredRows,
 ) -> None:
     """It is a rewrite also if the window stays as it is: that ends what was prepared for the
     window before, such as a summary that is being written."""
     meta, window = context.meta, context.window
     plan, archived = (
         state.plan(context, command.rules),
-        all_left(command.archived, meta.history.erasures),
+        all_redacted(command.archived, meta.history.erasures),
     )
-    if (lost := loss.on(meta.branch)) is not None:
-        items = window_left(context, lost, plan, rows, archived)
+    if (lost := scope.on(meta.branch)) is not None:
+        items = redacted_window(context, lost, plan, rows, archived)
         window.replace_items(_counted(context, items, command.recounts))
         window.is_discount_due = True  # an earlier summary of a provider may count again
     context.recounted = None

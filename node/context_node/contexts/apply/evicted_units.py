@@ -40,7 +40,7 @@ def find_unit(rows: Sequence[StoredMessage], seq: int, call_id: str = "") -> lis
         window.items[position] for position in positions if window.items[position].kind == LIVE
     ]
     if not members and seq in by_seq:
-        parts = tuple(range(len(info_decoder.decode(by_seq[seq].info).marks)))
+        parts = tuple(range(len(info_decoder.decode(by_seq[seq].info).parts)))
         return [msgspec.structs.replace(by_seq[seq], skipped=parts)]
     return [msgspec.structs.replace(by_seq[item.seq], skipped=item.skipped) for item in members]
 
@@ -48,18 +48,18 @@ def find_unit(rows: Sequence[StoredMessage], seq: int, call_id: str = "") -> lis
 def calls(item: Item, call_id: str) -> bool:
     """Whether the item has a call with this id."""
     return any(
-        mark.call_id == call_id and mark.kind in (CALL, CALL_AND_RESULT)
-        for _, mark in item.active_marks()
+        part.call_id == call_id and part.kind in (CALL, CALL_AND_RESULT)
+        for _, part in item.active_parts()
     )
 
 
 def newest_callers(rows: Iterable[StoredMessage], call_ids: Container[str]) -> dict[str, int]:
     """By call id, the seq of the newest message that has the call. `rows` are ascending."""
     return {
-        mark.call_id: row.seq
+        part.call_id: row.seq
         for row in rows
-        for mark in info_decoder.decode(row.info).marks
-        if mark.kind in (CALL, CALL_AND_RESULT) and mark.call_id in call_ids
+        for part in info_decoder.decode(row.info).parts
+        if part.kind in (CALL, CALL_AND_RESULT) and part.call_id in call_ids
     }
 
 
@@ -67,8 +67,8 @@ def missing_calls(window: Window, messages: Sequence[PreparedMessage]) -> list[s
     """The ids of results in `messages` for which neither the window nor an earlier
     prepared message has a call."""
     for message in messages:
-        for mark in message.marks:
-            if mark.kind == RESULT:
+        for part in message.parts:
+            if part.kind == RESULT:
                 return _missing_calls(window, messages)
     return []
 
@@ -77,15 +77,15 @@ def _missing_calls(window: Window, messages: Sequence[PreparedMessage]) -> list[
     known: set[str] = set()
     missing: dict[str, None] = {}
     for message in messages:
-        for mark in message.marks:
-            if mark.kind in (CALL, CALL_AND_RESULT):
-                known.add(mark.call_id)
+        for part in message.parts:
+            if part.kind in (CALL, CALL_AND_RESULT):
+                known.add(part.call_id)
             elif (
-                mark.kind == RESULT
-                and mark.call_id not in known
-                and mark.call_id not in window.open_calls
+                part.kind == RESULT
+                and part.call_id not in known
+                and part.call_id not in window.open_calls
             ):
-                missing[mark.call_id] = None
+                missing[part.call_id] = None
     if not missing:
         return []
     links = link(window.items)
@@ -117,7 +117,7 @@ def _block(restored: Sequence[StoredMessage], pinned: set[int]) -> list[Item]:
     scratch.replace_items(
         edited(restored_item(message, pinned=message.seq in pinned), skipped=message.skipped)
         for message in restored
-        if len(message.skipped) < len(info_decoder.decode(message.info).marks)
+        if len(message.skipped) < len(info_decoder.decode(message.info).parts)
     )
     # Waiting calls never leave the window, so the calls of this unit no longer wait.
     scratch.end_waiting()
@@ -128,12 +128,12 @@ def _find_positions(items: Sequence[Item], block: Sequence[Item]) -> set[int]:
     """The positions of those parts of `block` that are still in the window, and of the markers for
     their missing results."""
     parts = {
-        (item.seq, part) for item in block if item.kind == LIVE for part, _ in item.active_marks()
+        (item.seq, part) for item in block if item.kind == LIVE for part, _ in item.active_parts()
     }
     gone = {
         position
         for position, item in enumerate(items)
-        if item.kind == LIVE and any((item.seq, part) in parts for part, _ in item.active_marks())
+        if item.kind == LIVE and any((item.seq, part) in parts for part, _ in item.active_parts())
     }
     left = {id(items[position]) for position in gone}
     open_calls = [call for calls in link(items).open_calls.values() for call in calls]

@@ -255,7 +255,7 @@ def is_restoring(progress: RestoreProgress, backup: str) -> bool:
     return progress.is_running
 
 
-def check_takes(found: ClusterRestore, backup: str) -> None:
+def check_can_restore(found: ClusterRestore, backup: str) -> None:
     """Raises `Unprocessable` unless each shard is empty, or has the restore of this backup."""
     others = [shard for shard in found.shards if shard.backup != backup]
     for shard in others:

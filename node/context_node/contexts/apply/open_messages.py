@@ -65,7 +65,7 @@ class Thinking(NamedTuple):
         """
         if self.overtaken_call == "":
             return 0
-        ids = [mark.call_id for mark in message.marks]
+        ids = [part.call_id for part in message.parts]
         return next(
             (
                 position
@@ -87,14 +87,14 @@ _forms = msgspec.json.Decoder(_Form)
 
 
 def read_thinking(window: Window, row: IdRow) -> Thinking:
-    """That of the open message, which has this row. It is never folded."""
+    """The `Thinking` of the open message, which has this row and is always loaded."""
     item = next((each for each in window.recent if each.is_message(row.seq)), None)
     if item is None:  # It is blank, or a rewrite has replaced it.
         return Thinking(row.version - 1, None if row.version <= window.rewritten_version else "")
     form = _forms.decode(item.original)
     is_overtaken = form.window_version < window.rewritten_version
-    marks = item.marks if is_overtaken else item.marks[: form.overtaken]
-    last = next((mark for mark in reversed(marks) if not mark.is_unseen()), None)
+    parts = item.parts if is_overtaken else item.parts[: form.overtaken]
+    last = next((part for part in reversed(parts) if not part.is_unseen()), None)
     return Thinking(form.window_version, "" if last is None else last.call_id or None)
 
 
@@ -102,10 +102,10 @@ def without_message(window: Window, seq: int) -> tuple[Window, bool]:
     """The window without message `seq`, the newest, and whether that changed it before its end.
 
     Calls in other messages may lose the results that the message gave them. They wait again, or get
-    a marker. Looks only at the items that `fold_closed` has left.
+    a marker. Looks only at the items that `unload_closed` has left.
     """
-    items, folded = window.recent, window.fold.totals.count
-    before = window.count_before(seq) - folded
+    items, unloaded = window.recent, window.unloaded.totals.count
+    before = window.count_before(seq) - unloaded
     mine = {position for position, item in enumerate(items) if item.is_message(seq)}
     if any(result in mine and caller not in mine for caller, result in link(items).pairs):
         new = window.with_recent(())
@@ -120,4 +120,4 @@ def without_message(window: Window, seq: int) -> tuple[Window, bool]:
         new = window.with_recent([*items[:before], *later])
     # Markers that a rewrite left at the end of the stable prefix leave with the message too.
     has_lost_stable = window.stable_seq < seq and new.count < window.stable_count
-    return new, has_lost_stable or new.items_from(folded) != items[:before]
+    return new, has_lost_stable or new.items_from(unloaded) != items[:before]

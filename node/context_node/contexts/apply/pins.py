@@ -58,7 +58,7 @@ def pinned_items(
 
 
 def _count_parts(message: StoredMessage) -> int:
-    return len(info_decoder.decode(message.info).marks)
+    return len(info_decoder.decode(message.info).parts)
 
 
 def unpinned_items(context: Context, seq: int) -> list[Item] | None:

@@ -46,12 +46,12 @@ def question_position(messages: Sequence[PreparedMessage]) -> int | None:
     for position in reversed(range(len(messages))):
         message = messages[position]
         if message.role not in SYSTEM_ROLES:
-            marks = message.marks
+            parts = message.parts
             is_question = (
                 message.role == "user"
                 and not message.stays_open()
-                and any(mark.kind == TEXT and not mark.is_unseen() for mark in marks)
-                and not any(mark.kind in (CALL, RESULT, CALL_AND_RESULT) for mark in marks)
+                and any(part.kind == TEXT and not part.is_unseen() for part in parts)
+                and not any(part.kind in (CALL, RESULT, CALL_AND_RESULT) for part in parts)
             )
             return position if is_question else None
     return None

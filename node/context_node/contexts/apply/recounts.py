@@ -44,7 +44,7 @@ def recounted_item(item: Item, recounts: list[Recount]) -> Item:
         return item
     counts, cut_tokens = recounts[0].counts, recounts[0].cut_tokens
     bare_tokens = recounts[0].bare_tokens
-    if len(counts) != len(item.marks) or {len(cut_tokens), len(bare_tokens)} - {0, len(counts)}:
+    if len(counts) != len(item.parts) or {len(cut_tokens), len(bare_tokens)} - {0, len(counts)}:
         return item
     if item.kind == LIVE:
         return edited(item, counts=counts, cut_tokens=cut_tokens, bare_tokens=bare_tokens)
@@ -54,6 +54,6 @@ def recounted_item(item: Item, recounts: list[Recount]) -> Item:
 def upper_bound(item: Item) -> Recount:
     """Counts for an item that the leader has not counted: no text has more tokens than bytes."""
     parts = msgspec.json.decode(item.original)["parts"]
-    sizes = zip(parts, item.marks, strict=True)
-    counts = tuple(max(len(encode_json(part)), mark.tokens) for part, mark in sizes)
+    sizes = zip(parts, item.parts, strict=True)
+    counts = tuple(max(len(encode_json(part)), info.tokens) for part, info in sizes)
     return Recount(item.kind, item.seq, counts)

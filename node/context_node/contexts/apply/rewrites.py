@@ -102,7 +102,7 @@ def _summaries(
 ) -> list[Item]:
     summaries = []
     for position, message in enumerate(messages):
-        if all(mark.is_unseen() for mark in message.marks) or is_copy_of_block(message.fields):
+        if all(part.is_unseen() for part in message.parts) or is_copy_of_block(message.fields):
             continue
         role, fields = message.role, message.fields
         if role in SYSTEM_ROLES and not may_be_system:
@@ -111,7 +111,7 @@ def _summaries(
             fields = fields.replace(b'"role":"%b"' % role.encode(), b'"role":"user"', 1)
             role = "user"
         summaries.append(
-            summary_item(covers, fields, role, message.tokens, message.marks, (version, position))
+            summary_item(covers, fields, role, message.tokens, message.parts, (version, position))
         )
     return summaries
 
@@ -178,7 +178,7 @@ def replaced_whole(
         messages = _without_present(messages, items)
     covers = min(1, through), through
     summaries = _summaries(messages, covers, version, may_be_system=replace_system)
-    given = {mark.call_id for item in summaries for mark in item.marks if opens_call(mark)}
+    given = {part.call_id for item in summaries for part in item.parts if opens_call(part)}
     waiting = {
         id(call.item)
         for call_id, calls in links.open_calls.items()
@@ -189,7 +189,7 @@ def replaced_whole(
         id(item)
         for item in items
         if item.is_message(context.meta.open_seq)
-        and not any(mark.call_id in given for mark in item.marks)
+        and not any(part.call_id in given for part in item.parts)
     )
     kept_waiting = {
         id(links.unit_of[position]) for position, item in enumerate(items) if id(item) in waiting

@@ -128,7 +128,7 @@ class Explanation:
         """The messages whose change is not found yet."""
         self._cuts = {(item.seq, item.cuts) for item in items if item.cuts}
         self._listed = [entry for item in items for entry in item.identifiers if entry.is_shown]
-        self._saved = {item.seq: saved_tokens(item.marks) for item in items if item.kind == LIVE}
+        self._saved = {item.seq: saved_tokens(item.parts) for item in items if item.kind == LIVE}
         self._compressed_seqs = sorted([seq for seq, tokens in self._saved.items() if tokens])
         if branch is not None:
             self._note(without(self._rest, branch), Cause("other_branch"))
@@ -226,14 +226,14 @@ def _edited_states(items: Sequence[Item]) -> dict[int, State]:
     cleared = set()
     for item in items:
         if item.kind == LIVE and item.seq in changed:
-            shown[item.seq].update(position for position, _ in item.active_marks())
+            shown[item.seq].update(position for position, _ in item.active_parts())
             if item.cleared or item.shortened or item.stripped:
                 cleared.add(item.seq)
     states: dict[int, State] = dict.fromkeys(cleared, "cleared")
     for seq, item in changed.items():
         if any(
-            position not in shown[seq] and not mark.is_unseen()
-            for position, mark in enumerate(item.marks)
+            position not in shown[seq] and not part.is_unseen()
+            for position, part in enumerate(item.parts)
         ):
             states[seq] = "partial"
     states.update({item.seq: "shortened" for item in items if item.cuts})

@@ -69,13 +69,13 @@ class Fitting:
 
     def _may_repeat(self, new: Sequence[Item]) -> bool:
         """Whether a result in `new` may be a further one for a call that has a result."""
-        ids = {mark.call_id for item in new for _, mark in item.active_marks() if mark.call_id}
+        ids = {part.call_id for item in new for _, part in item.active_parts() if part.call_id}
         if not ids:
             return False
         related = [
             item
             for item in self.items
-            if not item.is_plain and any(mark.call_id in ids for mark in item.marks)
+            if not item.is_plain and any(part.call_id in ids for part in item.parts)
         ]
         return bool(link([*related, *new]).repeats)
 

@@ -118,9 +118,9 @@ def _ranked(old: Sequence[Identifier], lost: Sequence[Item]) -> list[Identifier]
         parts = msgspec.json.decode(item.original)["parts"]
         if len(item.original) > SEARCHED_BYTES_MAX:
             parts = parts[:LARGE_PARTS_MAX]
-        for part, mark in zip(parts, item.marks, strict=False):
+        for part, info in zip(parts, item.parts, strict=False):
             # After a recount, the costs are those of another tokenizer.
-            counted = mark.identifier_tokens if item.counts is None else b""
+            counted = info.identifier_tokens if item.counts is None else b""
             if part["type"] == "text" and item.role == "assistant":
                 mentioned.update(found.value for found in in_text(part["text"]))
             for at, (found, weight) in enumerate(_weighed(find_identifiers(part, item.role))):

@@ -7,7 +7,7 @@ from context_node.contexts.compaction.plan import Plan, is_above_trigger, share
 from context_node.contexts.compaction.selection import GAIN_MIN, choose_range, items_in
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, Item, summary_item
 from context_node.contexts.window.window import Window
-from context_node.messages.parts import TEXT, Mark
+from context_node.messages.parts import TEXT, PartInfo
 
 SUMMARY = b""""role":"user","parts":[{"type":"text","text":"[A summary of these messages]"}],\
 "metadata":{},"token_count":%d"""
@@ -81,9 +81,9 @@ class Replay:
             self._tokens_min = window.tokens + share(self._plan.room(window), GAIN_MIN)
             return
         size = choice.result_tokens_max
-        mark = Mark(TEXT, "text", max(0, size - MESSAGE_OVERHEAD_TOKENS))
+        part = PartInfo(TEXT, "text", max(0, size - MESSAGE_OVERHEAD_TOKENS))
         covers = choice.first, choice.last
-        summary = summary_item(covers, SUMMARY % size, "user", size, (mark,), (0, 0))
+        summary = summary_item(covers, SUMMARY % size, "user", size, (part,), (0, 0))
         gone = items_in(window.items, *covers, last_seq).inside
         position = window.items.index(gone[0])
         left = {id(item) for item in gone}

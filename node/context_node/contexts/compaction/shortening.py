@@ -1,4 +1,4 @@
-"""Chooses how deep the long parts of some items are cut, from the costs in their marks.
+"""Chooses how deep the long parts of some items are cut, from the costs in their `PartInfo`.
 
 `window.cuts` says what a cut part looks like.
 """
@@ -38,14 +38,14 @@ def shorten(items: Sequence[Item], positions: Iterable[int], tokens_max: int) ->
             depths = dict(item.cuts)
             largest += [
                 (-item.part_tokens(part), position, part, depths.get(part, 0))
-                for part, mark in item.active_marks()
-                if mark.cut_tokens and part not in (*item.cleared, *item.shortened, *item.stripped)
+                for part, info in item.active_parts()
+                if info.cut_tokens and part not in (*item.cleared, *item.shortened, *item.stripped)
             ]
     heapify(largest)
     chosen: dict[int, dict[int, int]] = {}
     while largest and tokens > tokens_max:
         negative, position, part, depth = heappop(largest)
-        deeper = enumerate(items[position].marks[part].cut_tokens[depth:], depth + 1)
+        deeper = enumerate(items[position].parts[part].cut_tokens[depth:], depth + 1)
         depth, cost = next((each for each in deeper if each[1] < -negative), (0, 0))
         if depth:
             tokens += cost + negative

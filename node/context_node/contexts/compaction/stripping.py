@@ -18,8 +18,8 @@ def find_media(items: Sequence[Item]) -> list[PartPosition]:
         (position, part)
         for position, item in enumerate(items)
         if item.kind == LIVE
-        for part, mark in item.active_marks()
-        if mark.bare_tokens and not (mark.fixed or part in item.stripped or part in item.cleared)
+        for part, info in item.active_parts()
+        if info.bare_tokens and not (info.fixed or part in item.stripped or part in item.cleared)
     ]
 
 
@@ -31,12 +31,12 @@ def stripped(
     thoughts: dict[int, list[int]] = {}
     for position, part in chosen:
         parts[position].append(part)
-        if items[position].marks[part].type == GENERATED_IMAGE:
+        if items[position].parts[part].type == GENERATED_IMAGE:
             # OpenAI refuses reasoning without the item that it led to.
             for before in analysis.unit_of[position].positions:
                 if before < position and items[before].kind == LIVE:
-                    marks = items[before].active_marks()
-                    thoughts[before] = [at for at, mark in marks if mark.kind == REASONING]
+                    infos = items[before].active_parts()
+                    thoughts[before] = [at for at, info in infos if info.kind == REASONING]
     new = []
     for position, item in enumerate(items):
         if position in parts or position in thoughts:

@@ -29,7 +29,7 @@ from context_node.contexts.shard.splices import Splice
 from context_node.contexts.window.blocks import Quote
 from context_node.contexts.window.extents import Extent
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleChange, Sizes
-from context_node.messages.parts import Mark
+from context_node.messages.parts import PartInfo
 
 
 class Rules(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -98,7 +98,7 @@ class Recount(msgspec.Struct, frozen=True, array_like=True):
     seq: int
     counts: tuple[int, ...]
     cut_tokens: tuple[tuple[int, ...], ...] = ()
-    """As in `Mark`, for all parts of a message."""
+    """As in `PartInfo`, for all parts of a message."""
     bare_tokens: tuple[int, ...] = ()
     """The same; empty if none has media."""
 
@@ -223,7 +223,7 @@ class CountCuts(msgspec.Struct, frozen=True, array_like=True, tag="cuts/1"):
     rules: Rules
     incarnation: int
     base_version: int
-    marks: tuple[Mark, ...]
+    parts: tuple[PartInfo, ...]
 
 
 class PutConfig(msgspec.Struct, frozen=True, array_like=True, tag="put/1"):

@@ -34,10 +34,10 @@ from context_node.contexts.window.extents import (
     restore_items,
     to_extents,
 )
-from context_node.contexts.window.folds import Fold, Totals
 from context_node.contexts.window.items import Item, info_decoder
-from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleMark, Sizes
+from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleInfo, Sizes
 from context_node.contexts.window.ranges import Range
+from context_node.contexts.window.unloaded import Totals, UnloadedPrefix
 from context_node.contexts.window.window import Window
 
 ACTIVE, TOMBSTONED = 0, 1
@@ -116,7 +116,7 @@ class WindowMeta(msgspec.Struct, array_like=True):
     """The last three reports of `ReportUsage`; see `calibration`."""
     run: Run | None = None
     """The newest run of the external compactor, if there was one."""
-    preamble: PreambleMark = PreambleMark()
+    preamble: PreambleInfo = PreambleInfo()
     """Of the instructions and tools in force: its own, or those of its policy."""
 
 
@@ -263,14 +263,14 @@ def calibration_max(meta: ContextMeta) -> int:
 
 def adopt_preamble(meta: ContextMeta, preamble: Preamble) -> None:
     """Put a preamble in force. If it is another one and there are messages, the command must
-    rewrite the window (`PreambleMark.version`)."""
+    rewrite the window (`PreambleInfo.version`)."""
     old, digest = meta.window.preamble, preamble.digest()
     # Earlier reports may contain what the preamble now adds, or the error of what it drops.
     step = abs(preamble.sizes.tokens - old.sizes.tokens)
     first, second, third = (extra - max(-step, min(step, extra)) for extra in meta.window.extras)
     meta.window.extras = first, second, third
     is_same = digest == old.digest or not meta.last_seq
-    meta.window.preamble = PreambleMark(digest, preamble.sizes, old.version if is_same else None)
+    meta.window.preamble = PreambleInfo(digest, preamble.sizes, old.version if is_same else None)
 
 
 def messages_budget(meta: ContextMeta) -> int:
@@ -290,7 +290,7 @@ class WindowRecord(msgspec.Struct, array_like=True):
     rewritten: list[tuple[int, int, int]]
     rewritten_floor: int
     closed: Totals
-    """Of the first items that loading leaves folded."""
+    """Of the first items that stay unloaded when the context is read."""
     prefix_hash: bytes
 
 
@@ -500,10 +500,10 @@ class Context:
             self.window.extents = to_extents(self.window.items)
         return self.window.extents
 
-    def fold(self, rows: Rows) -> None:
+    def unload_prefix(self, rows: Rows) -> None:
         """Drop from memory what an append does not need, as far as `rows` can read it again."""
         self.fitted = self.recounted = None
-        self.window.fold_closed(self.meta.open_seq)
+        self.window.unload_closed(self.meta.open_seq)
         self.window.release(partial(_read_items, self.window_extents(), rows))
 
     def record(self, opened: OpenMessage | None = None) -> bytes:
@@ -576,18 +576,18 @@ def read_record(record: bytes) -> DecodedRecord:
 
 
 class RowsGone(Unavailable):
-    """The messages of a folded window are no longer stored: a reader has kept its context while
+    """The messages of an unloaded prefix are no longer stored: a reader has kept its context while
     that left memory and changed."""
 
 
 def read_context(context_id: str, ordinal: int, record: bytes, rows: Rows) -> Context:
-    """Read a stored context. Its window is folded: `rows` reads the items that are not closed now,
-    and the others when they are needed."""
+    """Read a stored context. The closed items of its window stay unloaded: `rows` reads them when
+    they are needed."""
     meta, stored = read_record(record)
     read = partial(_read_items, stored.extents, rows)
     window = Window(
         read(stored.closed.count, sys.maxsize),
-        Fold(stored.closed, read=read),
+        UnloadedPrefix(stored.closed, read=read),
         stable_seq=stored.stable_seq,
         stable_count=stored.stable_count,
         rewritten_version=stored.rewritten_version,

@@ -1,6 +1,6 @@
 """Tombstones of erased messages, and the record of a context's erasures.
 
-    left(StoredMessage(3, body, info), erasures)    # {"seq": 3, "parts": [], "erased": true}
+    redacted(StoredMessage(3, body, info), erasures)    # {"seq": 3, "parts": [], "erased": true}
 
 A provider's own summary stands for all messages before it, so it is erased with any of them. The
 rest of its message stays.
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.window.items import Info, info_decoder, info_encoder
-from context_node.messages.parts import PROVIDER_SUMMARY, encode_json, mark_part
+from context_node.messages.parts import PROVIDER_SUMMARY, describe_part, encode_json
 
 ERASED_DIGEST: Final = bytes(16)
 """Takes the place of the digest of a message id or an idempotency key, which would confirm a guess
@@ -43,7 +43,7 @@ def erased_seqs(erasures: Iterable[Erasure]) -> list[int]:
     return [each.seq for each in erasures if each.is_whole]
 
 
-def left(message: StoredMessage, erasures: Iterable[Erasure]) -> StoredMessage:
+def redacted(message: StoredMessage, erasures: Iterable[Erasure]) -> StoredMessage:
     """What the erasures leave of a message; the message itself if they take nothing from it."""
     kinds = [each.is_whole for each in erasures if each.seq == message.seq]
     if not kinds:
@@ -52,10 +52,12 @@ def left(message: StoredMessage, erasures: Iterable[Erasure]) -> StoredMessage:
     return message if new == message else new
 
 
-def all_left(messages: Sequence[StoredMessage], erasures: Sequence[Erasure]) -> list[StoredMessage]:
-    """`left` of each message."""
+def all_redacted(
+    messages: Sequence[StoredMessage], erasures: Sequence[Erasure]
+) -> list[StoredMessage]:
+    """`redacted` of each message."""
     seqs = {each.seq for each in erasures}
-    return [left(each, erasures) if each.seq in seqs else each for each in messages]
+    return [redacted(each, erasures) if each.seq in seqs else each for each in messages]
 
 
 def omitted(message: StoredMessage) -> StoredMessage:
@@ -75,14 +77,14 @@ def _tombstone(message: StoredMessage, kept: Sequence[str] = _KEPT) -> StoredMes
 def _without_summaries(message: StoredMessage) -> StoredMessage:
     """Each summary becomes an empty text, because windows name parts by their position."""
     body, info = _decode(message.body), info_decoder.decode(message.info)
-    marks, tokens = list(info.marks), info.tokens
-    for position, mark in enumerate(info.marks):
-        if mark.kind == PROVIDER_SUMMARY:
-            body["parts"][position], marks[position] = _NO_TEXT, mark_part(_NO_TEXT, 0)
-            tokens -= mark.tokens
-    if tuple(marks) == info.marks:
+    parts, tokens = list(info.parts), info.tokens
+    for position, part in enumerate(info.parts):
+        if part.kind == PROVIDER_SUMMARY:
+            body["parts"][position], parts[position] = _NO_TEXT, describe_part(_NO_TEXT, 0)
+            tokens -= part.tokens
+    if tuple(parts) == info.parts:
         return message
     body.pop("source", None)  # It may quote the summary, and no longer fits the parts.
     body["token_count"] = tokens
-    info = replace(info, marks=tuple(marks), tokens=tokens)
+    info = replace(info, parts=tuple(parts), tokens=tokens)
     return replace(message, body=encode_json(body), info=info_encoder.encode(info))

@@ -24,7 +24,7 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True):
     root_id: str
     """The first ancestor, which is no fork itself."""
     ancestors: tuple[bytes, ...]
-    """The `ancestor_mark` of each, from the root to the source."""
+    """The `ancestor_id` of each, from the root to the source."""
     shared_seqs: tuple[int, ...] = ()
     """For each of `ancestors`, the last message that the fork has from it."""
     omitted: tuple[Range, ...] = ()
@@ -45,7 +45,7 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True):
         )
 
 
-def ancestor_mark(context_id: str, created_at_ms: int) -> bytes:
+def ancestor_id(context_id: str, created_at_ms: int) -> bytes:
     """Tells a context from others that had its id. Its incarnation would not do, because a restore
     from the archive changes that."""
     return blake2b(f"{created_at_ms} {context_id}".encode(), digest_size=_MARK_BYTES).digest()
@@ -55,20 +55,20 @@ def fork_lineage(
     source_id: str, created_at_ms: int, own: Lineage | None, branch: Branch
 ) -> Lineage:
     """The lineage of a fork with this branch. `created_at_ms` and `own` are those of the source."""
-    mark, seq = ancestor_mark(source_id, created_at_ms), branch.head
+    ancestor, seq = ancestor_id(source_id, created_at_ms), branch.head
     omitted = tuple(without([(1, seq)], branch.ranges))
     if own is None:
-        return Lineage(source_id, seq, source_id, (mark,), (seq,), omitted)
+        return Lineage(source_id, seq, source_id, (ancestor,), (seq,), omitted)
     nearest = own.ancestors[1:][2 - ANCESTORS_MAX :]
     shared = (*own.shared_seqs[:1], *own.shared_seqs[1:][2 - ANCESTORS_MAX :], seq)
-    ancestors = (*own.ancestors[:1], *nearest, mark)
+    ancestors = (*own.ancestors[:1], *nearest, ancestor)
     return Lineage(source_id, seq, own.root_id, ancestors, shared, omitted).up_to(seq)
 
 
 def appender_mark(context_id: str, created_at_ms: int, own: Lineage | None, seq: int) -> bytes:
-    """The `ancestor_mark` of the context to which message `seq` of this one was appended. Two
+    """The `ancestor_id` of the context to which message `seq` of this one was appended. Two
     contexts with the same result have copies of the same message."""
     shared = () if own is None else zip(own.ancestors, own.shared_seqs, strict=False)
-    return next((mark for mark, last in shared if seq <= last), None) or ancestor_mark(
+    return next((ancestor for ancestor, last in shared if seq <= last), None) or ancestor_id(
         context_id, created_at_ms
     )

@@ -11,7 +11,7 @@ import msgspec
 from context_node.contexts.api.requests import ListContexts, ListOrder
 from context_node.contexts.shard import index_terms as terms
 from context_node.contexts.shard.context import STATUSES, ContextMeta
-from context_node.contexts.shard.lineage import ancestor_mark
+from context_node.contexts.shard.lineage import ancestor_id
 
 Position = tuple[int, str]
 """Where a context is in a list, which is in ascending order: the negative of the time that orders
@@ -22,8 +22,8 @@ class Family(msgspec.Struct, frozen=True, array_like=True):
     """The forks that descend from one context."""
 
     root_id: str
-    mark: bytes | None
-    """The `ancestor_mark` of the context; None for all forks with this root."""
+    ancestor: bytes | None
+    """The `ancestor_id` of the context; None for all forks with this root."""
 
 
 class Search(NamedTuple):
@@ -55,7 +55,7 @@ class ListFilter:
         if family is not None and (
             lineage is None
             or lineage.root_id != family.root_id
-            or (family.mark is not None and family.mark not in lineage.ancestors)
+            or (family.ancestor is not None and family.ancestor not in lineage.ancestors)
         ):
             return False
         wanted = self._request.metadata
@@ -68,7 +68,7 @@ class ListFilter:
         common = [] if request.forked_from is None else [terms.source_term(request.forked_from)]
         if family is not None:
             common.append(terms.root_term(family.root_id))
-        is_exact = family is None or family.mark is None
+        is_exact = family is None or family.ancestor is None
         if not request.metadata:
             return [Search(tuple(common), is_exact)]
         fields: list[int] = []
@@ -86,7 +86,7 @@ class ListFilter:
 def family_of(context_id: str, meta: ContextMeta) -> Family:
     """The forks that descend from this context."""
     root_id = context_id if meta.lineage is None else meta.lineage.root_id
-    return Family(root_id, ancestor_mark(context_id, meta.created_at_ms))
+    return Family(root_id, ancestor_id(context_id, meta.created_at_ms))
 
 
 def position(order: ListOrder, context_id: str, meta: ContextMeta) -> Position:

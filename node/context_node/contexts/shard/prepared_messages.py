@@ -15,10 +15,10 @@ from context_node.messages.file_stubs import by_digests, key_member
 from context_node.messages.parts import (
     CALL_AND_RESULT,
     Compressed,
-    Mark,
+    PartInfo,
+    describe_part,
     encode_json,
     is_refused,
-    mark_part,
     saved_tokens,
 )
 
@@ -30,7 +30,7 @@ class PreparedMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):
     fields: bytes
     """Its JSON members without braces, except `seq` and `inserted_at`."""
     tokens: int
-    marks: tuple[Mark, ...]
+    parts: tuple[PartInfo, ...]
     digest: bytes
     """16 bytes that differ for different messages with the same id; independent of the server's
     token counts. May be empty: see `prepare_message`."""
@@ -52,8 +52,8 @@ class PreparedMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):
             return False
         if self.open:
             return True
-        for mark in self.marks:  # noqa: SIM110 - any() is slower, and every append needs this
-            if mark.kind == CALL_AND_RESULT and not mark.ended:
+        for part in self.parts:  # noqa: SIM110 - any() is slower, and every append needs this
+            if part.kind == CALL_AND_RESULT and not part.ended:
                 return True
         return False
 
@@ -79,8 +79,8 @@ def prepare_message(
     """
     parts = message.parts
     if len(parts) == 1:
-        marks: tuple[Mark, ...] = (
-            mark_part(
+        infos: tuple[PartInfo, ...] = (
+            describe_part(
                 parts[0],
                 part_tokens[0],
                 output_tokens[0] if output_tokens else 0,
@@ -89,31 +89,31 @@ def prepare_message(
         )
     else:
         outputs, arguments = output_tokens or {}, argument_tokens or {}
-        marks = tuple(
-            mark_part(
+        infos = tuple(
+            describe_part(
                 part, part_tokens[position], outputs.get(position, 0), arguments.get(position, 0)
             )
             for position, part in enumerate(parts)
         )
     if cut_tokens:
-        marks = tuple(
-            msgspec.structs.replace(mark, cut_tokens=costs)
-            for mark, costs in zip(marks, cut_tokens, strict=True)
+        infos = tuple(
+            msgspec.structs.replace(info, cut_tokens=costs)
+            for info, costs in zip(infos, cut_tokens, strict=True)
         )
     if bare_tokens:
-        marks = tuple(
-            msgspec.structs.replace(mark, bare_tokens=bare)
-            for mark, bare in zip(marks, bare_tokens, strict=True)
+        infos = tuple(
+            msgspec.structs.replace(info, bare_tokens=bare)
+            for info, bare in zip(infos, bare_tokens, strict=True)
         )
     tokens = message.token_count
     if tokens is None:
         tokens = MESSAGE_OVERHEAD_TOKENS + sum(part_tokens)
     if compressed:
-        marks = tuple(
-            msgspec.structs.replace(mark, compressed=form)
-            for mark, form in zip(marks, compressed, strict=True)
+        infos = tuple(
+            msgspec.structs.replace(info, compressed=form)
+            for info, form in zip(infos, compressed, strict=True)
         )
-        tokens += saved_tokens(marks)
+        tokens += saved_tokens(infos)
     said = b'"role":"%b","parts":%b,"metadata":%b' % (
         message.role.encode(),
         encode_json(parts),
@@ -146,7 +146,7 @@ def prepare_message(
         message.role,
         b'%b%b,"token_count":%d' % (name, said, tokens),
         tokens,
-        marks,
+        infos,
         digest,
         message.id,
         message.pinned,

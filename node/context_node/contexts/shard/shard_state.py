@@ -86,9 +86,9 @@ class ShardState:
         self.erased_messages = 0
         """The number of commands that have erased a message. A backup notices them by it."""
         self.archive_id = ""
-        """The archive that the marks refer to; empty before the first."""
+        """The archive that the contexts' positions refer to; empty before the first."""
         self.archive_epoch = 0
-        """The number of archives so far. Marks of earlier epochs are void."""
+        """The number of archives so far. Positions in earlier epochs are void."""
         self.has_trimmed = False
         """Whether messages have left the hot store. The present archive is then their only copy."""
         self.restore = RestoreProgress()
@@ -277,9 +277,9 @@ class ShardState:
         context.fitted = None
         context.mark_stable()
         context.window.rewritten_version = context.meta.version
-        if (mark := context.meta.window.preamble).version is None:
+        if (preamble := context.meta.window.preamble).version is None:
             context.meta.window.preamble = msgspec.structs.replace(
-                mark, version=context.meta.version
+                preamble, version=context.meta.version
             )
         context.window.forced = outcome.forced
         why = diff_extents(before, context.window_extents(), outcome, command)

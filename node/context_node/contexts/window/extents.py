@@ -24,7 +24,7 @@ from context_node.contexts.window.items import (
     stored_summary,
 )
 from context_node.contexts.window.ranges import Range, merged
-from context_node.messages.parts import Mark
+from context_node.messages.parts import PartInfo
 
 BodyWithInfo = tuple[bytes, Info]
 """(body as JSON, decoded info) of a message of the history."""
@@ -63,7 +63,7 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, tag=2, forbid_unknow
     """None if the record of an earlier rewrite has it: the one that `origin` names."""
     role: str
     tokens: int
-    marks: tuple[Mark, ...]
+    parts: tuple[PartInfo, ...]
     origin: tuple[int, int]
 
     @property
@@ -145,9 +145,9 @@ def _to_extent(item: Item) -> Extent:
             item.shortened,
             item.counts,
             item.cuts,
-            () if item.counts is None else tuple([mark.cut_tokens for mark in item.marks]),
+            () if item.counts is None else tuple([part.cut_tokens for part in item.parts]),
             item.stripped,
-            () if item.counts is None else tuple([mark.bare_tokens for mark in item.marks]),
+            () if item.counts is None else tuple([part.bare_tokens for part in item.parts]),
         )
     if item.kind == IDENTIFIERS:
         return Identifiers(item.identifiers)
@@ -156,7 +156,7 @@ def _to_extent(item: Item) -> Extent:
     if item.kind == RECALLED:
         return Recalled(item.seq, item.body, item.tokens, item.quoted, item.origin)
     return Summary(
-        item.seq, item.to_seq, item.body, item.role, item.tokens, item.marks, item.origin
+        item.seq, item.to_seq, item.body, item.role, item.tokens, item.parts, item.origin
     )
 
 
@@ -196,7 +196,7 @@ def restore_items(extents: Iterable[Extent], messages: Mapping[int, BodyWithInfo
         match extent:
             case Unchanged(first, last):
                 items += [live_item(seq, *messages[seq]) for seq in range(first, last + 1)]
-            case Edited(seq) if not messages[seq][1].marks:
+            case Edited(seq) if not messages[seq][1].parts:
                 # The message was erased after the extents were read.
                 items.append(live_item(seq, *messages[seq]))
             case Edited(seq, pinned, skipped, cleared, shortened, counts, cuts, cut_tokens):
@@ -214,9 +214,9 @@ def restore_items(extents: Iterable[Extent], messages: Mapping[int, BodyWithInfo
                         pinned=pinned,
                     )
                 )
-            case Summary(first, last, body, role, tokens, marks, origin):
+            case Summary(first, last, body, role, tokens, parts, origin):
                 assert body is not None, "`whole_extents` adds it"
-                items.append(stored_summary((first, last), body, role, tokens, marks, origin))
+                items.append(stored_summary((first, last), body, role, tokens, parts, origin))
             case Identifiers(entries):
                 items.append(identifier_list(entries))
             case Marker(seq, call_id):

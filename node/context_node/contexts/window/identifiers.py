@@ -124,8 +124,8 @@ def find_identifiers(part: Mapping[str, Any], role: str) -> list[Found]:
 
 
 def count_identifiers(part: Mapping[str, Any], role: str, count: Callable[[str], int]) -> bytes:
-    """`Mark.identifier_tokens`: `count_pair` for each of `find_identifiers`, in two bytes. 0 stands
-    for a cost that a byte does not hold."""
+    """`PartInfo.identifier_tokens`: `count_pair` for each of `find_identifiers`, in two bytes.
+    0 stands for a cost that a byte does not hold."""
     pairs = [count_pair(each.key, each.value, count) for each in find_identifiers(part, role)]
     return bytes([cost if cost < 256 else 0 for pair in pairs for cost in pair])
 

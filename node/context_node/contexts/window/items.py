@@ -22,7 +22,7 @@ from context_node.messages.parts import (
     REASONING,
     RESULT,
     TEXT,
-    Mark,
+    PartInfo,
     marker_part,
     saved_tokens,
     shown_part,
@@ -78,7 +78,7 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
     body: bytes
     """The item's JSON object."""
     tokens: int
-    marks: tuple[Mark, ...]
+    parts: tuple[PartInfo, ...]
     to_seq: int
     """The last seq that the item stands for."""
     original: bytes
@@ -117,8 +117,8 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
 
     def info(self) -> "Info":
         """Of an unchanged message: the `Info` from which `live_item` makes the item again."""
-        tokens = self.tokens + saved_tokens(self.marks)
-        return Info(self.role, tokens, self.marks, 0, self.is_prompt)
+        tokens = self.tokens + saved_tokens(self.parts)
+        return Info(self.role, tokens, self.parts, 0, self.is_prompt)
 
     def is_message(self, seq: int) -> bool:
         """Whether the item is message `seq`, or some of its parts."""
@@ -138,22 +138,22 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
         """The cost of the part at this position, with its edits."""
         depth = next((depth for position, depth in self.cuts if position == part), 0)
         edits = part in self.cleared, part in self.shortened, depth, part in self.stripped
-        return cost(self.marks[part], *edits)
+        return cost(self.parts[part], *edits)
 
-    def active_marks(self) -> Iterable[tuple[int, Mark]]:
-        """The marks of the parts that are still in the item, with their positions."""
+    def active_parts(self) -> Iterable[tuple[int, PartInfo]]:
+        """The parts that are still in the item, with their positions."""
         if not self.skipped:
-            return enumerate(self.marks)
+            return enumerate(self.parts)
         return (
-            (position, mark)
-            for position, mark in enumerate(self.marks)
+            (position, part)
+            for position, part in enumerate(self.parts)
             if position not in self.skipped
         )
 
     def has_links(self) -> bool:
         """Whether the item has a call or a result."""
         return not self.is_plain and any(
-            mark.kind in (CALL, RESULT, CALL_AND_RESULT) for _, mark in self.active_marks()
+            part.kind in (CALL, RESULT, CALL_AND_RESULT) for _, part in self.active_parts()
         )
 
     def is_reasoning_alone(self) -> bool:
@@ -165,21 +165,21 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
         return not self.is_plain and self._has_only(RESULT)
 
     def _has_only(self, kind: int) -> bool:
-        for _, mark in self.active_marks():
-            if mark.kind != kind and not mark.is_unseen():
+        for _, part in self.active_parts():
+            if part.kind != kind and not part.is_unseen():
                 return False
         return True
 
     def is_blank(self) -> bool:
         """Whether no part is left that a model gets. A window has no such items."""
-        if self.marks and not self.skipped and not self.marks[0].blank:
+        if self.parts and not self.skipped and not self.parts[0].blank:
             return False
-        return all(mark.is_unseen() for _, mark in self.active_marks())
+        return all(part.is_unseen() for _, part in self.active_parts())
 
 
-def _is_plain(marks: tuple[Mark, ...]) -> bool:
-    for mark in marks:  # noqa: SIM110 - a loop costs half of any() here, on every append
-        if mark.kind in _LINKING:
+def _is_plain(parts: tuple[PartInfo, ...]) -> bool:
+    for part in parts:  # noqa: SIM110 - a loop costs half of any() here, on every append
+        if part.kind in _LINKING:
             return False
     return True
 
@@ -200,7 +200,7 @@ class Info(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     role: str
     tokens: int
-    marks: tuple[Mark, ...]
+    parts: tuple[PartInfo, ...]
     version: int
     is_prompt: bool = False
     """Whether it is a system message before the first message of another role (W3)."""
@@ -212,8 +212,8 @@ def are_alone(infos: Iterable[Info]) -> bool:
     """Whether each of these messages adds itself to a window, and nothing else, wherever it joins:
     it has no links, and something for a model."""
     for info in infos:
-        marks = info.marks
-        if not marks or marks[0].blank or not _is_plain(marks):
+        parts = info.parts
+        if not parts or parts[0].blank or not _is_plain(parts):
             return False
     return True
 
@@ -248,21 +248,21 @@ _MILLISECONDS = tuple(f".{millisecond:03d}Z" for millisecond in range(1000))
 
 def live_item(seq: int, body: bytes, info: Info, pinned: bool = False) -> Item:
     """The item for an unchanged message."""
-    marks, is_prompt = info.marks, info.is_prompt
-    is_plain = _is_plain(marks)
+    parts, is_prompt = info.parts, info.is_prompt
+    is_plain = _is_plain(parts)
     shown, tokens = body, info.tokens
     if not is_plain and any(
-        (mark.blank and mark.kind == RESULT) or mark.compressed for mark in marks
+        (part.blank and part.kind == RESULT) or part.compressed for part in parts
     ):
-        tokens -= saved_tokens(marks)
-        shown = _edited_body(with_compressed(msgspec.json.decode(body), marks), (), (), (), tokens)
+        tokens -= saved_tokens(parts)
+        shown = _edited_body(with_compressed(msgspec.json.decode(body), parts), (), (), (), tokens)
     return Item(
         LIVE,
         seq,
         info.role,
         shown,
         tokens,
-        marks,
+        parts,
         seq,
         body,
         is_plain,
@@ -309,12 +309,12 @@ def edited(
     new_counts = item.counts if counts is None else counts
     pin = item.pinned if pinned is None else pinned
     in_prefix = pin or item.is_prompt
-    marks = item.marks if counts is None else recounted(item.marks, counts, cut_tokens, bare_tokens)
+    parts = item.parts if counts is None else recounted(item.parts, counts, cut_tokens, bare_tokens)
     others = {*skip, *clear, *short, *bare}
     depths = {
         part: depth
         for part, depth in dict([*item.cuts, *cuts]).items()
-        if part not in others and depth <= len(marks[part].cut_tokens)
+        if part not in others and depth <= len(parts[part].cut_tokens)
     }
     cut = tuple(sorted(depths.items()))
     old = (
@@ -324,19 +324,19 @@ def edited(
         item.cuts,
         item.stripped,
         item.counts,
-        item.marks,
+        item.parts,
     )
-    if (skip, clear, short, cut, bare, new_counts, marks) == old:
+    if (skip, clear, short, cut, bare, new_counts, parts) == old:
         return msgspec.structs.replace(item, pinned=pin, in_prefix_itself=in_prefix)
-    full = with_compressed(msgspec.json.decode(item.original), marks)
+    full = with_compressed(msgspec.json.decode(item.original), parts)
     # A client's own token_count is spread completely over the parts. Only the server's count has an
     # overhead.
     overhead = MESSAGE_OVERHEAD_TOKENS
     if new_counts is None:
-        overhead = full["token_count"] - saved_tokens(marks) - sum(mark.tokens for mark in marks)
+        overhead = full["token_count"] - saved_tokens(parts) - sum(info.tokens for info in parts)
     tokens = overhead + sum(
-        cost(mark, position in clear, position in short, depths.get(position, 0), position in bare)
-        for position, mark in enumerate(marks)
+        cost(info, position in clear, position in short, depths.get(position, 0), position in bare)
+        for position, info in enumerate(parts)
         if position not in skip
     )
     if new_counts is not None and not any(new_counts):
@@ -350,10 +350,10 @@ def edited(
         item.role,
         body,
         tokens,
-        marks,
+        parts,
         item.seq,
         item.original,
-        _is_plain(tuple(mark for position, mark in enumerate(marks) if position not in skip)),
+        _is_plain(tuple(info for position, info in enumerate(parts) if position not in skip)),
         in_prefix,
         pin,
         skip,
@@ -368,27 +368,27 @@ def edited(
 
 
 def recounted(
-    marks: Sequence[Mark],
+    parts: Sequence[PartInfo],
     counts: Sequence[int],
     cut_tokens: Sequence[tuple[int, ...]] = (),
     bare_tokens: Sequence[int] = (),
-) -> tuple[Mark, ...]:
-    """The marks with new costs. The shares of output and arguments keep their proportion."""
+) -> tuple[PartInfo, ...]:
+    """The parts with new costs. The shares of output and arguments keep their proportion."""
     return tuple(
         msgspec.structs.replace(
-            mark,
+            part,
             tokens=count,
-            output_tokens=mark.output_tokens * count // max(1, mark.tokens),
-            argument_tokens=mark.argument_tokens * count // max(1, mark.tokens),
+            output_tokens=part.output_tokens * count // max(1, part.tokens),
+            argument_tokens=part.argument_tokens * count // max(1, part.tokens),
             cut_tokens=cut_tokens[position] if cut_tokens else (),
-            bare_tokens=bare_tokens[position] if bare_tokens else mark.bare_tokens,
+            bare_tokens=bare_tokens[position] if bare_tokens else part.bare_tokens,
         )
-        for position, (mark, count) in enumerate(zip(marks, counts, strict=True))
+        for position, (part, count) in enumerate(zip(parts, counts, strict=True))
     )
 
 
 def cost(
-    mark: Mark,
+    part: PartInfo,
     is_cleared: bool,
     is_shortened: bool = False,
     depth: int = 0,
@@ -397,12 +397,12 @@ def cost(
     """The cost of a part: unchanged, with its result cleared or its arguments shortened, cut, or
     without its media."""
     if depth:
-        return mark.cut_tokens[depth - 1]
-    if is_cleared and mark.kind != CALL_AND_RESULT:
+        return part.cut_tokens[depth - 1]
+    if is_cleared and part.kind != CALL_AND_RESULT:
         return PLACEHOLDER_TOKENS
-    tokens = mark.bare_tokens if is_stripped else mark.tokens
-    tokens -= mark.argument_tokens if is_shortened else 0
-    return tokens - mark.output_tokens + PLACEHOLDER_TOKENS if is_cleared else tokens
+    tokens = part.bare_tokens if is_stripped else part.tokens
+    tokens -= part.argument_tokens if is_shortened else 0
+    return tokens - part.output_tokens + PLACEHOLDER_TOKENS if is_cleared else tokens
 
 
 def _with_cuts(full: dict[str, Any], depths: Mapping[int, int]) -> dict[str, Any]:
@@ -447,7 +447,7 @@ def marker_item(call_seq: int, call_id: str) -> Item:
         "metadata": {"marker": True},
         "token_count": MARKER_TOKENS,
     }
-    mark = Mark(RESULT, part["type"], MARKER_TOKENS - MESSAGE_OVERHEAD_TOKENS, call_id)
+    info = PartInfo(RESULT, part["type"], MARKER_TOKENS - MESSAGE_OVERHEAD_TOKENS, call_id)
     body = _json.encode(fields)
     return Item(
         MARKER,
@@ -455,7 +455,7 @@ def marker_item(call_seq: int, call_id: str) -> Item:
         "tool",
         body,
         MARKER_TOKENS,
-        (mark,),
+        (info,),
         call_seq,
         body,
         False,
@@ -474,9 +474,9 @@ def identifier_list(entries: tuple[Identifier, ...]) -> Item:
         "metadata": {"identifiers": True},
         "token_count": tokens,
     }
-    body, marks = _json.encode(fields), (Mark(TEXT, "text", tokens - MESSAGE_OVERHEAD_TOKENS),)
+    body, parts = _json.encode(fields), (PartInfo(TEXT, "text", tokens - MESSAGE_OVERHEAD_TOKENS),)
     return Item(
-        IDENTIFIERS, 0, "user", body, tokens, marks, 0, body, True, True, identifiers=entries
+        IDENTIFIERS, 0, "user", body, tokens, parts, 0, body, True, True, identifiers=entries
     )
 
 
@@ -485,13 +485,13 @@ def summary_item(
     prepared_fields: bytes,
     role: str,
     tokens: int,
-    marks: tuple[Mark, ...],
+    parts: tuple[PartInfo, ...],
     origin: tuple[int, int],
 ) -> Item:
     """An item that a rewrite puts in place of the messages `covers` (inclusive; (0, 0) for none).
     `origin` is the version of the rewrite and the position in the replacement."""
     body = b'{"seq":null,"covers":[%d,%d],%b}' % (*covers, prepared_fields)
-    return stored_summary(covers, body, role, tokens, marks, origin)
+    return stored_summary(covers, body, role, tokens, parts, origin)
 
 
 def stored_summary(
@@ -499,7 +499,7 @@ def stored_summary(
     body: bytes,
     role: str,
     tokens: int,
-    marks: tuple[Mark, ...],
+    parts: tuple[PartInfo, ...],
     origin: tuple[int, int],
 ) -> Item:
     """The item for a summary in a record."""
@@ -511,10 +511,10 @@ def stored_summary(
         role,
         body,
         tokens,
-        marks,
+        parts,
         last,
         body,
-        _is_plain(marks),
+        _is_plain(parts),
         in_prefix,
         origin=origin,
         file_weight=_file_weight(body),
@@ -525,9 +525,9 @@ def stored_block(
     seq: int, body: bytes, tokens: int, quoted: tuple[tuple[int, int], ...], origin: tuple[int, int]
 ) -> Item:
     """The item for the block of the question `seq`."""
-    marks = (Mark(TEXT, "text", max(0, tokens - MESSAGE_OVERHEAD_TOKENS)),)
+    parts = (PartInfo(TEXT, "text", max(0, tokens - MESSAGE_OVERHEAD_TOKENS)),)
     return Item(
-        RECALLED, seq, "user", body, tokens, marks, seq, body, True, False,
+        RECALLED, seq, "user", body, tokens, parts, seq, body, True, False,
         origin=origin, quoted=quoted,
     )  # fmt: skip
 
@@ -539,5 +539,5 @@ def recounted_summary(item: Item, counts: tuple[int, ...]) -> Item:
     if item.kind == RECALLED:
         return stored_block(item.seq, body, tokens, item.quoted, item.origin)
     return stored_summary(
-        (item.seq, item.to_seq), body, item.role, tokens, recounted(item.marks, counts), item.origin
+        (item.seq, item.to_seq), body, item.role, tokens, recounted(item.parts, counts), item.origin
     )

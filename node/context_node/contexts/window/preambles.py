@@ -1,7 +1,7 @@
 """The preamble of a context: its `instructions` and `tools`, which a model reads before the window.
 
 A preamble is large and rarely changes. So it is stored apart from the context's record, which has
-only its `PreambleMark`. Applying cannot count tokens, so the proposer does.
+only its `PreambleInfo`. Applying cannot count tokens, so the proposer does.
 """
 
 from hashlib import blake2b
@@ -53,7 +53,7 @@ encode_preamble = msgspec.msgpack.Encoder().encode
 decode_preamble = msgspec.msgpack.Decoder(Preamble).decode
 
 
-class PreambleMark(msgspec.Struct, frozen=True, gc=False, array_like=True):
+class PreambleInfo(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """What a record knows of the preamble for which its window was last compacted."""
 
     digest: bytes = b""

@@ -22,16 +22,16 @@ def discounted(items: Sequence[Item]) -> list[Item] | None:
     for unit in link(items).units:
         if not unit.in_prefix and not unit.waiting and unit.positions[-1] < end:
             for position in unit.positions:
-                new[position] = _without_cost(items[position], len(items[position].marks))
+                new[position] = _without_cost(items[position], len(items[position].parts))
     new[end] = _without_cost(items[end], part)
     return None if new == list(items) else new
 
 
 def _without_cost(item: Item, parts: int) -> Item:
     """The item with no cost for its first parts."""
-    if not any(mark.tokens for mark in item.marks[:parts]):
+    if not any(part.tokens for part in item.parts[:parts]):
         return item
-    counts = (*[0] * parts, *[mark.tokens for mark in item.marks[parts:]])
+    counts = (*[0] * parts, *[part.tokens for part in item.parts[parts:]])
     if item.kind == LIVE:
         return edited(item, counts=counts)
     return recounted_summary(item, counts) if item.kind == SUMMARY else item

@@ -32,7 +32,7 @@ def without_erased(items: Sequence[Item], seq: int) -> list[Item]:
             (item,) = changed.get(result, [items[result]])
             changed[result] = [_without_results(item, _call_ids(items[caller]))]
         elif result in mine and caller not in mine:
-            answered = [mark.call_id for _, mark in items[result].active_marks()]
+            answered = [part.call_id for _, part in items[result].active_parts()]
             ids = _call_ids(items[caller])
             changed[result] += [marker_item(items[caller].seq, at) for at in answered if at in ids]
     for position in mine:
@@ -57,7 +57,7 @@ def mark_erased_results(window: Window, messages: Iterable[Item]) -> None:
     calls = [call for each in window.open_calls.values() for call in each if call.marker is None]
     newest = max([call.item.seq for call in calls], default=0)
     if calls and any(
-        item.seq > newest and not item.marks and item.role not in {"assistant", *SYSTEM_ROLES}
+        item.seq > newest and not item.parts and item.role not in {"assistant", *SYSTEM_ROLES}
         for item in messages
     ):
         window.end_waiting()
@@ -110,16 +110,16 @@ def _blocks(items: Sequence[Item]) -> list[list[Item]]:
 
 
 def _call_ids(item: Item) -> set[str]:
-    return {mark.call_id for _, mark in item.active_marks() if mark.kind in (CALL, CALL_AND_RESULT)}
+    return {part.call_id for _, part in item.active_parts() if part.kind in (CALL, CALL_AND_RESULT)}
 
 
 def _without_results(item: Item, call_ids: set[str]) -> Item:
     """Joining would give such a result to an earlier call with the same id. It drops a marker."""
     if item.kind != LIVE:
         return item
-    marks = item.active_marks()
+    parts = item.active_parts()
     return edited(
-        item, skipped=[at for at, mark in marks if mark.kind == RESULT and mark.call_id in call_ids]
+        item, skipped=[at for at, part in parts if part.kind == RESULT and part.call_id in call_ids]
     )
 
 

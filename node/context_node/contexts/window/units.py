@@ -19,7 +19,7 @@ from context_node.contexts.window.items import (
     SYSTEM_ROLES,
     Item,
 )
-from context_node.messages.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT, Mark
+from context_node.messages.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT, PartInfo
 
 
 class Bond(msgspec.Struct, eq=False):
@@ -60,7 +60,7 @@ OpenCalls = dict[str, list[OpenCall]]
 one."""
 
 
-def take_call(mark: Mark, open_calls: OpenCalls, kind_of_item: int) -> OpenCall | None:
+def take_call(part: PartInfo, open_calls: OpenCalls, kind_of_item: int) -> OpenCall | None:
     """Remove the call that a part answers from `open_calls` and return it: the latest with the
     part's id. None if the part answers no call.
 
@@ -68,17 +68,17 @@ def take_call(mark: Mark, open_calls: OpenCalls, kind_of_item: int) -> OpenCall 
     own call, whose id may be in use again. Neither does a part of a summary, because summaries stay
     as they were given.
     """
-    kind = mark.kind
+    kind = part.kind
     if kind != RESULT and kind != CALL_AND_RESULT:
         return None
-    calls = open_calls.get(mark.call_id)
+    calls = open_calls.get(part.call_id)
     if not calls:
         return None
     if calls[-1].marker is not None and (kind_of_item != LIVE or kind == CALL_AND_RESULT):
         return None
     call = calls.pop()
     if not calls:
-        del open_calls[mark.call_id]
+        del open_calls[part.call_id]
     return call
 
 
@@ -91,9 +91,9 @@ def take_waiting(call_id: str, open_calls: OpenCalls) -> OpenCall | None:
     return None
 
 
-def opens_call(mark: Mark) -> bool:
+def opens_call(part: PartInfo) -> bool:
     """Whether the part is a call that needs a result."""
-    return mark.kind == CALL or (mark.kind == CALL_AND_RESULT and not mark.ended)
+    return part.kind == CALL or (part.kind == CALL_AND_RESULT and not part.ended)
 
 
 class Unit(msgspec.Struct, eq=False):
@@ -182,27 +182,27 @@ _NO_BOND = Bond(0, 0, False)
 
 
 def _pair(item: Item, position: int, links: Links, positions: dict[int, int]) -> None:
-    for part, mark in item.active_marks():
-        call = take_call(mark, links.open_calls, item.kind)
+    for part, info in item.active_parts():
+        call = take_call(info, links.open_calls, item.kind)
         earlier = None
         caller = position
         if call is not None:
             caller = positions[id(call.item)]
             links.pairs.append((caller, position))
-        elif mark.kind == RESULT:
-            earlier = links.results.get(mark.call_id)
+        elif info.kind == RESULT:
+            earlier = links.results.get(info.call_id)
             if earlier is None:
                 links.orphans.append((position, part))
                 continue
             caller = earlier.caller
             links.pairs.append((caller, position))
-        if mark.kind == RESULT or (mark.kind == CALL_AND_RESULT and mark.ended):
-            result = links.results[mark.call_id] = PlacedResult(caller, position, part, earlier)
+        if info.kind == RESULT or (info.kind == CALL_AND_RESULT and info.ended):
+            result = links.results[info.call_id] = PlacedResult(caller, position, part, earlier)
             if earlier is not None:
                 links.repeats.append(result)
-        if opens_call(mark):
-            opened = OpenCall(item, mark.call_id, part, links.calls, _NO_BOND)
-            links.open_calls.setdefault(mark.call_id, []).append(opened)
+        if opens_call(info):
+            opened = OpenCall(item, info.call_id, part, links.calls, _NO_BOND)
+            links.open_calls.setdefault(info.call_id, []).append(opened)
             links.calls += 1
 
 
@@ -345,8 +345,8 @@ def find_provider_summary(items: Sequence[Item]) -> tuple[int, int] | None:
     costs nothing is none: the model does not get it, or a newer one stands for it."""
     for position in range(len(items) - 1, -1, -1):
         if not items[position].is_plain:
-            for part, mark in reversed(list(items[position].active_marks())):
-                if mark.kind == PROVIDER_SUMMARY and mark.tokens:
+            for part, info in reversed(list(items[position].active_parts())):
+                if info.kind == PROVIDER_SUMMARY and info.tokens:
                     return position, part
     return None
 

@@ -8,7 +8,7 @@ The cost of joining does not depend on the length of the history. Invariants:
 - Everything except the stable mark follows from the items, so a window that is read back equals the
   stored one (W5).
 - Between rewrites the list only grows at its end (W4).
-- A folded window (`folds`) behaves as the whole one. `items` unfolds it.
+- A window with an unloaded prefix (`unloaded.py`) behaves as the whole one. `items` loads it.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Set
@@ -16,14 +16,6 @@ from dataclasses import dataclass, field, replace
 from hashlib import sha256
 
 from context_node.contexts.window.extents import Extent
-from context_node.contexts.window.folds import (
-    NO_FOLD,
-    Fold,
-    ReadItems,
-    Totals,
-    open_end,
-    original_bytes,
-)
 from context_node.contexts.window.items import (
     LIVE,
     MARKER,
@@ -43,6 +35,14 @@ from context_node.contexts.window.units import (
     take_call,
     take_waiting,
 )
+from context_node.contexts.window.unloaded import (
+    ALL_LOADED,
+    ReadItems,
+    Totals,
+    UnloadedPrefix,
+    open_end,
+    original_bytes,
+)
 from context_node.messages.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT
 
 
@@ -51,14 +51,14 @@ class Window:
     """Items in order, with their totals."""
 
     recent: list[Item] = field(default_factory=list)
-    """The items behind those of `fold`."""
-    fold: Fold = NO_FOLD
+    """The items behind those of `unloaded`."""
+    unloaded: UnloadedPrefix = ALL_LOADED
     tokens: int = 0
     prefix_tokens: int = 0
     """The tokens of the pinned prefix (W3). Correct after `settle`, as is `prefix_count`."""
     prefix_count: int = 0
     open_calls: OpenCalls = field(default_factory=dict)
-    """Those in `recent`. Folded ones have a marker."""
+    """Those in `recent`. Unloaded ones have a marker."""
     waiting: int = 0
     """The number of open calls without a marker."""
     calls: int = 0
@@ -85,7 +85,7 @@ class Window:
     extents: list[Extent] | None = None
     """Those of a context's window after its last command; None if they are not known."""
     closed_count: int = 0
-    """The number of first items that are known to be closed. It includes the folded ones."""
+    """The number of first items that are known to be closed. It includes the unloaded ones."""
     stored_count: int = 0
     """So many first items can be read from the database."""
     evictable_with: tuple[int | None, ...] = ()
@@ -95,21 +95,21 @@ class Window:
 
     @property
     def items(self) -> list[Item]:
-        """All items. Unfolds the window, so not for a thread while the window may be folded."""
-        self._unfold()
+        """All items. Loads the prefix, so not for a thread while a prefix may be unloaded."""
+        self._load_prefix()
         return self.recent
 
     @property
     def count(self) -> int:
         """The number of items."""
-        return self.fold.totals.count + len(self.recent)
+        return self.unloaded.totals.count + len(self.recent)
 
     def items_from(self, position: int) -> list[Item]:
         """The items from this position on, as a new list. Reads no others, and keeps none."""
-        folded = self.fold.totals.count
-        if position >= folded:
-            return self.recent[position - folded :]
-        return self.fold.items_from(position) + self.recent
+        unloaded = self.unloaded.totals.count
+        if position >= unloaded:
+            return self.recent[position - unloaded :]
+        return self.unloaded.items_from(position) + self.recent
 
     def newest_first(self) -> Iterator[Item]:
         """The items from the last to the first. Reads about as many as the caller takes."""
@@ -139,7 +139,7 @@ class Window:
     def join_plain(self, item: Item) -> None:
         """Add an item at the end that only preceding reasoning can link to."""
         # Most items begin with something for a model. The check saves them the call.
-        if (item.skipped or not item.marks or item.marks[0].blank) and item.is_blank():
+        if (item.skipped or not item.parts or item.parts[0].blank) and item.is_blank():
             return
         if self.waiting and item.role not in SYSTEM_ROLES:
             self._insert_markers()
@@ -200,21 +200,21 @@ class Window:
             return ()
         gone: list[int] = []
         seqs: list[int] = []
-        if self.fold.totals.count and self._may_repeat(item):
-            self._unfold()  # the call may be folded
+        if self.unloaded.totals.count and self._may_repeat(item):
+            self._load_prefix()  # the call may be unloaded
         if item.kind == LIVE and self._may_repeat(item):
             gone, seqs = self._replace_results(item)
         late: list[tuple[int, OpenCall]] = []
         opened: list[OpenCall] = []
         bonds: list[Bond] = []
         own = Bond(0, 0, False)
-        for part, mark in item.active_marks():
+        for part, info in item.active_parts():
             if part in gone:
                 continue
-            if mark.kind == PROVIDER_SUMMARY:
+            if info.kind == PROVIDER_SUMMARY:
                 self.is_discount_due = True
-            call = take_call(mark, self.open_calls, item.kind)
-            if call is None and mark.kind == RESULT:
+            call = take_call(info, self.open_calls, item.kind)
+            if call is None and info.kind == RESULT:
                 if item.kind == LIVE:
                     # It joins the unit of a call that is no longer open.
                     self.is_stale = True
@@ -227,9 +227,9 @@ class Window:
             elif call is not None:
                 bonds.append(call.bond)
                 self.waiting -= 1
-            if opens_call(mark):
-                opened.append(OpenCall(item, mark.call_id, part, self.calls, own))
-                self.open_calls.setdefault(mark.call_id, []).append(opened[-1])
+            if opens_call(info):
+                opened.append(OpenCall(item, info.call_id, part, self.calls, own))
+                self.open_calls.setdefault(info.call_id, []).append(opened[-1])
                 self.calls += 1
                 self.waiting += 1
         rest = _without(item, gone)
@@ -242,19 +242,19 @@ class Window:
     def _may_repeat(self, item: Item) -> bool:
         """Whether a result in the item may have no open call. False positives are possible."""
         free: dict[str, int] = {}
-        for _, mark in item.active_marks():
-            kind = mark.kind
+        for _, part in item.active_parts():
+            kind = part.kind
             if kind not in (CALL, RESULT, CALL_AND_RESULT):
                 continue
-            count = free.get(mark.call_id)
+            count = free.get(part.call_id)
             if count is None:
-                count = len(self.open_calls.get(mark.call_id, ()))
+                count = len(self.open_calls.get(part.call_id, ()))
             if kind == RESULT and not count:
                 return True
-            if opens_call(mark):
-                free[mark.call_id] = count + 1 if kind == CALL else max(count, 1)
+            if opens_call(part):
+                free[part.call_id] = count + 1 if kind == CALL else max(count, 1)
             else:
-                free[mark.call_id] = max(count - 1, 0)
+                free[part.call_id] = max(count - 1, 0)
         return False
 
     def _replace_results(self, item: Item) -> tuple[list[int], list[int]]:
@@ -265,11 +265,11 @@ class Window:
         """
         # A batch may have a thousand results without a call. To link the whole window for each
         # would stop the shard for seconds, so only items with the same ids take part.
-        ids = {mark.call_id for _, mark in item.active_marks() if mark.call_id}
+        ids = {info.call_id for _, info in item.active_parts() if info.call_id}
         related = [
             position
             for position, each in enumerate(self.recent)
-            if not each.is_plain and any(mark.call_id in ids for mark in each.marks)
+            if not each.is_plain and any(info.call_id in ids for info in each.parts)
         ]
         own = len(related)
         links = link([*[self.recent[position] for position in related], item])
@@ -365,11 +365,11 @@ class Window:
 
     def retotal(self) -> None:
         """Compute the totals and open calls again, after `recent` changed in the middle."""
-        items, folded = self.recent, self.fold.totals
-        self.tokens = folded.tokens + sum([item.tokens for item in items])
-        self.size_bytes = folded.size_bytes + window_bytes(items)
+        items, unloaded = self.recent, self.unloaded.totals
+        self.tokens = unloaded.tokens + sum([item.tokens for item in items])
+        self.size_bytes = unloaded.size_bytes + window_bytes(items)
         self.original_bytes = original_bytes(items)
-        self.prefix_tokens, self.prefix_count = folded.prefix_tokens, folded.prefix_count
+        self.prefix_tokens, self.prefix_count = unloaded.prefix_tokens, unloaded.prefix_count
         self.is_stale = False
         if not [item for item in items if not item.is_plain]:
             # Without links each item is a unit. This is ten times faster than to look for them.
@@ -393,13 +393,13 @@ class Window:
 
     def replace_items(self, items: Iterable[Item]) -> None:
         """Replace all items, as a rewrite does."""
-        self.recent, self.fold = list(items), NO_FOLD
+        self.recent, self.unloaded = list(items), ALL_LOADED
         self._note_change()
         self.retotal()
 
     def insert_recent(self, items: list[Item]) -> None:
         """Replace all items by a list that differs only among those of the present append."""
-        self.recent, self.fold = items, NO_FOLD
+        self.recent, self.unloaded = items, ALL_LOADED
         self.retotal()
 
     def drop(self, gone: Set[int], tokens: int) -> None:
@@ -423,7 +423,7 @@ class Window:
 
     def _note_change(self) -> None:
         """`recent` has changed before its end: forget what was known about its beginning."""
-        self.closed_count, self.stored_count = self.fold.totals.count, 0
+        self.closed_count, self.stored_count = self.unloaded.totals.count, 0
         self.evictable_with = ()
 
     # --- the stable prefix --------------------------------------------------------------------
@@ -458,12 +458,12 @@ class Window:
         return self._before_markers(self.count_before(open_seq) if open_seq else self.count)
 
     def _before_markers(self, count: int) -> int:
-        folded = self.fold.totals.count
-        while count > folded and self.recent[count - folded - 1].kind == MARKER:
+        unloaded = self.unloaded.totals.count
+        while count > unloaded and self.recent[count - unloaded - 1].kind == MARKER:
             count -= 1
         return count
 
-    # --- folding ------------------------------------------------------------------------------
+    # --- unloading ----------------------------------------------------------------------------
 
     def closed_totals(self, open_seq: int) -> Totals:
         """The totals of as many first items as are closed and sealed. They follow from the items
@@ -480,22 +480,24 @@ class Window:
             self.prefix_tokens - end.prefix_tokens,
         )
 
-    def fold_closed(self, open_seq: int) -> None:
-        """Fold the items of `closed_totals`. They stay in memory."""
+    def unload_closed(self, open_seq: int) -> None:
+        """Move the items of `closed_totals` to the prefix. They stay in memory until `release`."""
         totals = self.closed_totals(open_seq)
-        if more := totals.count - self.fold.totals.count:
-            self.fold = self.fold.extended(self.recent[:more], totals)
+        if more := totals.count - self.unloaded.totals.count:
+            self.unloaded = self.unloaded.extended(self.recent[:more], totals)
             self.recent = self.recent[more:]
             self.retotal()
 
     def release(self, read: ReadItems) -> None:
-        """Drop the folded items that `read` can read from memory."""
-        self.fold = self.fold.released(min(self.stored_count, self.fold.totals.count), read)
+        """Drop the unloaded items that `read` can read from memory."""
+        self.unloaded = self.unloaded.released(
+            min(self.stored_count, self.unloaded.totals.count), read
+        )
 
     def with_recent(self, items: Iterable[Item]) -> "Window":
-        """A new window with the same folded items, and these behind them. Directly after
-        `fold_closed`."""
-        stored_count = min(self.stored_count, self.fold.totals.count)
+        """A new window with the same prefix, and these behind them. Directly after
+        `unload_closed`."""
+        stored_count = min(self.stored_count, self.unloaded.totals.count)
         window = replace(self, recent=list(items), stored_count=stored_count)
         window.retotal()
         return window
@@ -503,30 +505,30 @@ class Window:
     @property
     def loaded_count(self) -> int:
         """The number of items in memory."""
-        return len(self.fold.held) + len(self.recent)
+        return len(self.unloaded.held) + len(self.recent)
 
     @property
     def loaded_bytes(self) -> int:
         """The size of their JSON."""
-        recent = self.size_bytes - self.fold.totals.size_bytes + self.original_bytes
-        return self.fold.held_bytes + recent
+        recent = self.size_bytes - self.unloaded.totals.size_bytes + self.original_bytes
+        return self.unloaded.held_bytes + recent
 
-    def _unfold(self) -> None:
-        if self.fold.totals.count:
-            self.recent, self.fold = self.items_from(0), NO_FOLD
+    def _load_prefix(self) -> None:
+        if self.unloaded.totals.count:
+            self.recent, self.unloaded = self.items_from(0), ALL_LOADED
             self.retotal()
 
 
 def _may_leave(item: Item, part: int) -> bool:
     """Whether a further result takes the place of this one. Otherwise both stay: a `running` or
     pinned result, and a result inside a summary or a UI part."""
-    mark = item.marks[part]
-    return item.kind == LIVE and not item.pinned and mark.kind == RESULT and mark.ended
+    info = item.parts[part]
+    return item.kind == LIVE and not item.pinned and info.kind == RESULT and info.ended
 
 
 def _only(item: Item, parts: Set[int]) -> Item:
     """The item with no other parts than these."""
-    return edited(item, skipped=[other for other, _ in item.active_marks() if other not in parts])
+    return edited(item, skipped=[other for other, _ in item.active_parts() if other not in parts])
 
 
 def _split(item: Item, changes: Mapping[int, Item]) -> list[Item]:
@@ -534,7 +536,7 @@ def _split(item: Item, changes: Mapping[int, Item]) -> list[Item]:
     become items of their own, if a model gets them."""
     pieces: list[Item] = []
     kept: set[int] = set()
-    for part, _ in item.active_marks():
+    for part, _ in item.active_parts():
         if part not in changes:
             kept.add(part)
             continue

@@ -1,7 +1,7 @@
 """The background loop that keeps memory, log and databases bounded.
 
 Each round flushes applied changes to the state databases, checkpoints the databases so that the
-state is fsynced, truncates the log below that state, folds unused contexts, and removes the bytes
+state is fsynced, truncates the log below that state, unloads unused contexts, and removes the bytes
 of purged contexts.
 
 Invariant: a log is truncated only below an index that the state database has fsynced (P7).

@@ -91,7 +91,7 @@ def _compare_words(
             by_number.setdefault(unit.turn, []).extend(live)
     turns = list(by_number.values())
     for seq, message in enumerate(messages, next_seq):
-        is_result = any(mark.kind == RESULT for mark in message.marks)
+        is_result = any(part.kind == RESULT for part in message.parts)
         if not turns or (message.role == "user" and not is_result):
             turns.append([])
         turns[-1].append((seq, b"{%b}" % message.fields))

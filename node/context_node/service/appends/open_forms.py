@@ -22,7 +22,7 @@ from context_node.messages.file_stubs import STUB_CHARS, parse_stub
 from context_node.messages.parts import (
     REASONING,
     TEXT,
-    Mark,
+    PartInfo,
     check_part,
     encode_json,
     part_kind,
@@ -65,8 +65,8 @@ class OpenForm:
             self._written = formats.as_it_came(stored)
         self._tally = tokens.Tally()
         self._costs: list[_Cost] = []
-        self._exact: Sequence[tuple[Part, Mark]] = ()
-        """The parts and marks of the last form whose cuts were counted."""
+        self._exact: Sequence[tuple[Part, PartInfo]] = ()
+        """The parts and their infos, of the last form whose cuts were counted."""
 
     def grow(self, delta: Delta) -> NewMessage:
         """The next form, as an append of all of it would give it. Raises an `ApiError`."""
@@ -149,7 +149,7 @@ class OpenForm:
 
     def note_exact(self, message: NewMessage, prepared: PreparedMessage) -> None:
         """Take the counted cuts of the present form as the base of later bounds."""
-        self._exact = list(zip(message.parts, prepared.marks, strict=True))
+        self._exact = list(zip(message.parts, prepared.parts, strict=True))
 
     def _known(self, position: int, part: Part) -> _Cost | None:
         known = self._costs[position] if position < len(self._costs) else None
@@ -169,14 +169,14 @@ class OpenForm:
             return None
         bounds = []
         for position, (part, count) in enumerate(zip(parts, counts, strict=True)):
-            former, mark = self._exact[position]
+            former, info = self._exact[position]
             if count <= WHOLE_TOKENS_MAX:
                 cuts: tuple[int, ...] = ()
-            elif count == mark.tokens and part == former:
-                cuts = mark.cut_tokens
+            elif count == info.tokens and part == former:
+                cuts = info.cut_tokens
             elif part_frame(part) == part_frame(former):
                 # The deepest cut has all that stays of a part.
-                frame = min([mark.tokens, *mark.cut_tokens[-1:]]) + beside.get(position, 0)
+                frame = min([info.tokens, *info.cut_tokens[-1:]]) + beside.get(position, 0)
                 cuts = cut_bounds(part, frame, count)
             else:
                 return None

@@ -34,6 +34,6 @@ async def count_open_cuts(
     message = NewMessage(stored["role"], stored["parts"], source=stored.get("source"))
     meta, version = context.meta, info_decoder.decode(opened.info).version
     (counted,) = await preparer.make([message], meta.config.tokenizer, False, meta.config.model)
-    command = CountCuts(context_id, at_ms, rules, meta.incarnation, version, counted.marks)
+    command = CountCuts(context_id, at_ms, rules, meta.incarnation, version, counted.parts)
     with suppress(ContextNotFound):  # The caller's own command reports a purge.
         accepted(await replica.propose(command))

@@ -14,7 +14,7 @@ from context_node.admission.scheduler import next_slice
 from context_node.contexts.api.errors import ArchiveUnavailable, Unavailable
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import BodyRow, Context
-from context_node.contexts.shard.erasures import all_left
+from context_node.contexts.shard.erasures import all_redacted
 from context_node.contexts.window.ranges import Range
 from context_node.replication.replica import Replica
 
@@ -183,7 +183,7 @@ class HistoryReader:
         if present is None or present.ordinal != context.ordinal:
             return []
         # The archive may not know of an erasure yet.
-        return all_left(found, present.meta.history.erasures)
+        return all_redacted(found, present.meta.history.erasures)
 
 
 class _Revised(msgspec.Struct, frozen=True, gc=False):

@@ -157,19 +157,19 @@ def _with_identifier_tokens(
     prepared: PreparedMessage, message: NewMessage, tokenizer: str
 ) -> PreparedMessage:
     count = partial(tokens.count_text, tokenizer)
-    marks = [
+    parts = [
         msgspec.structs.replace(
-            mark, identifier_tokens=count_identifiers(part, message.role, count)
+            info, identifier_tokens=count_identifiers(part, message.role, count)
         )
-        for part, mark in zip(message.parts, prepared.marks, strict=True)
+        for part, info in zip(message.parts, prepared.parts, strict=True)
     ]
-    return msgspec.structs.replace(prepared, marks=tuple(marks))
+    return msgspec.structs.replace(prepared, parts=tuple(parts))
 
 
 def _compress(
     tokenizer: str, parts: Sequence[Mapping[str, Any]], model: str, compression: Compression
 ) -> tuple[Sequence[Mapping[str, Any]], Sequence[Compressed | None]]:
-    """The parts as a window has them, and `Mark.compressed` of each."""
+    """The parts as a window has them, and `PartInfo.compressed` of each."""
     shown, forms = list(parts), list[Compressed | None]([None] * len(parts))
     for position, part in enumerate(parts):
         new = compressed(part, compression, partial(tokens.count_text, tokenizer))
@@ -184,7 +184,7 @@ def _compress(
 def count_bare(
     tokenizer: str, parts: Sequence[Mapping[str, Any]], beside: Mapping[int, int], model: str
 ) -> tuple[int, ...]:
-    """`Mark.bare_tokens` of each part; nothing if none has media."""
+    """`PartInfo.bare_tokens` of each part; nothing if none has media."""
     costs = [0] * len(parts)
     for position, part in enumerate(parts):
         if (bare := without_media(part)) is not part:
@@ -263,15 +263,15 @@ def _recount(
         pairs = [count_pair(each.key, each.value, count) for each in item.identifiers]
         return Recount(item.kind, item.seq, tuple([cost for pair in pairs for cost in pair]))
     # Only the server's count has an overhead.
-    is_given = message["token_count"] == sum(mark.tokens for mark in item.marks)
+    is_given = message["token_count"] == sum(info.tokens for info in item.parts)
     if keeps_given and is_given and item.counts is None and item.tokens:
         return Recount(item.kind, item.seq, ())
-    parts = [shown_part(part) for part in with_compressed(message, item.marks)["parts"]]
+    parts = [shown_part(part) for part in with_compressed(message, item.parts)["parts"]]
     counts = tokens.count_parts(tokenizer, parts, model)
     beside = add_sent_beside(counts, message, tokenizer, model)
     cuts = _count_cuts(tokenizer, parts, counts, counts, beside, model)
     bare = count_bare(tokenizer, parts, beside, model)
-    is_same = item.kind == LIVE and recounted(item.marks, counts, cuts, bare) == item.marks
+    is_same = item.kind == LIVE and recounted(item.parts, counts, cuts, bare) == item.parts
     if is_same and not is_given and item.counts is None:
         return Recount(item.kind, item.seq, ())  # The record can keep the message in a range.
     return Recount(item.kind, item.seq, tuple(counts), cuts, bare)

@@ -9,7 +9,7 @@ of it.
 from collections.abc import Iterable, Iterator
 
 from context_node.contexts.window.items import Item
-from context_node.messages.parts import CALL_AND_RESULT, HOSTED, RESULT, Mark
+from context_node.messages.parts import CALL_AND_RESULT, HOSTED, RESULT, PartInfo
 
 SUM_RATIO_MIN = 1.7
 """Two passes cost at least twice the window, which the store may have counted too high."""
@@ -28,12 +28,12 @@ def may_be_a_sum(input_tokens: int, used_tokens: int, newest_first: Iterable[Ite
     return has_steps and input_tokens >= SUM_RATIO_MIN * used_tokens
 
 
-def _last_turn(newest_first: Iterable[Item]) -> Iterator[Mark]:
+def _last_turn(newest_first: Iterable[Item]) -> Iterator[PartInfo]:
     """The parts behind the last question that has an answer, newest first."""
     is_answered = False
     for item in newest_first:
         if item.role != "user" or item.is_results_alone():
             is_answered = True
-            yield from item.marks
+            yield from item.parts
         elif is_answered:
             return

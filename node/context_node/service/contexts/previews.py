@@ -230,9 +230,9 @@ def _to_items(prepared_messages: Sequence[PreparedMessage]) -> list[Item]:
     for seq, prepared in enumerate(prepared_messages, 1):
         is_prompt = is_beginning and prepared.role in SYSTEM_ROLES
         is_beginning = is_prompt or (
-            is_beginning and all(mark.is_unseen() for mark in prepared.marks)
+            is_beginning and all(mark.is_unseen() for mark in prepared.parts)
         )
-        info = Info(prepared.role, prepared.tokens, prepared.marks, seq, is_prompt)
+        info = Info(prepared.role, prepared.tokens, prepared.parts, seq, is_prompt)
         items.append(
             live_item(seq, b'{"seq":%d,%b}' % (seq, prepared.fields), info, prepared.pinned)
         )

@@ -26,10 +26,10 @@ from context_node.contexts.api.results import Rewritten
 from context_node.contexts.apply.basis import model_basis
 from context_node.contexts.apply.checks import check_seq
 from context_node.contexts.apply.erased_windows import (
-    Loss,
+    ErasureScope,
+    redacted_window,
     returning_ranges,
     uncounted,
-    window_left,
 )
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
 from context_node.contexts.shard.branches import Branch
@@ -37,7 +37,7 @@ from context_node.contexts.shard.commands import EraseMessage, Recount, Rules, S
 from context_node.contexts.shard.context import Context, ContextMeta
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.file_state import Upload
-from context_node.contexts.shard.lineage import Lineage, ancestor_mark, appender_mark
+from context_node.contexts.shard.lineage import Lineage, ancestor_id, appender_mark
 from context_node.contexts.shard.list_filter import Family, ListFilter, family_of
 from context_node.contexts.shard.shard_state import not_found
 from context_node.replication.replica import Replica
@@ -180,7 +180,7 @@ class MessageErasures:
         basis = replace(
             model_basis(context.meta.config), trimmed_seq=context.meta.archive.trimmed_seq
         )
-        archived = await self._archived_copies(replica, context, Loss.of(context, seq))
+        archived = await self._archived_copies(replica, context, ErasureScope.of(context, seq))
         command = EraseMessage(
             context_id=context_id,
             at_ms=self.now_ms(),
@@ -195,12 +195,12 @@ class MessageErasures:
         return cast(Rewritten, accepted(await replica.propose(command)))
 
     async def _archived_copies(
-        self, replica: Replica, context: Context, loss: Loss
+        self, replica: Replica, context: Context, scope: ErasureScope
     ) -> tuple[StoredMessage, ...]:
         """The trimmed messages that may return to the window. An erasure never fails because of the
         archive."""
         meta = context.meta
-        if not meta.archive.trimmed_seq or (on_branch := loss.on(meta.branch)) is None:
+        if not meta.archive.trimmed_seq or (on_branch := scope.on(meta.branch)) is None:
             return ()
         if not (ranges := returning_ranges(context, on_branch)):
             return ()
@@ -209,7 +209,7 @@ class MessageErasures:
             for wanted in (meta.branch.between(1, meta.history.prompt_seq), ranges):
                 trimmed = Branch(Branch(wanted).between(1, meta.archive.trimmed_seq))
                 for row in await self.loader.newest(replica, context, trimmed):
-                    found[row.seq] = loss.left(row)
+                    found[row.seq] = scope.redacted(row)
         return tuple(found[seq] for seq in sorted(found))
 
     async def _recounts(
@@ -222,11 +222,11 @@ class MessageErasures:
         await replica.stored()
         if replica.context(context.id) is not context:
             raise Stale("The context has left memory, and may have changed.")
-        if (loss := Loss.of(context, seq).on(context.meta.branch)) is None:
+        if (scope := ErasureScope.of(context, seq).on(context.meta.branch)) is None:
             return ()
         plan = replica.machine.live_plan(context, self.rules.window_items_max)
         rows = AppliedRows(replica.store, replica.machine.changes)
-        items = uncounted(context, window_left(context, loss, plan, rows, archived))
+        items = uncounted(context, redacted_window(context, scope, plan, rows, archived))
         # The open message may grow before the command is applied.
         sealed = [item for item in items if not item.is_message(context.meta.open_seq)]
         return await self.loader.recounts(context, sealed)
@@ -257,7 +257,7 @@ def _holders_among(replica: Replica, ids: list[str], original: Original) -> list
 
 
 def _holder(context_id: str, meta: ContextMeta, original: Original) -> Holder:
-    is_appender = ancestor_mark(context_id, meta.created_at_ms) == original.mark
+    is_appender = ancestor_id(context_id, meta.created_at_ms) == original.mark
     is_erased = original.seq in erased_seqs(meta.history.erasures)
     return Holder(context_id, meta.incarnation, is_appender, is_erased)
 

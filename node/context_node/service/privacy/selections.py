@@ -19,7 +19,7 @@ from context_node.contexts.api.requests import ListContexts
 from context_node.contexts.shard.audit import Actor
 from context_node.contexts.shard.context import ContextMeta, read_meta
 from context_node.contexts.shard.index_terms import root_term, scalar_text
-from context_node.contexts.shard.lineage import ancestor_mark
+from context_node.contexts.shard.lineage import ancestor_id
 from context_node.contexts.shard.list_filter import ListFilter
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
@@ -273,6 +273,6 @@ def _selected(context_id: str, meta: ContextMeta, selector: Selector) -> Selecte
         context_id.startswith(selector.prefix) and all(values),
         False in values,
         context_id if lineage is None else lineage.root_id,
-        ancestor_mark(context_id, meta.created_at_ms),
+        ancestor_id(context_id, meta.created_at_ms),
         () if lineage is None else lineage.ancestors,
     )

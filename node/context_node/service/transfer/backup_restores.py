@@ -13,7 +13,7 @@ from context_node.backup.row_checks import check_policy
 from context_node.contexts.api.errors import ApiError, Stale, Unavailable, Unprocessable, accepted
 from context_node.contexts.api.loads import ClusterRestore, LoadPart, ShardRestore
 from context_node.contexts.apply.loads import (
-    check_takes,
+    check_can_restore,
     has_same_settings,
     is_restoring,
 )
@@ -57,7 +57,7 @@ class BackupRestores:
         Raises `Unprocessable`, with nothing changed, if the cluster has other contexts."""
         await self._check_policies(policies)
         found = await self.get_restore()
-        check_takes(found, backup)
+        check_can_restore(found, backup)
         if all(one.backup == backup and not one.is_running for one in found.shards):
             return found
         try:
@@ -125,7 +125,7 @@ class BackupRestores:
     async def close_shard(self, shard: int, backup: str) -> None:
         """Begin the restore of one shard. Raises `Unprocessable` as `begin_restore`."""
         replica = await stored_replica(self.shards, shard)
-        check_takes(ClusterRestore([_describe(replica)]), backup)
+        check_can_restore(ClusterRestore([_describe(replica)]), backup)
         if replica.machine.restore.backup != backup:
             begin = BeginRestore(self.now_ms(), backup, replica.machine.next_ordinal)
             accepted(await replica.propose(begin))

@@ -217,7 +217,7 @@ async def read_prompt_seq(
         await replica.stored()
         for row in await _read(histories, replica, context, ranges):
             info = info_decoder.decode(row.info)
-            if not info.is_prompt and not all(mark.is_unseen() for mark in info.marks):
+            if not info.is_prompt and not all(part.is_unseen() for part in info.parts):
                 return prompt_seq
             prompt_seq = row.seq
     return prompt_seq

@@ -25,7 +25,7 @@ from context_node.contexts.shard.context import (
     messages_budget,
 )
 from context_node.contexts.window.items import MARKER, Item
-from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleMark, Sizes
+from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleInfo, Sizes
 from context_node.contexts.window.window import Window
 from context_node.formats.acceptance import model_named, plain_name
 from context_node.replication.replica import Replica
@@ -106,7 +106,7 @@ async def past_source(
     plan = replica.machine.live_plan(context, items_max)
     window, last_seq, head_seq = await read_past_window(histories, replica, context, version)
     if meta.window.preamble.version is None or version < meta.window.preamble.version:
-        preamble, meta.window.preamble = NO_PREAMBLE, PreambleMark()
+        preamble, meta.window.preamble = NO_PREAMBLE, PreambleInfo()
         plan = replace(plan, budget=messages_budget(meta))
     position = version, last_seq, head_seq, object(), window.count
     return Source(meta, preamble, plan, window, window, *position)

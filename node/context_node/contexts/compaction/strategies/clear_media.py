@@ -30,5 +30,5 @@ class ClearMedia:
 
 
 def _gains(item: Item, part: int) -> bool:
-    bare = cost(item.marks[part], False, part in item.shortened, is_stripped=True)
+    bare = cost(item.parts[part], False, part in item.shortened, is_stripped=True)
     return bare < item.part_tokens(part)

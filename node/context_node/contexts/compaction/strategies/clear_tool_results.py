@@ -13,15 +13,15 @@ from typing import NamedTuple
 
 from context_node.contexts.window.items import LIVE, MARKER, Item, cost, edited
 from context_node.contexts.window.units import Analysis
-from context_node.messages.parts import CALL, CALL_AND_RESULT, RESULT, Mark
+from context_node.messages.parts import CALL, CALL_AND_RESULT, RESULT, PartInfo
 
 
 class _Position(NamedTuple):
-    """A part of an item: the positions of both, and its mark."""
+    """A part of an item: the positions of both, and its info."""
 
     item: int
     part: int
-    mark: Mark
+    info: PartInfo
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,12 +43,12 @@ class ClearToolResults:
         shortened: dict[int, list[int]] = defaultdict(list)
         gain = 0
         for call, result in older:
-            mark = result.mark
-            name = call.mark.name if call else mark.name
-            if mark.fixed or name in self.exclude_tools or analysis.unit_of[result.item].floor:
+            info = result.info
+            name = call.info.name if call else info.name
+            if info.fixed or name in self.exclude_tools or analysis.unit_of[result.item].floor:
                 continue
             item = items[result.item]
-            saved = item.part_tokens(result.part) - cost(mark, True, result.part in item.shortened)
+            saved = item.part_tokens(result.part) - cost(info, True, result.part in item.shortened)
             if saved > 0:
                 cleared[result.item].append(result.part)
                 gain += saved
@@ -56,8 +56,8 @@ class ClearToolResults:
                 continue
             caller = items[call.item]
             is_cleared = call.part in caller.cleared or call.part in cleared.get(call.item, ())
-            before = cost(call.mark, True) if is_cleared else caller.part_tokens(call.part)
-            saved = before - cost(call.mark, is_cleared, True)
+            before = cost(call.info, True) if is_cleared else caller.part_tokens(call.part)
+            saved = before - cost(call.info, is_cleared, True)
             if saved > 0 and call.part not in caller.shortened:
                 shortened[call.item].append(call.part)
                 gain += saved
@@ -80,11 +80,11 @@ def _pairs(
         if item.is_plain or item.kind == MARKER:
             continue
         unit = id(analysis.unit_of[position])
-        for part, mark in item.active_marks():
-            here = _Position(position, part, mark)
-            if mark.kind == CALL:
-                calls[unit, mark.call_id] = here
-            elif item.kind == LIVE and mark.kind == RESULT:
-                yield calls.get((unit, mark.call_id)), here
-            elif item.kind == LIVE and mark.kind == CALL_AND_RESULT and mark.ended:
+        for part, info in item.active_parts():
+            here = _Position(position, part, info)
+            if info.kind == CALL:
+                calls[unit, info.call_id] = here
+            elif item.kind == LIVE and info.kind == RESULT:
+                yield calls.get((unit, info.call_id)), here
+            elif item.kind == LIVE and info.kind == CALL_AND_RESULT and info.ended:
                 yield here, here

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from context_node.contexts.window.items import LIVE, MARKER, Item, edited
 from context_node.contexts.window.units import Analysis, Unit
-from context_node.messages.parts import CALL, CALL_AND_RESULT, REASONING, RESULT, Mark
+from context_node.messages.parts import CALL, CALL_AND_RESULT, REASONING, RESULT, PartInfo
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,13 +60,13 @@ class SkipParts:
                 continue
             if item.kind != LIVE:
                 continue
-            for part, mark in item.active_marks():
-                leaves = self._leaves(mark, pairs, is_finished)
+            for part, info in item.active_parts():
+                leaves = self._leaves(info, pairs, is_finished)
                 if leaves:
                     gone.setdefault(position, []).append(part)
-                if mark.kind == REASONING:
+                if info.kind == REASONING:
                     thoughts += [] if leaves else [(position, part)]
-                elif not mark.is_unseen():
+                elif not info.is_unseen():
                     # OpenAI refuses reasoning without the item that it led to.
                     for position_before, thought in thoughts if leaves else ():
                         gone.setdefault(position_before, []).append(thought)
@@ -75,12 +75,12 @@ class SkipParts:
             rest = edited(items[position], skipped=parts)
             result[position] = None if rest.is_blank() else rest
 
-    def _leaves(self, mark: Mark, pairs: Mapping[str, bool], is_finished: bool) -> bool:
-        if not mark.type.startswith(self.kinds):
+    def _leaves(self, part: PartInfo, pairs: Mapping[str, bool], is_finished: bool) -> bool:
+        if not part.type.startswith(self.kinds):
             return False
-        if mark.kind in (CALL, RESULT, CALL_AND_RESULT):
-            return pairs.get(mark.call_id, False)
-        return mark.kind != REASONING or is_finished
+        if part.kind in (CALL, RESULT, CALL_AND_RESULT):
+            return pairs.get(part.call_id, False)
+        return part.kind != REASONING or is_finished
 
     def _skippable_calls(self, items: Sequence[Item], unit: Unit) -> dict[str, bool]:
         """By call id, whether all calls and results with that id in the unit match. A marker leaves
@@ -90,8 +90,8 @@ class SkipParts:
             item = items[position]
             if item.kind == MARKER:
                 continue
-            for _, mark in item.active_marks():
-                if mark.kind in (CALL, RESULT, CALL_AND_RESULT):
-                    fits = item.kind == LIVE and mark.type.startswith(self.kinds)
-                    matches[mark.call_id] = matches.get(mark.call_id, True) and fits
+            for _, part in item.active_parts():
+                if part.kind in (CALL, RESULT, CALL_AND_RESULT):
+                    fits = item.kind == LIVE and part.type.startswith(self.kinds)
+                    matches[part.call_id] = matches.get(part.call_id, True) and fits
         return matches

@@ -1,8 +1,8 @@
 """The closed beginning of a window, which an append does not need.
 
 The first items of a window are *closed* if none of their units can grow or goes on behind them.
-An append then needs only their totals. Such items can be *folded*: they leave the list that appends
-work on, and may leave memory. docs/design/storage.md ("Unloaded prefixes") has the reasons.
+An append then needs only their totals. Such items can be *unloaded*: they leave the list that
+appends work on, and may leave memory. docs/design/storage.md ("Unloaded prefixes") has the reasons.
 """
 
 from collections.abc import Callable, Sequence
@@ -27,8 +27,8 @@ class Totals(msgspec.Struct, frozen=True, gc=False, array_like=True):
     prefix_tokens: int = 0
 
 
-class Fold(NamedTuple):
-    """The folded items of a window."""
+class UnloadedPrefix(NamedTuple):
+    """The unloaded items of a window."""
 
     totals: Totals = Totals()
     held: Sequence[Item] = ()
@@ -39,26 +39,28 @@ class Fold(NamedTuple):
     """Reads the others."""
 
     def items_from(self, position: int) -> list[Item]:
-        """The folded items from this position on."""
+        """The items from this position on."""
         first_held = self.totals.count - len(self.held)
         if position >= first_held:
             return list(self.held[position - first_held :])
         assert self.read is not None
         return [*self.read(position, first_held), *self.held]
 
-    def extended(self, items: Sequence[Item], totals: Totals) -> "Fold":
-        """The fold with further items, which bring it to `totals`."""
-        return Fold(totals, [*self.held, *items], self.held_bytes + text_bytes(items), self.read)
+    def extended(self, items: Sequence[Item], totals: Totals) -> "UnloadedPrefix":
+        """The prefix with further items, which bring it to `totals`."""
+        return UnloadedPrefix(
+            totals, [*self.held, *items], self.held_bytes + text_bytes(items), self.read
+        )
 
-    def released(self, count: int, read: ReadItems) -> "Fold":
-        """The fold without its first `count` items in memory. `read` reads them."""
+    def released(self, count: int, read: ReadItems) -> "UnloadedPrefix":
+        """The prefix without its first `count` items in memory. `read` reads them."""
         if count <= self.totals.count - len(self.held):
             return self
         held = self.items_from(count)
-        return Fold(self.totals, held, text_bytes(held), read)
+        return UnloadedPrefix(self.totals, held, text_bytes(held), read)
 
 
-NO_FOLD = Fold()
+ALL_LOADED = UnloadedPrefix()
 
 
 def open_end(items: Sequence[Item], sealed_count: int) -> Totals:
