@@ -83,9 +83,7 @@ def test_a_backup_knows_every_table_and_column_of_the_state() -> None:
         *("next_ordinal", "cluster", "erasures", "erased_messages", "restore", "uploads"),
         *("archive_id", "archive_epoch", "has_trimmed", "retention", "keys_since_ms"),
     }
-    assert set(vars(ClusterState())) == {
-        *("epoch", "factor", "level", "last_backup", "_nodes", "_next_number")
-    }
+    assert ClusterState.__struct_fields__ == ("nodes", "epoch", "factor", "level", "last_backup")
 
 
 @pytest.mark.generated

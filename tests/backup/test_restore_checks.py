@@ -12,10 +12,10 @@ from msgspec.structs import replace
 from context_node.backup.resharding import plan_restore
 from context_node.backup.row_checks import check_rewrite, parse_record, read_message
 from context_node.contexts.api.errors import ApiError
-from context_node.contexts.api.loads import Completion, LoadPart
 from context_node.contexts.api.requests import Append, Compact, Fork, PutContext, Usage
 from context_node.contexts.shard.audit import NO_ACTOR
-from context_node.contexts.shard.idempotency import is_id_digest
+from context_node.contexts.shard.loads import Completion, LoadPart
+from context_node.contexts.shard.message_ids import is_id_digest
 from context_node.storage.state.packing import pack, unpack
 from support.contexts.random_commands import Step, logs, perform
 from support.disks.restored_shard import parts, talk

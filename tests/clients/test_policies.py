@@ -10,7 +10,7 @@ import pytest
 
 from context_node.contexts.api.errors import InvalidPolicy
 from context_node.contexts.compaction import strategies
-from context_node.contexts.compaction.compactor_configs import COMPACTORS
+from context_node.contexts.compaction.compactors import COMPACTORS
 from contextstore.policies import PipelineStep, Policy
 from support.machine.missing import skip_outside_ci
 from support.nodes.typescript_client import CLIENT, build_client

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from context_node.backup.row_checks import parse_record
 from context_node.contexts.api.errors import Unprocessable
-from context_node.contexts.apply.basis import window_basis
+from context_node.contexts.apply.checks import window_basis
 from context_node.contexts.shard.branches import Tree, seqs_in
 from context_node.contexts.shard.commands import SwitchBranch
 from context_node.contexts.shard.context import encode_record, read_record

@@ -5,7 +5,6 @@ from typing import get_args
 import msgspec
 import pytest
 
-from context_node.contexts.api.loads import Completion, ContextEnd, LoadPart, RowBatch
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.shard.audit import Actor, AuditEvent, NoteCall
 from context_node.contexts.shard.cluster_state import (
@@ -56,7 +55,15 @@ from context_node.contexts.shard.commands import (
     encode_command,
 )
 from context_node.contexts.shard.file_state import EndUpload, MoveFile, StoreChunk, Upload
-from context_node.contexts.shard.loads import BeginRestore, EndRestore, LoadRows
+from context_node.contexts.shard.loads import (
+    BeginRestore,
+    Completion,
+    ContextEnd,
+    EndRestore,
+    LoadPart,
+    LoadRows,
+    RowBatch,
+)
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
 from context_node.contexts.window.items import Info, info_decoder, info_encoder

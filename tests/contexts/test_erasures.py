@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from context_node.contexts.api.errors import VersionGone
-from context_node.contexts.apply.basis import window_basis
-from context_node.contexts.apply.evicted_units import find_unit
+from context_node.contexts.apply.checks import window_basis
+from context_node.contexts.apply.returning import find_unit
 from context_node.contexts.shard.commands import (
     BeginRun,
     KeyUse,

@@ -5,7 +5,7 @@ from hypothesis import HealthCheck, example, given, settings
 
 from context_node.contexts.api.errors import InvalidPolicy
 from context_node.contexts.api.results import Begun, CommandResult, Done, ErrorResult, Rewritten
-from context_node.contexts.compaction.run_state import HOUR_MS, LATE, Run
+from context_node.contexts.compaction.compactors import HOUR_MS, LATE, Run
 from context_node.contexts.compaction.selection import Choice, choose_range
 from context_node.contexts.compaction.strategies import parse_strategy
 from context_node.contexts.shard.commands import BeginRun, FailRun

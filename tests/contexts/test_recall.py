@@ -5,8 +5,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from context_node.contexts.api.recall import RecallResult
 from context_node.contexts.api.results import Appended
+from context_node.contexts.api.searches import RecallResult
 from context_node.contexts.compaction.selection import items_in
 from context_node.contexts.shard.commands import Defaults
 from support.contexts.recalls import blocks, candidates

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from context_node.contexts.compaction.compactor_configs import WorkerCompactor
+from context_node.contexts.compaction.compactors import WorkerCompactor
+from context_node.contexts.compaction.fitting import Replay, Stopped
 from context_node.contexts.compaction.plan import Plan, Strategy
-from context_node.contexts.compaction.replay import Replay, Stopped
 from context_node.contexts.window.items import SUMMARY
 from support.contexts.window_messages import Message, assistant, user
 from support.disks.stored_shard import StoredShard

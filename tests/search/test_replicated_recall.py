@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.api.recall import RecallSettings
 from context_node.contexts.api.requests import PolicyChoice, PutContext
+from context_node.contexts.api.searches import RecallSettings
 from support.nodes.clusters import TestCluster, until
 from support.nodes.running_nodes import NodeLife, append, everything
 

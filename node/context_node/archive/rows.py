@@ -15,10 +15,10 @@ from typing import Any
 import msgspec
 
 from context_node.contexts.api.patched_metadata import PatchedRow
+from context_node.contexts.shard.branches import Lineage
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import Context, IdRow, OpenMessage
 from context_node.contexts.shard.erasures import ERASED_DIGEST, Erasure, redacted
-from context_node.contexts.shard.lineage import Lineage
 from context_node.contexts.window.preambles import encode_preamble
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

@@ -13,8 +13,6 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from context_node.backup.row_checks import message_id
-from context_node.contexts.api.held_files import HeldFile
-from context_node.contexts.api.loads import ContextEnd, RowBatch
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.context import (
     ArchivePosition,
@@ -27,10 +25,11 @@ from context_node.contexts.shard.context import (
     encode_record,
     read_record,
 )
-from context_node.contexts.shard.file_state import split_chunks
+from context_node.contexts.shard.file_state import HeldFile, split_chunks
+from context_node.contexts.shard.loads import ContextEnd, RowBatch
 from context_node.contexts.window.extents import Extent, extents_upto
 from context_node.contexts.window.items import FileRef, info_decoder
-from context_node.contexts.window.unloaded import Totals
+from context_node.contexts.window.window import Totals
 from context_node.storage.state.packing import name_hash, pack
 
 

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from context_node.contexts.api.held_files import HeldFile
 from context_node.contexts.api.patched_metadata import PatchedRow
+from context_node.contexts.shard.file_state import HeldFile
 from context_node.contexts.window.ranges import Range
 from context_node.storage.state.rows import ContextRow, PolicyRow, RewriteRow
 

@@ -19,9 +19,9 @@ from context_node.backup.errors import BackupRefused
 from context_node.backup.manifest import Manifest
 from context_node.backup.parts import Part
 from context_node.backup.reader import read_parts, read_policies
-from context_node.contexts.api.loads import ContextEnd, LoadPart, RowBatch
 from context_node.contexts.shard.commands import PolicyRecord
 from context_node.contexts.shard.context import read_meta
+from context_node.contexts.shard.loads import ContextEnd, LoadPart, RowBatch
 from context_node.contexts.shard.policies import policy_decoder
 from context_node.replication.shards import shard_for
 

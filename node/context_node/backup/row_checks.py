@@ -14,7 +14,7 @@ from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.api.requests import TOKEN_BUDGET_MAX
 from context_node.contexts.api.usage import MODELS_MAX
-from context_node.contexts.compaction.run_state import Run
+from context_node.contexts.compaction.compactors import Run
 from context_node.contexts.shard.changes import SEQ_MASK
 from context_node.contexts.shard.commands import PolicyRecord
 from context_node.contexts.shard.context import (

@@ -13,8 +13,7 @@ from context_node.backup.pages import FILE_PAGE_BYTES, WANTS_MAX, Listing, RowsR
 from context_node.backup.parts import Mark, Part
 from context_node.backup.reader import merged_marks
 from context_node.backup.sources import ShardReader
-from context_node.contexts.api.held_files import HeldFile
-from context_node.contexts.shard.file_state import split_chunks
+from context_node.contexts.shard.file_state import HeldFile, split_chunks
 from context_node.storage.state.rows import PolicyRow
 
 RESTARTS_MAX: Final = 10

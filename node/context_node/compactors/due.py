@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from context_node.contexts.compaction.compactor_configs import Compactor
+from context_node.contexts.compaction.compactors import Compactor
 from context_node.contexts.compaction.plan import Plan, is_above_trigger, resolve_ratios
 from context_node.contexts.shard.context import Context, messages_budget, read_meta
 from context_node.contexts.shard.policies import strategy_for

@@ -33,7 +33,7 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.api.requests import Compact, NewMessage
 from context_node.contexts.api.results import Rewritten
-from context_node.contexts.compaction.compactor_configs import Compactor, Plugin, Summarize, Webhook
+from context_node.contexts.compaction.compactors import Compactor, Plugin, Summarize, Webhook
 
 logger = logging.getLogger("contextstore.compactors")
 

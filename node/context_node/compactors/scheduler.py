@@ -14,9 +14,8 @@ from typing import ParamSpec, TypeVar, cast
 from context_node.compactors.due import Due, DueContexts, Key, find_compactor
 from context_node.contexts.api.errors import ApiError, accepted
 from context_node.contexts.api.results import Begun
-from context_node.contexts.compaction.compactor_configs import Compactor
+from context_node.contexts.compaction.compactors import Compactor, next_run_ms
 from context_node.contexts.compaction.plan import Plan, is_above_trigger
-from context_node.contexts.compaction.run_state import next_run_ms
 from context_node.contexts.compaction.selection import Choice, choose_range, items_in
 from context_node.contexts.shard.commands import BeginRun, FailRun, Rules
 from context_node.contexts.shard.context import ACTIVE, Context

@@ -13,7 +13,7 @@ from context_node.compactors.calls import HttpCalls, RunError, check_status, dec
 from context_node.compactors.replacements import TOLERANCE
 from context_node.compactors.scheduler import CompactorRun
 from context_node.contexts.api.requests import NewMessage
-from context_node.contexts.compaction.compactor_configs import Summarize
+from context_node.contexts.compaction.compactors import Summarize
 from context_node.messages.parts import encode_json
 from context_node.messages.texts import plain_text
 

@@ -15,7 +15,7 @@ from context_node.compactors.calls import HttpCalls, RunError, check_status, dec
 from context_node.compactors.replacements import read_replacement
 from context_node.compactors.scheduler import CompactorRun
 from context_node.contexts.api.requests import NewMessage
-from context_node.contexts.compaction.compactor_configs import Webhook
+from context_node.contexts.compaction.compactors import Webhook
 from context_node.contexts.window.items import timestamp
 from context_node.messages.parts import encode_json
 

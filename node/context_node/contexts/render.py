@@ -12,15 +12,7 @@ from msgspec import UNSET
 
 from context_node.contexts.api.views import Segment, WindowMetadata
 from context_node.contexts.compaction.plan import Plan, needs_compaction, over_budget_reason
-from context_node.contexts.window.extents import (
-    Edited,
-    Extent,
-    Identifiers,
-    Marker,
-    Recalled,
-    Summary,
-    to_extents,
-)
+from context_node.contexts.window.extents import Extent, Summary, held_ranges, to_extents
 from context_node.contexts.window.items import Item
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
 from context_node.contexts.window.window import Window
@@ -89,49 +81,17 @@ def segments(extents: Sequence[Extent], last_seq: int) -> list[Segment]:
     """The segments of the history: each seq is `live`, covered by a `summary`, or in a `gap`. They
     are contiguous from 1 to `last_seq`. A message that remains inside a summarized range is
     live."""
-    live: list[list[int]] = []
-    summaries: set[tuple[int, int]] = set()
-    end = -1
-    is_sorted = True
-    for extent in extents:
-        if isinstance(extent, Summary):
-            if extent.last >= extent.first > 0:
-                summaries.add((extent.first, extent.last))
-        elif not isinstance(extent, Identifiers | Marker | Recalled):
-            first, last = (
-                (extent.seq, extent.seq)
-                if isinstance(extent, Edited)
-                else (extent.first, extent.last)
-            )
-            if first == end + 1 and live:
-                live[-1][1] = last
-            else:
-                is_sorted = is_sorted and first > end
-                live.append([first, last])
-            end = last
-    spans = live if is_sorted else _merged(live)
-    covers = sorted(summaries)
+    summaries = (extent for extent in extents if isinstance(extent, Summary))
+    covers = sorted({(each.first, each.last) for each in summaries if each.last >= each.first > 0})
     result: list[Segment] = []
     reached = 0
-    for first, last in [*spans, [last_seq + 1, last_seq]]:
+    for first, last in [*held_ranges(extents), (last_seq + 1, last_seq)]:
         if first > reached + 1:
             covers = _fill(result, covers, reached + 1, first - 1)
         if last >= first:
             result.append(Segment("live", first, last))
         reached = last
     return result
-
-
-def _merged(spans: list[list[int]]) -> list[list[int]]:
-    """The spans in order, with touching ones merged. A late result stands earlier in the window
-    than its seq, and its message may be at two positions."""
-    merged: list[list[int]] = []
-    for first, last in sorted(spans):
-        if merged and first <= merged[-1][1] + 1:
-            merged[-1][1] = max(last, merged[-1][1])
-        else:
-            merged.append([first, last])
-    return merged
 
 
 def _fill(

@@ -22,8 +22,8 @@ import apsw
 from context_node.backoff import Backoff
 from context_node.compactors.calls import RunError
 from context_node.contexts.api.errors import ApiError
+from context_node.contexts.shard.branches import Lineage, ancestor_id
 from context_node.contexts.shard.context import BodyRow, Context, ContextMeta, read_meta
-from context_node.contexts.shard.lineage import Lineage, ancestor_id
 from context_node.contexts.shard.shard_state import Event
 from context_node.embeddings.model import Model, is_same_model, model_input
 from context_node.embeddings.options import EmbeddingCounters

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 
 from context_node.contexts.shard.audit import NoteCall
+from context_node.contexts.shard.changes import NOTHING_FOUND, Found
 from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.commands import (
     AppendMessages,
@@ -29,8 +30,8 @@ from context_node.contexts.shard.commands import (
 )
 from context_node.contexts.shard.context import Context, IdRow
 from context_node.contexts.shard.file_state import EndUpload, FileCommand, MoveFile, StoreChunk
-from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found, find_form, known_rows
 from context_node.contexts.shard.loads import LoadCommand, LoadRows
+from context_node.contexts.shard.message_ids import find_revision, known_rows
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
 from context_node.contexts.shard.shard_state import ShardState
 from context_node.storage.state.applied_rows import AppliedRows
@@ -174,7 +175,7 @@ def added_bytes(
         if isinstance(command, AppendMessages):
             rows = known_rows(context, command.messages, found)
             if all(
-                (row := rows.get(message.id or "")) and find_form(row, message.digest)
+                (row := rows.get(message.id or "")) and find_revision(row, message.digest)
                 for message in command.messages
             ):
                 return 0

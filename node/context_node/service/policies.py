@@ -29,7 +29,7 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.api.requests import TOKEN_BUDGET_MAX, PolicyChoice, PutPolicy
 from context_node.contexts.api.views import NamedPolicyView, shown_recall, shown_setting
-from context_node.contexts.compaction.compactor_configs import Compactor, Plugin
+from context_node.contexts.compaction.compactors import Compactor, Plugin
 from context_node.contexts.compaction.strategies import parse_strategy
 from context_node.contexts.shard.commands import (
     Defaults,

@@ -7,7 +7,7 @@ ARCHIVER = "context_node.archive.archiver"
 COPIER = "context_node.archive.copier"
 BATCHES = "context_node.archive.batches"
 COLD = "context_node.archive.cold"
-ARCHIVE_MARKS = "context_node.contexts.apply.archive_marks"
+ARCHIVE_MARKS = "context_node.contexts.apply.archive_positions"
 CHANGES = "context_node.contexts.shard.changes"
 CONTEXT = "context_node.contexts.shard.context"
 HISTORY = "context_node.service.base.history"
@@ -97,8 +97,8 @@ MUTANTS = (
         (
             (
                 ARCHIVE_MARKS,
-                "upto = min(mark.trimmed_seq, meta.archive.seq)",
-                "upto = min(mark.trimmed_seq, meta.archive.seq, context.tail_from - 1)",
+                "upto = min(reached.trimmed_seq, meta.archive.seq)",
+                "upto = min(reached.trimmed_seq, meta.archive.seq, context.tail_from - 1)",
             ),
         ),
     ),
@@ -108,8 +108,8 @@ MUTANTS = (
         (
             (
                 ARCHIVE_MARKS,
-                "upto = min(mark.trimmed_seq, meta.archive.seq)",
-                "upto = mark.trimmed_seq",
+                "upto = min(reached.trimmed_seq, meta.archive.seq)",
+                "upto = reached.trimmed_seq",
             ),
             (
                 BATCHES,

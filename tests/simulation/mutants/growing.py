@@ -5,7 +5,7 @@ from support.contexts.planted import Mutant
 APPENDING = "context_node.contexts.apply.appends"
 BATCHES = "context_node.archive.batches"
 DELTAS = "context_node.contexts.apply.deltas"
-IDEMPOTENCY = "context_node.contexts.shard.idempotency"
+IDEMPOTENCY = "context_node.contexts.shard.message_ids"
 
 MUTANTS = (
     Mutant(
@@ -22,12 +22,12 @@ MUTANTS = (
     Mutant(
         "memory keeps the earlier form of a message that has grown",
         "H1",
-        ((APPENDING, "        state.changes.drop_form(context)\n", ""),),
+        ((APPENDING, "        state.changes.drop_revision(context)\n", ""),),
     ),
     Mutant(
         "a delta that comes again is not recognised",
         "H4",
-        ((DELTAS, "(first := find_form(row, delta_digest))", "(first := None)"),),
+        ((DELTAS, "(first := find_revision(row, delta_digest))", "(first := None)"),),
     ),
     Mutant(
         "the archive copies the open message",

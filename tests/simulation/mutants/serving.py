@@ -193,13 +193,13 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "folded messages leave memory before they are stored",
+        "unloaded messages leave memory before they are stored",
         "W5",
         (
             (
                 WINDOW,
-                "released(min(self.stored_count, self.unloaded.totals.count),",
-                "released(self.unloaded.totals.count,",
+                "min(self.stored_count, self.unloaded.totals.count), read",
+                "self.unloaded.totals.count, read",
             ),
         ),
     ),

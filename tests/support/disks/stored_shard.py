@@ -13,11 +13,12 @@ from msgspec.structs import replace
 
 from context_node.backup.row_checks import message_id
 from context_node.contexts.api.results import CommandResult, ErrorResult
-from context_node.contexts.apply.evicted_units import find_unit, newest_callers
 from context_node.contexts.apply.machine import Machine
+from context_node.contexts.apply.returning import find_unit, newest_callers
 from context_node.contexts.compaction.explanations import Explanation
 from context_node.contexts.compaction.fitting import fit
 from context_node.contexts.render import render_window, window_metadata
+from context_node.contexts.shard.changes import Found
 from context_node.contexts.shard.commands import (
     AppendMessages,
     Command,
@@ -38,7 +39,6 @@ from context_node.contexts.shard.commands import (
 )
 from context_node.contexts.shard.context import Context, IdRow, KeyRow, read_context
 from context_node.contexts.shard.erasures import ERASED_DIGEST
-from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.past_windows import (
     needed_versions,
     past_window,

@@ -18,7 +18,6 @@ from msgspec.structs import replace
 from context_node.backup.copies import ContextCopy, CopiedMessage, as_loaded, new_window
 from context_node.backup.offline.replay import Replay
 from context_node.backup.row_checks import message_id
-from context_node.contexts.api.loads import Completion, LoadPart
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.api.results import ErrorResult
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
@@ -31,7 +30,7 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.shard.erasures import all_redacted, redacted
 from context_node.contexts.shard.file_state import Upload
-from context_node.contexts.shard.loads import LoadRows
+from context_node.contexts.shard.loads import Completion, LoadPart, LoadRows
 from context_node.contexts.window.extents import Extent, Unchanged, held_ranges
 from context_node.contexts.window.items import Info, info_decoder, info_encoder, timestamp
 from context_node.contexts.window.preambles import NO_PREAMBLE, encode_preamble

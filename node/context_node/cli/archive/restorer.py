@@ -21,13 +21,13 @@ from context_node.backup.erasures import KnownErasures
 from context_node.backup.row_checks import MALFORMED
 from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context, reason
 from context_node.cli.remote.progress import ProgressBar
-from context_node.contexts.api.loads import Completion, LoadPart, RowBatch
 from context_node.contexts.shard.context import (
     ContextMeta,
     WindowRecord,
     read_open_message,
     read_record,
 )
+from context_node.contexts.shard.loads import Completion, LoadPart, RowBatch
 from context_node.contexts.window.items import timestamp
 from context_node.server.exits import CannotStart, WorkFailed
 from contextstore import AsyncStore

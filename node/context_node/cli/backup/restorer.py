@@ -25,8 +25,8 @@ from context_node.cli.backup.results import contents, exit_codes, print_result, 
 from context_node.cli.remote.client import open_client
 from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.api.errors import Unprocessable
-from context_node.contexts.api.loads import ClusterRestore
 from context_node.contexts.apply.loads import check_can_restore
+from context_node.contexts.shard.loads import ClusterRestore
 from contextstore import AsyncStore
 
 PARTS_AT_ONCE = 8

@@ -16,7 +16,7 @@ from context_node.compactors.calls import (
 from context_node.compactors.replacements import read_replacement
 from context_node.compactors.scheduler import CompactorRun
 from context_node.contexts.api.requests import NewMessage
-from context_node.contexts.compaction.compactor_configs import Plugin
+from context_node.contexts.compaction.compactors import Plugin
 from context_node.messages.parts import encode_json
 
 CHILD = "context_node.compactors.plugins.child"

@@ -1,6 +1,6 @@
 """Patched metadata: the members of a message's metadata that were changed after its append.
 
-Messages never change, and forks share them. So a patch is a row of its own, which reads of the
+Messages never change. So a patch is a row of its own, which reads of the
 history lay over the message. Windows never see it.
 """
 

@@ -9,7 +9,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from context_node.contexts.api.recall import RecallSettings
+from context_node.contexts.api.searches import RecallSettings
 from context_node.contexts.api.usage import TokenUsage
 
 Part = Mapping[str, Any]
@@ -123,7 +123,7 @@ class NewText(msgspec.Struct, frozen=True, gc=False):
 
 
 class Delta(msgspec.Struct, frozen=True, gc=False):
-    """The next form of the open message, as the text that it has more than the present one."""
+    """The next revision of the open message, as the text that it has more than the present one."""
 
     message_id: str
     base_version: int

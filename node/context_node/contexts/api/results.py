@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from context_node.contexts.api.recall import RecallResult
+from context_node.contexts.api.searches import RecallResult
 
 
 class Appended(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=1):

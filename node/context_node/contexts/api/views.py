@@ -24,7 +24,7 @@ from context_node.contexts.api.fields import (
     Tools,
     Version,
 )
-from context_node.contexts.api.recall import TOKENS_MAX, RecallSettings, When
+from context_node.contexts.api.searches import TOKENS_MAX, RecallSettings, When
 
 
 class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -216,6 +216,28 @@ class Segment(msgspec.Struct, frozen=True):
     to_seq: Seq
 
 
+State = Literal[
+    "here",
+    "shortened",
+    "cleared",
+    "partial",
+    "recalled",
+    "summarized",
+    "skipped",
+    "evicted",
+    "replaced",
+    "blank",
+    "unknown",
+    "other_branch",
+]
+"""`here`, `shortened` (without the middle of long parts), `cleared` (without the text of a tool
+result, long arguments or media) and `partial` (without some of its parts) are in the window. A
+block quotes `recalled` ones, and a summary stands for `summarized` ones. The others have left:
+`skipped` by the strategy, `evicted`, or `replaced` by hand or by a newer result of the same call.
+`blank` ones have nothing for a model. `unknown` ones left before the history was restored. The
+active branch does not have those in `other_branch`."""
+
+
 class Explained(msgspec.Struct, frozen=True):
     """What became of a range of messages. `version` is that of the rewrite which led to this state,
     `reason` the limit that the window exceeded, or the kind of the request. A `recalled` message
@@ -224,20 +246,7 @@ class Explained(msgspec.Struct, frozen=True):
 
     from_seq: Seq
     to_seq: Seq
-    state: Literal[
-        "here",
-        "shortened",
-        "cleared",
-        "partial",
-        "recalled",
-        "summarized",
-        "skipped",
-        "evicted",
-        "replaced",
-        "blank",
-        "unknown",
-        "other_branch",
-    ]
+    state: State
     version: Version | UnsetType = UNSET
     reason: str | UnsetType = UNSET
     question_seq: Seq | UnsetType = UNSET

@@ -10,15 +10,14 @@ import msgspec
 from context_node.contexts.api.errors import Stale
 from context_node.contexts.api.results import Appended, CommandResult
 from context_node.contexts.api.usage import add_usage
-from context_node.contexts.apply.archive_marks import bring_back
-from context_node.contexts.apply.basis import model_basis
+from context_node.contexts.apply.archive_positions import bring_back
 from context_node.contexts.apply.checks import (
     check_active,
     check_floor,
     check_guards,
     check_messages_to_append,
+    model_basis,
 )
-from context_node.contexts.apply.evicted_units import calls, missing_calls, with_unit
 from context_node.contexts.apply.files import add_files, check_files, drop_files
 from context_node.contexts.apply.open_messages import (
     Growth,
@@ -28,11 +27,11 @@ from context_node.contexts.apply.open_messages import (
     without_message,
 )
 from context_node.contexts.apply.recalls import compact_with_recall, question_position
+from context_node.contexts.apply.returning import calls, with_unit
 from context_node.contexts.apply.switches import carry_out_switch, check_may_branch, prepare_switch
 from context_node.contexts.compaction.plan import compact
-from context_node.contexts.shard.changes import rowid
+from context_node.contexts.shard.changes import Found, rowid
 from context_node.contexts.shard.commands import AppendMessages, FoundCall, PutConfig
-from context_node.contexts.shard.configuration import first_config
 from context_node.contexts.shard.context import (
     HISTORY_TOKENS_MAX,
     Context,
@@ -40,12 +39,14 @@ from context_node.contexts.shard.context import (
     IdRow,
     Preview,
 )
-from context_node.contexts.shard.idempotency import Found, first_result, known_rows, with_former
+from context_node.contexts.shard.message_ids import first_result, known_rows, with_former
+from context_node.contexts.shard.policies import first_config
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
 from context_node.contexts.window.items import SYSTEM_ROLES, Info, Item, info_encoder, live_item
+from context_node.contexts.window.units import link
 from context_node.contexts.window.window import Window
-from context_node.messages.parts import PROVIDER_SUMMARY
+from context_node.messages.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT
 from context_node.messages.texts import said_text
 
 PREVIEW_CHARS_MAX = 100
@@ -138,7 +139,7 @@ def _grow(
     command = msgspec.structs.replace(
         command,
         messages=command.messages[len(known) :],
-        # The leader may have found the call in the form that is replaced.
+        # The leader may have found the call in the revision that is replaced.
         found=tuple(
             FoundCall(
                 found.call_id, () if any(each.seq == seq for each in found.unit) else found.unit
@@ -170,6 +171,35 @@ def _grow(
     meta.last_seq, meta.history.prompt_seq = seq - 1, min(meta.history.prompt_seq, head)
     meta.tree = meta.tree.without_message(seq)
     return _join(state, context, command, late, known, former)
+
+
+def missing_calls(window: Window, messages: Sequence[PreparedMessage]) -> list[str]:
+    """The ids of results in `messages` for which neither the window nor an earlier
+    prepared message has a call."""
+    for message in messages:
+        for part in message.parts:
+            if part.kind == RESULT:
+                return _missing_calls(window, messages)
+    return []
+
+
+def _missing_calls(window: Window, messages: Sequence[PreparedMessage]) -> list[str]:
+    known: set[str] = set()
+    missing: dict[str, None] = {}
+    for message in messages:
+        for part in message.parts:
+            if part.kind in (CALL, CALL_AND_RESULT):
+                known.add(part.call_id)
+            elif (
+                part.kind == RESULT
+                and part.call_id not in known
+                and part.call_id not in window.open_calls
+            ):
+                missing[part.call_id] = None
+    if not missing:
+        return []
+    links = link(window.items)
+    return [each for each in missing if each not in links.results and each not in links.open_calls]
 
 
 def _check_found(command: AppendMessages, missing: list[str]) -> None:
@@ -231,7 +261,7 @@ def _join(
     if command.eviction_order:
         plan = dataclasses.replace(plan, eviction_order=command.eviction_order)
     position = None if command.recall is None else question_position(command.messages)
-    # The last form of an open message has its place in the window already.
+    # The last revision of an open message has its place in the window already.
     if command.recall is None or position is None or (former is not None and not position):
         outcome, recalled = compact(window, plan), None
     else:
@@ -359,7 +389,7 @@ def _record_message(
         fields = b'"revision":%d,%b' % (former.revision, fields)
         digest = with_former(digest, former.row)
         pinned = pinned or former.is_pinned
-        state.changes.drop_form(context)
+        state.changes.drop_revision(context)
         meta.history.size_bytes -= meta.newest.size_bytes
         meta.history.tokens -= former.row.estimate
         drop_files(state, context, seq, kept=message.files)
@@ -398,8 +428,8 @@ def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
 
 
 def _count_usage(meta: ContextMeta, message: PreparedMessage, is_replacement: bool) -> bytes:
-    """Add the usage of a message to the sums, in place of that of its former form. Returns it as a
-    JSON member."""
+    """Add the usage of a message to the sums, in place of that of its former revision. Returns the
+    usage as a JSON member."""
     usage = message.usage
     if is_replacement and meta.newest.usage is not None:
         meta.history.usage = add_usage(meta.history.usage, meta.newest.usage, -1)

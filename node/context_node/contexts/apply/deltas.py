@@ -1,7 +1,7 @@
 """Applies deltas: saves of the open message that carry only what is new.
 
-Invariant: a delta has the effect of an append of the whole form. Only the costs of its cuts may be
-upper bounds, until `count_cuts`.
+Invariant: a delta has the effect of an append of the whole revision. Only the costs of its cuts
+may be upper bounds, until `count_cuts`.
 """
 
 from msgspec.structs import replace
@@ -10,10 +10,10 @@ from context_node.contexts.api.errors import MessageNotFound, Stale
 from context_node.contexts.api.results import Appended, CommandResult, Done
 from context_node.contexts.apply.appends import append
 from context_node.contexts.apply.checks import check_active, conflict
-from context_node.contexts.shard.changes import rowid
+from context_node.contexts.shard.changes import Found, rowid
 from context_node.contexts.shard.commands import AppendMessages, CountCuts, GrowMessage
 from context_node.contexts.shard.context import Context, IdRow
-from context_node.contexts.shard.idempotency import Found, find_form, with_delta
+from context_node.contexts.shard.message_ids import find_revision, with_delta
 from context_node.contexts.shard.shard_state import Event, ShardState
 from context_node.contexts.shard.splices import spliced
 from context_node.contexts.window.items import info_decoder, info_encoder
@@ -23,10 +23,10 @@ def check_base(
     context: Context, row: IdRow | None, base_version: int, delta_digest: bytes
 ) -> Appended | None:
     """The first result of a delta that comes again; None if it is new and continues the present
-    form of the open message. `row` is that of its id. Raises an `ApiError` otherwise."""
+    revision of the open message. `row` is that of its id. Raises an `ApiError` otherwise."""
     if row is None:
         raise MessageNotFound("No message of this context has this id; append it first.")
-    if (first := find_form(row, delta_digest)) is not None:
+    if (first := find_revision(row, delta_digest)) is not None:
         return Appended(first.seq, first.seq, first.version, first.estimate)
     check_active(context)
     if row.seq != context.meta.open_seq:
@@ -39,7 +39,7 @@ def check_base(
         raise conflict(
             context,
             f"The message was last saved at version {row.version}, not {base_version}; append its"
-            " whole form.",
+            " whole content.",
         )
     return None
 
@@ -70,7 +70,7 @@ def grow(
     )
     result, event = append(state, index, whole, found)
     if event is None:
-        return result, None  # The message has had this form before.
+        return result, None  # The message has had this revision before.
     context.meta.newest.has_cut_bounds = command.has_cut_bounds and message.stays_open()
     row = with_delta(context.fresh_ids[message_id], command.delta_digest)
     state.changes.put_id(context, message_id, row)
@@ -99,6 +99,6 @@ def count_cuts(state: ShardState, command: CountCuts, found: Found) -> CommandRe
         [replace(item, parts=command.parts) if item in own else item for item in window.recent]
     )
     stored = info_encoder.encode(replace(info, parts=command.parts))
-    state.changes.drop_form(context)
+    state.changes.drop_revision(context)
     state.changes.add_message(context, (rowid(context.ordinal, opened.seq), opened.body, stored))
     return Done()

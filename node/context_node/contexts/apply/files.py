@@ -6,12 +6,12 @@ Invariant: a context holds a file only if all of its content has gone through th
 from collections.abc import Iterable, Sequence
 
 from context_node.contexts.api.errors import Unavailable
-from context_node.contexts.api.held_files import HeldFile
 from context_node.contexts.api.results import CommandResult, Done
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.file_state import (
     EndUpload,
     FileCommand,
+    HeldFile,
     MoveFile,
     StoreChunk,
     Upload,

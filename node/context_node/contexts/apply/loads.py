@@ -15,18 +15,16 @@ from functools import partial
 from msgspec.structs import replace
 
 from context_node.contexts.api.errors import ContextExists, Stale, Unavailable, Unprocessable
-from context_node.contexts.api.loads import ClusterRestore, ContextEnd, LoadPart
 from context_node.contexts.api.results import CommandResult, Done, Put
 from context_node.contexts.apply import rewrites
 from context_node.contexts.apply.appends import note_question
-from context_node.contexts.apply.erased_windows import RETURNING_BYTES_MAX, ROWS_PER_READ
-from context_node.contexts.apply.erasures import erase
-from context_node.contexts.apply.evicted_units import UNIT_REACH
+from context_node.contexts.apply.erasures import RETURNING_BYTES_MAX, ROWS_PER_READ, erase
 from context_node.contexts.apply.files import end_upload
 from context_node.contexts.apply.patched_metadata import put_rows
 from context_node.contexts.apply.recounts import upper_bound
+from context_node.contexts.apply.returning import UNIT_REACH
 from context_node.contexts.compaction.plan import NOTHING, compact
-from context_node.contexts.shard.changes import LoadedBatch
+from context_node.contexts.shard.changes import Found, LoadedBatch, StoredRows
 from context_node.contexts.shard.commands import (
     EraseMessage,
     FinishLoad,
@@ -37,13 +35,19 @@ from context_node.contexts.shard.commands import (
 )
 from context_node.contexts.shard.context import Config, Context, read_context, read_meta
 from context_node.contexts.shard.file_state import Upload
-from context_node.contexts.shard.idempotency import Found
-from context_node.contexts.shard.loads import BeginRestore, EndRestore, LoadRows, RestoreProgress
+from context_node.contexts.shard.loads import (
+    BeginRestore,
+    ClusterRestore,
+    ContextEnd,
+    EndRestore,
+    LoadPart,
+    LoadRows,
+    RestoreProgress,
+)
 from context_node.contexts.shard.past_windows import restored_record, rewrite_record
 from context_node.contexts.shard.policies import parse_policy
 from context_node.contexts.shard.retention import held
 from context_node.contexts.shard.shard_state import Event, ShardState
-from context_node.contexts.shard.stored_rows import StoredRows
 from context_node.contexts.window.items import LIVE
 from context_node.contexts.window.preambles import NO_PREAMBLE, decode_preamble
 

@@ -18,19 +18,10 @@ from context_node.contexts.api.errors import (
     Unavailable,
     to_result,
 )
-from context_node.contexts.api.results import CommandResult, Done, Put, Rewritten
-from context_node.contexts.apply import pins
+from context_node.contexts.api.results import CommandResult, Done, Put
 from context_node.contexts.apply.appends import append
-from context_node.contexts.apply.archive_marks import bring_back, note_archived, use_archive
-from context_node.contexts.apply.basis import check_basis
-from context_node.contexts.apply.checks import check_active, conflict
-from context_node.contexts.apply.compaction import (
-    begin_run,
-    fail_run,
-    finish_rewrite,
-    rebuild,
-    replace_messages,
-)
+from context_node.contexts.apply.archive_positions import note_archived, use_archive
+from context_node.contexts.apply.checks import check_active, check_basis, conflict
 from context_node.contexts.apply.deltas import count_cuts, grow
 from context_node.contexts.apply.erasures import erase
 from context_node.contexts.apply.files import apply_file_command
@@ -43,9 +34,16 @@ from context_node.contexts.apply.loads import (
 )
 from context_node.contexts.apply.patched_metadata import patch_message
 from context_node.contexts.apply.recounts import recounted_items
+from context_node.contexts.apply.returning import pin
+from context_node.contexts.apply.rewrites import (
+    begin_run,
+    fail_run,
+    rebuild,
+    replace_messages,
+)
 from context_node.contexts.apply.switches import switch_branch
-from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.audit import NoteCall
+from context_node.contexts.shard.changes import NOTHING_FOUND, Found
 from context_node.contexts.shard.cluster_state import (
     AdvanceEpoch,
     MarkNode,
@@ -85,13 +83,6 @@ from context_node.contexts.shard.commands import (
     Tombstone,
     UseArchive,
 )
-from context_node.contexts.shard.configuration import (
-    changed_config,
-    changed_metadata,
-    checked_metadata,
-    first_config,
-    merge_patch,
-)
 from context_node.contexts.shard.context import (
     ACTIVE,
     TOMBSTONED,
@@ -102,9 +93,17 @@ from context_node.contexts.shard.context import (
     messages_budget,
 )
 from context_node.contexts.shard.file_state import EndUpload, MoveFile, StoreChunk
-from context_node.contexts.shard.idempotency import NOTHING_FOUND, Found
 from context_node.contexts.shard.loads import BeginRestore, EndRestore, LoadRows
-from context_node.contexts.shard.policies import copy_policy, deleted_policy, numbered_policy
+from context_node.contexts.shard.policies import (
+    changed_config,
+    changed_metadata,
+    checked_metadata,
+    copy_policy,
+    deleted_policy,
+    first_config,
+    merge_patch,
+    numbered_policy,
+)
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention, watched
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
 from context_node.contexts.window.preambles import NO_PREAMBLE, changed_preamble
@@ -181,7 +180,7 @@ class Machine(ShardState):
             case RebuildWindow():
                 return rebuild(self, context, command)
             case PinMessage():
-                return self._pin(command)
+                return pin(self, command)
             case BeginRun():
                 return begin_run(self, command), None
             case FailRun():
@@ -282,9 +281,7 @@ class Machine(ShardState):
         else:
             event = None
         result = Put(False, meta.version, meta.revision)
-        if command.key is not None:
-            self.remember(context, command.key, command.rules, result)
-            self.changes.touch(context)
+        self.remember(context, command.key, command.rules, result)
         return result, event
 
     def _recount(self, context: Context, recounts: Sequence[Recount]) -> bool:
@@ -310,8 +307,6 @@ class Machine(ShardState):
             event = self.settle(context, command.rules, is_changed=False, is_bound=False)
         result = Put(False, meta.version, meta.revision)
         self.remember(context, command.key, command.rules, result)
-        if command.key is not None:
-            self.changes.touch(context)
         return result, event
 
     def _report_usage(
@@ -334,7 +329,7 @@ class Machine(ShardState):
             return Done(), None
         context.meta.status = TOMBSTONED
         context.meta.tombstoned_at_ms = self.clock_ms
-        context.meta.newest.revision, context.meta.newest.has_cut_bounds = None, False
+        context.meta.newest.seal()
         self.touch(context)
         return Done(), Event("tombstoned", context.id)
 
@@ -354,23 +349,6 @@ class Machine(ShardState):
         del self.contexts[context.id]
         self.changes.purge(context)
         return Done(), Event("purged", context.id)
-
-    def _pin(self, command: PinMessage) -> tuple[CommandResult, Event | None]:
-        context = self.existing(command)
-        check_active(context)
-        meta = context.meta
-        pins.check_may_pin(meta, command.seq)
-        if command.pinned:
-            items = pins.pinned_items(context, command.seq, command.restored)
-        else:
-            items = pins.unpinned_items(context, command.seq)
-        if items is None:
-            return Rewritten(meta.version), None
-        context.window.replace_items(items)
-        context.mark_rewritten(meta.version + 1, command.seq, command.seq)
-        outcome = compact(context.window, self.plan(context, command.rules))
-        bring_back(self, context, command.restored)
-        return finish_rewrite(self, context, command, outcome)
 
     # --- policies -----------------------------------------------------------------------------
 

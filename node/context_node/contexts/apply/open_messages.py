@@ -10,7 +10,7 @@ from typing import NamedTuple
 import msgspec
 
 from context_node.contexts.shard.context import ContextMeta, IdRow
-from context_node.contexts.shard.idempotency import find_form
+from context_node.contexts.shard.message_ids import find_revision
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.window.items import MARKER
 from context_node.contexts.window.units import link
@@ -41,7 +41,7 @@ def find_growth(
         if row is None or row.seq != seq:
             return None
         seq = meta.tree.parent(seq)
-        if find_form(row, message.digest) is None:
+        if find_revision(row, message.digest) is None:
             if distance:
                 return None
             former = row
@@ -58,10 +58,10 @@ class Thinking(NamedTuple):
     the message had was for such a window, and a call was not the last of it."""
 
     def overtaken_in(self, message: PreparedMessage) -> int:
-        """The number of parts for a window that has changed since, in a new form of the message.
+        """The number of parts for a window that has changed since, in a new revision.
 
         The app may have left out reasoning that it did not get back, and its page may still have
-        it. The calls are in all forms.
+        it. The calls are in all revisions.
         """
         if self.overtaken_call == "":
             return 0
@@ -76,14 +76,14 @@ class Thinking(NamedTuple):
         )
 
 
-class _Form(msgspec.Struct):
+class _Revision(msgspec.Struct):
     """The members of a message that `read_thinking` needs."""
 
     window_version: int = 0
     overtaken: int = 0
 
 
-_forms = msgspec.json.Decoder(_Form)
+_revisions = msgspec.json.Decoder(_Revision)
 
 
 def read_thinking(window: Window, row: IdRow) -> Thinking:
@@ -91,11 +91,11 @@ def read_thinking(window: Window, row: IdRow) -> Thinking:
     item = next((each for each in window.recent if each.is_message(row.seq)), None)
     if item is None:  # It is blank, or a rewrite has replaced it.
         return Thinking(row.version - 1, None if row.version <= window.rewritten_version else "")
-    form = _forms.decode(item.original)
-    is_overtaken = form.window_version < window.rewritten_version
-    parts = item.parts if is_overtaken else item.parts[: form.overtaken]
+    revision = _revisions.decode(item.original)
+    is_overtaken = revision.window_version < window.rewritten_version
+    parts = item.parts if is_overtaken else item.parts[: revision.overtaken]
     last = next((part for part in reversed(parts) if not part.is_unseen()), None)
-    return Thinking(form.window_version, "" if last is None else last.call_id or None)
+    return Thinking(revision.window_version, "" if last is None else last.call_id or None)
 
 
 def without_message(window: Window, seq: int) -> tuple[Window, bool]:

@@ -1,6 +1,6 @@
 """Patches the metadata of messages.
 
-Invariant: of the context's record only the revision and the marks of its rows change. So the
+Invariant: of the context's record only the revision and the counters of its rows change. So the
 window, its version and the context's times stay as they are.
 """
 
@@ -19,10 +19,10 @@ from context_node.contexts.api.patched_metadata import (
 )
 from context_node.contexts.api.results import CommandResult, Done
 from context_node.contexts.apply.checks import check_active, check_seq
+from context_node.contexts.shard.changes import Found
 from context_node.contexts.shard.commands import PatchMessageMetadata
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.erasures import erased_seqs
-from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
 from context_node.messages.parts import encode_json
 
@@ -58,9 +58,7 @@ def patch_message(
         meta.rows.patched_bytes += growth
         _store(state, context, seq, members)
         event = Event("metadata", context.id, seq, metadata=metadata)
-    if command.key is not None:
-        state.remember(context, command.key, command.rules, Done())
-        state.changes.touch(context)
+    state.remember(context, command.key, command.rules, Done())
     return Done(), event
 
 

@@ -7,7 +7,7 @@ blocks. Invariant: the block never makes a compaction due that it does not survi
 
 from collections.abc import Sequence, Set
 
-from context_node.contexts.api.recall import RecallResult, skipped
+from context_node.contexts.api.searches import RecallResult, skipped
 from context_node.contexts.compaction.plan import (
     Outcome,
     Plan,

@@ -15,7 +15,7 @@ from context_node.contexts.window.items import (
     identifier_list,
     recounted_summary,
 )
-from context_node.contexts.window.provider_summaries import discounted
+from context_node.contexts.window.units import discounted
 from context_node.messages.parts import encode_json
 
 

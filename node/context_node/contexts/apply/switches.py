@@ -10,10 +10,9 @@ from typing import NamedTuple
 
 from context_node.contexts.api.errors import Stale, Unprocessable
 from context_node.contexts.api.results import CommandResult, Rewritten
-from context_node.contexts.apply.archive_marks import bring_back
+from context_node.contexts.apply.archive_positions import bring_back
 from context_node.contexts.apply.checks import check_guards
 from context_node.contexts.compaction.plan import Outcome, compact
-from context_node.contexts.compaction.run_state import rewritten
 from context_node.contexts.shard.branches import BRANCHES_MAX, seqs_in
 from context_node.contexts.shard.commands import NewHead, Rules, SwitchBranch
 from context_node.contexts.shard.context import Context, ContextMeta
@@ -47,9 +46,7 @@ def switch_branch(
         carry_out_switch(state, context, switch, command.rules)
         state.touch(context)
     result = Rewritten(context.meta.version)
-    if command.key is not None:
-        state.remember(context, command.key, command.rules, result)
-        state.changes.touch(context)
+    state.remember(context, command.key, command.rules, result)
     return result, None if switch is None else compaction_event(context)
 
 
@@ -77,14 +74,13 @@ def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules:
     pins = pinned_seqs(context.window_extents())
     meta.tree = meta.tree.switched(head.seq, meta.last_seq, meta.version, pins)
     meta.history.prompt_seq = head.prompt_seq
-    meta.newest.revision, meta.newest.has_cut_bounds = None, False
+    meta.newest.seal()
     context.window = switch.window
     state.plan(context, rules)  # adopts the policy that `prepare_switch` has used
     bring_back(state, context, head.messages)
     # A summary in progress stays valid if both branches have all of its messages.
     changed = before.shared_seq(meta.branch) + 1, meta.last_seq
-    context.mark_rewritten(meta.version, *changed)
-    meta.window.run = rewritten(meta.window.run, changed)
+    context.mark_replaced(meta.version, *changed)
     state.note_rewrite(context, switch.outcome, "branch", head.base_version)
 
 

@@ -8,36 +8,16 @@ the newest rewrite back. Invariant: it gives every message exactly one state.
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from operator import itemgetter
-from typing import Any, Literal, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
+from context_node.contexts.api.views import State
 from context_node.contexts.compaction.plan import Outcome
 from context_node.contexts.window.extents import Edited, Extent, Identifiers, Marker, Recalled
 from context_node.contexts.window.items import LIVE, MARKER, SUMMARY, Item
 from context_node.contexts.window.ranges import Range, merged, without
 from context_node.messages.parts import saved_tokens
-
-State = Literal[
-    "here",
-    "shortened",
-    "cleared",
-    "partial",
-    "recalled",
-    "summarized",
-    "skipped",
-    "evicted",
-    "replaced",
-    "blank",
-    "unknown",
-    "other_branch",
-]
-"""`here`, `shortened` (without the middle of long parts), `cleared` (without the text of a tool
-result, long arguments or media) and `partial` (without some of its parts) are in the window. A
-block quotes `recalled` ones, and a summary stands for `summarized` ones. The others have left:
-`skipped` by the strategy, `evicted`, or `replaced` by hand or by a newer result of the same call.
-`blank` ones have nothing for a model. `unknown` ones left before the history was restored. The
-active branch does not have those in `other_branch`."""
 
 
 class Why(msgspec.Struct, frozen=True, array_like=True):

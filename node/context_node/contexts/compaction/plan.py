@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from math import ceil
 from typing import NamedTuple, Protocol
 
-from context_node.contexts.compaction.compactor_configs import Compactor
+from context_node.contexts.compaction.compactors import Compactor
 from context_node.contexts.compaction.eviction import Goal, evict
 from context_node.contexts.compaction.identifier_lists import (
     LIST_SHARE,
@@ -19,8 +19,7 @@ from context_node.contexts.compaction.identifier_lists import (
     with_list,
     without_lists,
 )
-from context_node.contexts.compaction.shortening import Shortening, shorten
-from context_node.contexts.compaction.stripping import without_oldest_files
+from context_node.contexts.compaction.shortening import Shortening, shorten, without_oldest_files
 from context_node.contexts.window.blocks import has_blocks, unread_block, with_block, without_blocks
 from context_node.contexts.window.extents import Recalled, to_extents
 from context_node.contexts.window.items import (
@@ -31,9 +30,8 @@ from context_node.contexts.window.items import (
     edited,
     window_bytes,
 )
-from context_node.contexts.window.provider_summaries import discounted
 from context_node.contexts.window.ranges import Range
-from context_node.contexts.window.units import Analysis, analyse
+from context_node.contexts.window.units import Analysis, analyse, discounted
 from context_node.contexts.window.window import Window
 from context_node.messages.compression import Compression
 

@@ -1,19 +1,29 @@
-"""Changes that are applied but not yet in the database.
+"""The rows that commands read from the database, and the changes that are not yet stored there.
 
-Invariant: the rows are a function of the log. Storing them together with the applied index at that
-moment neither loses nor repeats any.
+Invariant: the changes are a function of the log. Storing them together with the applied index at
+that moment neither loses nor repeats any.
 """
 
-from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
-from context_node.contexts.api.loads import RowBatch
 from context_node.contexts.api.patched_metadata import PatchedRow
+from context_node.contexts.api.results import CommandResult
 from context_node.contexts.shard.audit import AuditEvent
-from context_node.contexts.shard.context import Context, ContextMeta, IdRow, MessageRow
+from context_node.contexts.shard.branches import Branch
+from context_node.contexts.shard.commands import StoredMessage
+from context_node.contexts.shard.context import (
+    BodyInfoRow,
+    Context,
+    ContextMeta,
+    IdRow,
+    KeyRow,
+    MessageRow,
+)
 from context_node.contexts.shard.file_state import FileChanges
+from context_node.contexts.shard.loads import RowBatch
+from context_node.contexts.window.ranges import Range
 
 Row = TypeVar("Row")
 
@@ -24,6 +34,43 @@ SEQ_MASK = (1 << SEQ_BITS) - 1
 def rowid(ordinal: int, seq: int) -> int:
     """The key of a message in its shard. It keeps the messages of a context together."""
     return ordinal << SEQ_BITS | seq
+
+
+class StoredRows(Protocol):
+    """A database that has all applied changes, so that every replica reads the same."""
+
+    def messages(self, ordinal: int, ranges: Iterable[Range]) -> Sequence[BodyInfoRow]:
+        """The messages in these ranges of seq (inclusive), without trimmed ones."""
+        ...
+
+    def rewrites(self, ordinal: int) -> Sequence[tuple[int, bytes]]:
+        """(version, record) of the context's rewrites, ascending."""
+        ...
+
+    def keys(self, ordinal: int) -> Sequence[tuple[bytes, CommandResult]]:
+        """The context's idempotency keys as they are stored, each with its result."""
+        ...
+
+    def patched(self, ordinal: int, seq: int) -> PatchedRow | None:
+        """The patched metadata of a message, if it has any."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """The rows that the database has for a command's key and message ids."""
+
+    key: KeyRow | None = None
+    ids: Mapping[str, IdRow] = field(default_factory=dict)
+    opened: StoredMessage | None = None
+    """The open message, for commands that build on it."""
+    patched: Mapping[int, PatchedRow] = field(default_factory=dict)
+    """By seq, the row that a patch changes."""
+    rows: StoredRows | None = None
+    """For an erasure, and for the end of a load."""
+
+
+NOTHING_FOUND = Found()
 
 
 class LoadedBatch(NamedTuple):
@@ -89,7 +136,7 @@ class Changes:
         self.files.chunks[digest, number] = data
         self.pending_bytes += len(data)
 
-    def drop_form(self, context: Context) -> None:
+    def drop_revision(self, context: Context) -> None:
         """Drop the pending row of the context's newest message, which gets another one. So a flush
         writes a growing message once."""
         if context.tail:
@@ -111,7 +158,7 @@ class Changes:
         self.trimmed.update(gone)
         pending, self.messages = self.messages, []
         for row in pending:
-            is_gone = _is_in(row[0] & SEQ_MASK, gone.get(row[0] >> SEQ_BITS))
+            is_gone = row[0] & SEQ_MASK in Branch(gone.get(row[0] >> SEQ_BITS, []))
             (self.never_stored if is_gone else self.messages).append(row)
 
     def purge(self, context: Context) -> None:
@@ -134,11 +181,3 @@ def _remove_last(rows: list[Row], row: Row) -> None:
         if rows[position] == row:
             del rows[position]
             return
-
-
-def _is_in(seq: int, ranges: Sequence[tuple[int, int]] | None) -> bool:
-    """Whether one of the ascending ranges has it."""
-    if not ranges:
-        return False
-    position = bisect_right(ranges, (seq, SEQ_MASK))
-    return position > 0 and seq <= ranges[position - 1][1]

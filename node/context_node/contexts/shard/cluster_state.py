@@ -7,8 +7,6 @@ cannot return on another disk; a removed store cannot join again; `epoch` and `l
 decrease, and every member understands `level`.
 """
 
-from collections.abc import Mapping
-
 import msgspec
 
 from context_node.contexts.api.errors import Unprocessable
@@ -60,7 +58,7 @@ class RegisterNode(msgspec.Struct, frozen=True, array_like=True, tag="node-regis
 
 
 class MarkNode(msgspec.Struct, frozen=True, array_like=True, tag="node-mark/1"):
-    """Change the marks of a node; None keeps one. `epoch` is the administrator's, 0 for none."""
+    """Change the flags of a node; None keeps one. `epoch` is the administrator's, 0 for none."""
 
     at_ms: int
     epoch: int
@@ -116,41 +114,22 @@ class NoteBackup(msgspec.Struct, frozen=True, array_like=True, tag="backup-note/
 ClusterCommand = RegisterNode | MarkNode | SetReplication | RaiseLevel | AdvanceEpoch | NoteBackup
 
 
-class _ClusterRecord(msgspec.Struct, frozen=True, array_like=True):
-    next_number: int
-    epoch: int
-    factor: int
-    nodes: tuple[NodeRecord, ...]
-    level: int
-    last_backup: BackupRecord | None = None
-
-
-_encode = msgspec.msgpack.Encoder().encode
-_decoder = msgspec.msgpack.Decoder(_ClusterRecord)
-
-
-class ClusterState:
+class ClusterState(msgspec.Struct, array_like=True):
     """The members of the cluster, as the log of the system group defines them. Without members the
     node was never part of a cluster."""
 
-    def __init__(self) -> None:
-        self.epoch = 0
-        self.factor = 3
-        self.level = 1
-        """The feature level: the newest revision whose commands may be proposed."""
-        self.last_backup: BackupRecord | None = None
-        self._nodes: dict[int, NodeRecord] = {}
-        self._next_number = 1
-
-    @property
-    def nodes(self) -> Mapping[int, NodeRecord]:
-        """All nodes by number, including removed ones."""
-        return self._nodes
+    nodes: dict[int, NodeRecord] = {}
+    """All nodes, including removed ones, in the order of their numbers."""
+    epoch: int = 0
+    factor: int = 3
+    level: int = 1
+    """The feature level: the newest revision whose commands may be proposed."""
+    last_backup: BackupRecord | None = None
 
     @property
     def members(self) -> list[NodeRecord]:
         """The nodes that were not removed, by number."""
-        return [node for _, node in sorted(self._nodes.items()) if not node.removed]
+        return [node for node in self.nodes.values() if not node.removed]
 
     def apply(self, command: ClusterCommand) -> CommandResult:
         """Apply a command. Raises `ApiError`."""
@@ -175,7 +154,7 @@ class ClusterState:
 
     def _register(self, command: RegisterNode) -> CommandResult:
         revision = command.revision
-        if not self._nodes:
+        if not self.nodes:
             # The first node is the whole cluster, so its revision is the feature level.
             self.level = revision
         if revision < self.level:
@@ -184,7 +163,7 @@ class ClusterState:
                 f" level {self.level}; start a newer version.",
                 level=self.level,
             )
-        known = next((node for node in self._nodes.values() if node.store == command.store), None)
+        known = next((node for node in self.nodes.values() if node.store == command.store), None)
         if known is not None:
             if known.removed:
                 raise Unprocessable(
@@ -192,7 +171,7 @@ class ClusterState:
                     " with an empty data directory.",
                     number=known.number,
                 )
-            self._nodes[known.number] = msgspec.structs.replace(
+            self.nodes[known.number] = msgspec.structs.replace(
                 known,
                 name=command.name,
                 peer=command.peer,
@@ -206,9 +185,8 @@ class ClusterState:
             raise Unprocessable(
                 f"A cluster has at most {NODES_MAX} nodes; remove one first.", nodes=NODES_MAX
             )
-        number = self._next_number
-        self._next_number += 1
-        self._nodes[number] = NodeRecord(
+        number = len(self.nodes) + 1
+        self.nodes[number] = NodeRecord(
             number,
             command.store,
             command.name,
@@ -223,7 +201,7 @@ class ClusterState:
 
     def _mark(self, command: MarkNode) -> CommandResult:
         self._check_epoch(command.epoch)
-        node = self._nodes.get(command.number)
+        node = self.nodes.get(command.number)
         if node is None:
             raise Unprocessable(
                 f"There is no node {command.number} in this cluster.", number=command.number
@@ -233,7 +211,7 @@ class ClusterState:
                 f"Node {node.name} was removed and cannot return under its number.",
                 number=node.number,
             )
-        self._nodes[command.number] = msgspec.structs.replace(
+        self.nodes[command.number] = msgspec.structs.replace(
             node,
             cordoned=node.cordoned if command.cordoned is None else command.cordoned,
             draining=node.draining if command.draining is None else command.draining,
@@ -278,31 +256,9 @@ class ClusterState:
 
     def encode(self) -> bytes:
         """The bytes to store; empty without nodes and backups."""
-        if not self._nodes and self.last_backup is None:
-            return b""
-        return _encode(
-            _ClusterRecord(
-                self._next_number,
-                self.epoch,
-                self.factor,
-                tuple(node for _, node in sorted(self._nodes.items())),
-                self.level,
-                self.last_backup,
-            )
-        )
+        return msgspec.msgpack.encode(self) if self.nodes or self.last_backup else b""
 
     @staticmethod
     def decode(data: bytes) -> "ClusterState":
         """The inverse of `encode`."""
-        state = ClusterState()
-        if data:
-            stored = _decoder.decode(data)
-            state._next_number, state.epoch, state.factor, state.level = (
-                stored.next_number,
-                stored.epoch,
-                stored.factor,
-                stored.level,
-            )
-            state.last_backup = stored.last_backup
-            state._nodes = {node.number: node for node in stored.nodes}
-        return state
+        return msgspec.msgpack.decode(data, type=ClusterState) if data else ClusterState()

@@ -12,17 +12,16 @@ be downgraded until the level is raised.
 """
 
 from collections.abc import Mapping
+from hashlib import blake2b
 from typing import Final
 
 import msgspec
 
-from context_node.contexts.api.loads import Completion
-from context_node.contexts.api.recall import RecallSettings, Skipped
-from context_node.contexts.api.searches import Coverage
+from context_node.contexts.api.searches import Coverage, RecallSettings, Skipped
 from context_node.contexts.shard.audit import Actor, NoteCall
 from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.file_state import FileCommand
-from context_node.contexts.shard.loads import LoadCommand
+from context_node.contexts.shard.loads import Completion, LoadCommand
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
 from context_node.contexts.shard.splices import Splice
@@ -51,6 +50,12 @@ class KeyUse(msgspec.Struct, frozen=True, gc=False, array_like=True):
     digest: bytes
 
 
+def key_use(key: str | None, content: bytes) -> KeyUse | None:
+    """An idempotency key with the digest of the request's content. The digest is short: it only has
+    to reveal a client that uses a key for two requests by mistake."""
+    return None if key is None else KeyUse(key, blake2b(content, digest_size=8).digest())
+
+
 class Defaults(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The configuration of a new context where neither its request nor its policy sets a value."""
 
@@ -77,7 +82,7 @@ class PolicySpec(msgspec.Struct, frozen=True, array_like=True):
 
 class Basis(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """What the leader saw of a context when it prepared a command. The command is stale if the
-    context differs in a field that is not None; see `apply.basis`."""
+    context differs in a field that is not None; see `apply.checks`."""
 
     tokenizer: str
     model: str
@@ -133,7 +138,7 @@ class NewHead(msgspec.Struct, frozen=True, array_like=True):
     messages: tuple[StoredMessage, ...] = ()
     """Those at `extents` that the present window does not have unchanged."""
     prompt_seq: int = 0
-    """See `ContextMeta`."""
+    """See `HistoryMeta`."""
     base_version: int = 0
     """The version of the rewrite that the window comes from; 0 if there was none."""
 
@@ -156,12 +161,18 @@ class Candidates(msgspec.Struct, frozen=True, array_like=True):
     embeddings: Coverage = "off"
 
 
-class SwitchBranch(msgspec.Struct, frozen=True, array_like=True, tag="branch/1"):
-    """Make the branch that ends at `head` the active one."""
+class ContextWrite(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """The fields with which each command for one context begins."""
 
     context_id: str
     at_ms: int
+    """The proposer's time, in Unix milliseconds."""
     rules: Rules
+
+
+class SwitchBranch(ContextWrite, frozen=True, tag="branch/1"):
+    """Make the branch that ends at `head` the active one."""
+
     head: NewHead
     if_version: int | None = None
     if_seq: int | None = None
@@ -169,13 +180,10 @@ class SwitchBranch(msgspec.Struct, frozen=True, array_like=True, tag="branch/1")
     basis: Basis | None = None
 
 
-class AppendMessages(msgspec.Struct, frozen=True, gc=False, array_like=True, tag="append/1"):
+class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     """Append messages to a context. `create` holds the defaults if an unknown context is to be
     created. `found` holds the calls of late results."""
 
-    context_id: str
-    at_ms: int
-    rules: Rules
     messages: tuple[PreparedMessage, ...]
     batch: bool = False
     if_version: int | None = None
@@ -191,49 +199,40 @@ class AppendMessages(msgspec.Struct, frozen=True, gc=False, array_like=True, tag
     basis: Basis | None = None
 
 
-class GrowMessage(msgspec.Struct, frozen=True, gc=False, array_like=True, tag="grow/1"):
-    """Replace the open message, as an append with its id does, by a form that has most of its
-    bytes. It applies only to the form that the context got at `base_version`."""
+class GrowMessage(ContextWrite, frozen=True, tag="grow/1"):
+    """Replace the open message, as an append with its id does, by a revision that has most of its
+    bytes. It applies only to the revision that the context got at `base_version`."""
 
-    context_id: str
-    at_ms: int
-    rules: Rules
     incarnation: int
     base_version: int
     message: PreparedMessage
     """Without its `fields`."""
     fields: tuple[Splice, ...]
-    """They are made from the body of the present form."""
+    """They are made from the body of the present revision."""
     delta_digest: bytes
     """Of the request, to recognise a retry."""
     has_cut_bounds: bool = False
-    """See `ContextMeta`."""
+    """See `NewestMessage`."""
     found: tuple[FoundCall, ...] = ()
     eviction_order: tuple[int, ...] = ()
     """As in `AppendMessages`."""
     basis: Basis | None = None
 
 
-class CountCuts(msgspec.Struct, frozen=True, array_like=True, tag="cuts/1"):
+class CountCuts(ContextWrite, frozen=True, tag="cuts/1"):
     """Give the open message exact costs for its cuts, in place of bounds. It applies only to the
-    form that the context got at `base_version`."""
+    revision that the context got at `base_version`."""
 
-    context_id: str
-    at_ms: int
-    rules: Rules
     incarnation: int
     base_version: int
     parts: tuple[PartInfo, ...]
 
 
-class PutConfig(msgspec.Struct, frozen=True, array_like=True, tag="put/1"):
+class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     """Create a context or change its configuration; None keeps a value. `recounts` holds the new
     token counts if the window is counted again. With `sets_model`, the context gets the model of
     `defaults`."""
 
-    context_id: str
-    at_ms: int
-    rules: Rules
     defaults: Defaults
     token_budget: int | None = None
     trigger_ratio: float | None = None
@@ -252,22 +251,16 @@ class PutConfig(msgspec.Struct, frozen=True, array_like=True, tag="put/1"):
     basis: Basis | None = None
 
 
-class PatchMetadataCommand(msgspec.Struct, frozen=True, array_like=True, tag="patch/1"):
+class PatchMetadataCommand(ContextWrite, frozen=True, tag="patch/1"):
     """RFC 7396 merge patch (JSON bytes) of the metadata."""
 
-    context_id: str
-    at_ms: int
-    rules: Rules
     patch: bytes
     key: KeyUse | None = None
 
 
-class PatchMessageMetadata(msgspec.Struct, frozen=True, array_like=True, tag="patch-message/1"):
+class PatchMessageMetadata(ContextWrite, frozen=True, tag="patch-message/1"):
     """RFC 7396 merge patch (JSON bytes) of the metadata of message `seq`."""
 
-    context_id: str
-    at_ms: int
-    rules: Rules
     incarnation: int
     seq: int
     appended: bytes
@@ -276,31 +269,21 @@ class PatchMessageMetadata(msgspec.Struct, frozen=True, array_like=True, tag="pa
     key: KeyUse | None = None
 
 
-class ReportUsage(msgspec.Struct, frozen=True, array_like=True, tag="usage/1"):
+class ReportUsage(ContextWrite, frozen=True, tag="usage/1"):
     """Note what a provider counted for a window: `extra_tokens` more than the window's own counts,
     or fewer if negative."""
 
-    context_id: str
-    at_ms: int
-    rules: Rules
     extra_tokens: int
     key: KeyUse | None = None
 
 
-class Tombstone(msgspec.Struct, frozen=True, array_like=True, tag="tombstone/1"):
+class Tombstone(ContextWrite, frozen=True, tag="tombstone/1"):
     """Mark a context deleted: readable, but closed to writes."""
 
-    context_id: str
-    at_ms: int
-    rules: Rules
 
-
-class Purge(msgspec.Struct, frozen=True, array_like=True, tag="purge/1"):
+class Purge(ContextWrite, frozen=True, tag="purge/1"):
     """Erase a context for good. With `incarnation`, another one counts as not found."""
 
-    context_id: str
-    at_ms: int
-    rules: Rules
     actor: Actor = Actor()
     incarnation: int | None = None
     if_expired: bool = False
@@ -310,13 +293,10 @@ class Purge(msgspec.Struct, frozen=True, array_like=True, tag="purge/1"):
     `NoteArchived` reports its erasure there."""
 
 
-class EraseMessage(msgspec.Struct, frozen=True, array_like=True, tag="erase-message/1"):
+class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
     """Make a message a tombstone, in this context only. `archived` are trimmed messages that may
     return to the window in place of a summary."""
 
-    context_id: str
-    at_ms: int
-    rules: Rules
     incarnation: int
     seq: int
     archived: tuple[StoredMessage, ...] = ()
@@ -346,19 +326,16 @@ class NoteArchived(msgspec.Struct, frozen=True, array_like=True, tag="archived/1
 
 
 class UseArchive(msgspec.Struct, frozen=True, array_like=True, tag="archive/1"):
-    """Relate all later marks to this archive. If it replaces another one, everything is copied
+    """Relate all later positions to this archive. If it replaces another one, everything is copied
     again."""
 
     at_ms: int
     archive_id: str
 
 
-class RewriteWindow(msgspec.Struct, frozen=True, array_like=True, tag="rewrite/1"):
+class RewriteWindow(ContextWrite, frozen=True, tag="rewrite/1"):
     """Replace a range of the window (`covers`), or all of it up to `through_seq`."""
 
-    context_id: str
-    at_ms: int
-    rules: Rules
     replacement: tuple[PreparedMessage, ...]
     covers: tuple[int, int] | None = None
     through_seq: int | None = None
@@ -368,12 +345,9 @@ class RewriteWindow(msgspec.Struct, frozen=True, array_like=True, tag="rewrite/1
     basis: Basis | None = None
 
 
-class RebuildWindow(msgspec.Struct, frozen=True, array_like=True, tag="rebuild/1"):
+class RebuildWindow(ContextWrite, frozen=True, tag="rebuild/1"):
     """Rebuild the window from `messages`, the newest part of the history up to `through_seq`."""
 
-    context_id: str
-    at_ms: int
-    rules: Rules
     messages: tuple[StoredMessage, ...]
     through_seq: int
     if_version: int | None = None
@@ -381,49 +355,37 @@ class RebuildWindow(msgspec.Struct, frozen=True, array_like=True, tag="rebuild/1
     basis: Basis | None = None
 
 
-class PinMessage(msgspec.Struct, frozen=True, array_like=True, tag="pin/1"):
+class PinMessage(ContextWrite, frozen=True, tag="pin/1"):
     """Pin or unpin a message. If it has left the window, `restored` is its whole unit in window
     order."""
 
-    context_id: str
-    at_ms: int
-    rules: Rules
     seq: int
     pinned: bool
     restored: tuple[StoredMessage, ...] = ()
     basis: Basis | None = None
 
 
-class BeginRun(msgspec.Struct, frozen=True, array_like=True, tag="run/1"):
+class BeginRun(ContextWrite, frozen=True, tag="run/1"):
     """Reserve a range for the external compactor until `until_ms`, unless another run is in
     progress or `per_hour` runs have begun within an hour."""
 
-    context_id: str
-    at_ms: int
-    rules: Rules
     covers: tuple[int, int]
     until_ms: int
     per_hour: int
 
 
-class FailRun(msgspec.Struct, frozen=True, array_like=True, tag="run-failed/1"):
+class FailRun(ContextWrite, frozen=True, tag="run-failed/1"):
     """End run `number` without a result. The next one begins at `retry_at_ms` or later."""
 
-    context_id: str
-    at_ms: int
-    rules: Rules
     number: int
     error: str
     retry_at_ms: int
 
 
-class FinishLoad(msgspec.Struct, frozen=True, array_like=True, tag="load-end/1"):
+class FinishLoad(ContextWrite, frozen=True, tag="load-end/1"):
     """Create the context whose rows the first `parts` parts of a load have brought. The leader has
     validated `completion`."""
 
-    context_id: str
-    at_ms: int
-    rules: Rules
     name: str
     parts: int
     completion: Completion

@@ -14,17 +14,16 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.contexts.api.errors import Unavailable
-from context_node.contexts.api.held_files import HeldFile
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.api.usage import Sums, TokenUsage
+from context_node.contexts.compaction.compactors import Run, rewritten
 from context_node.contexts.compaction.fitting import Fitting
 from context_node.contexts.compaction.plan import Plan
-from context_node.contexts.compaction.run_state import Run
-from context_node.contexts.shard.branches import Branch, Tree
+from context_node.contexts.shard.branches import Branch, Lineage, Tree
 from context_node.contexts.shard.commands import PolicySpec
 from context_node.contexts.shard.erasures import Erasure
+from context_node.contexts.shard.file_state import HeldFile
 from context_node.contexts.shard.index_terms import index_terms
-from context_node.contexts.shard.lineage import Lineage
 from context_node.contexts.window.extents import (
     Extent,
     add_extents,
@@ -37,8 +36,7 @@ from context_node.contexts.window.extents import (
 from context_node.contexts.window.items import Item, info_decoder
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleInfo, Sizes
 from context_node.contexts.window.ranges import Range
-from context_node.contexts.window.unloaded import Totals, UnloadedPrefix
-from context_node.contexts.window.window import Window
+from context_node.contexts.window.window import Totals, UnloadedPrefix, Window
 
 ACTIVE, TOMBSTONED = 0, 1
 
@@ -132,6 +130,10 @@ class NewestMessage(msgspec.Struct, array_like=True):
     size_bytes: int = 0
     usage: TokenUsage | None = None
     """Its shares of the history's size and usage."""
+
+    def seal(self) -> None:
+        """The message never changes again."""
+        self.revision, self.has_cut_bounds = None, False
 
 
 class KeyRange(msgspec.Struct, array_like=True):
@@ -301,7 +303,7 @@ class IdRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
     version: int
     estimate: int
     digest: bytes
-    """The digest of the message, and what `idempotency.with_former` adds if it has replaced
+    """The digest of the message, and what `message_ids.with_former` adds if it has replaced
     others."""
 
 
@@ -476,6 +478,11 @@ class Context:
         self.rewritten.append((version, from_seq, to_seq))
         if len(self.rewritten) > REWRITTEN_MAX:
             self.rewritten_floor = self.rewritten.pop(0)[0]
+
+    def mark_replaced(self, version: int, from_seq: int, to_seq: int) -> None:
+        """As `mark_rewritten`, and end a run of the compactor for any of these messages."""
+        self.mark_rewritten(version, from_seq, to_seq)
+        self.meta.window.run = rewritten(self.meta.window.run, (from_seq, to_seq))
 
     def was_rewritten_since(self, version: int, from_seq: int, to_seq: int) -> bool:
         """Whether an item of the range was rewritten by hand after `version`. True if that is

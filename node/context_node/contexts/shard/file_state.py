@@ -1,4 +1,4 @@
-"""The files of a shard: the commands that store their contents, and what refers to them.
+"""The files of a shard: the commands that store their contents, and what contexts keep of them.
 
 A content is stored once in a shard, under its SHA-256. It stays while a context holds the file or
 an upload has it. Replicas remove other contents at different times, so no command asks whether a
@@ -10,8 +10,18 @@ from typing import Final
 
 import msgspec
 
-from context_node.contexts.api.held_files import HeldFile
-from context_node.contexts.shard.lineage import Lineage
+from context_node.contexts.shard.branches import Lineage
+
+
+class HeldFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A file of a context."""
+
+    size_bytes: int
+    media_type: str
+    """As in the first message that had the file."""
+    seqs: tuple[int, ...]
+    """The messages that have it, ascending; at least one."""
+
 
 CHUNK_BYTES: Final = 128 << 10
 """Size of each chunk of a content but the last. It is part of the format of the state."""

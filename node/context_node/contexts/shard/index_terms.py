@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from context_node.contexts.shard.lineage import Lineage
+from context_node.contexts.shard.branches import Lineage
 
 EVERY: Final = 0
 """The term of all contexts."""

@@ -10,8 +10,8 @@ import msgspec
 
 from context_node.contexts.api.requests import ListContexts, ListOrder
 from context_node.contexts.shard import index_terms as terms
+from context_node.contexts.shard.branches import ancestor_id
 from context_node.contexts.shard.context import STATUSES, ContextMeta
-from context_node.contexts.shard.lineage import ancestor_id
 
 Position = tuple[int, str]
 """Where a context is in a list, which is in ascending order: the negative of the time that orders

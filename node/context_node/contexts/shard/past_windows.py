@@ -146,13 +146,13 @@ def past_window(
     messages that came after it, in order; they are read up to the first one that came after
     `version`.
 
-    Raises `VersionGone` if the newest message was replaced since: only its last form is stored.
+    Raises `VersionGone` if the newest message was replaced since: only its last revision is stored.
     """
     window = Window()
     newest = head = 0
     reached = max([rewritten_at, *(info.version for _, info in messages.values())])
     if reached > version:
-        raise _form_gone(version)
+        raise _revision_gone(version)
     if rewrite is not None:
         newest, head = rewrite.last_seq, rewrite.head_seq
         window.replace_items(without_tombstones(restore_items(extents, messages)))
@@ -172,13 +172,13 @@ def past_window(
         if info.version == first_version:  # the first append begins the stable part
             window.mark_stable(newest)
     if reached < version:
-        raise _form_gone(version)
+        raise _revision_gone(version)
     window.settle()
     return PastWindow(window, newest, head)
 
 
-def _form_gone(version: int) -> VersionGone:
+def _revision_gone(version: int) -> VersionGone:
     return VersionGone(
-        f"At version {version} the newest message had another form, which is not stored; read the"
+        f"At version {version} the newest message had other content, which is not stored; read the"
         " window at a later version, or add nearest=earlier or nearest=later."
     )

@@ -44,7 +44,7 @@ class PreparedMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):
     files: tuple[FileRef, ...] = ()
     """The files that `fields` refers to, each once."""
     usage: TokenUsage | None = None
-    """It is not in `fields`, because a form without it keeps that of the form before."""
+    """It is not in `fields`, because a revision without it keeps the one before."""
 
     def stays_open(self) -> bool:
         """Whether the message is open as the newest."""

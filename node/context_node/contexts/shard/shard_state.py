@@ -1,20 +1,20 @@
 """The state of a shard in memory, and the steps that its commands share.
 
 Invariants: every change of a context is noted in `changes`; the plan for a window follows from the
-log alone.
+log alone. So does whether an idempotency key is known: from command times and key numbers, not
+from the rows that a replica has deleted so far (W5).
 """
 
 from collections.abc import Sequence
 
 import msgspec
 
-from context_node.contexts.api.errors import ContextNotFound, Unavailable
+from context_node.contexts.api.errors import ContextNotFound, IdempotencyConflict, Unavailable
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.compaction.explanations import UNCHANGED, Why, diff_extents
 from context_node.contexts.compaction.plan import NOTHING, Outcome, Plan, compact, resolve_ratios
-from context_node.contexts.shard import idempotency
 from context_node.contexts.shard.audit import ERASE_MESSAGE, PURGE, Actor, AuditEvent, subject_hash
-from context_node.contexts.shard.changes import Changes
+from context_node.contexts.shard.changes import Changes, Found
 from context_node.contexts.shard.cluster_state import ClusterState
 from context_node.contexts.shard.commands import ContextCommand, KeyUse, Rules
 from context_node.contexts.shard.context import (
@@ -22,11 +22,12 @@ from context_node.contexts.shard.context import (
     Config,
     Context,
     ContextMeta,
+    KeyRow,
     adopt_preamble,
     messages_budget,
 )
+from context_node.contexts.shard.erasures import ERASED_DIGEST
 from context_node.contexts.shard.file_state import Upload
-from context_node.contexts.shard.idempotency import Found
 from context_node.contexts.shard.loads import RestoreProgress
 from context_node.contexts.shard.past_windows import rewrite_record
 from context_node.contexts.shard.policies import Policy, policy_preamble, strategy_for
@@ -36,15 +37,17 @@ from context_node.contexts.window.items import timestamp
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, Sizes, check_room
 from context_node.contexts.window.window import Window
 
+KEYS_PER_SWEEP = 32
+"""The rows of a context's forgotten keys are deleted once for this number of new keys."""
+
 
 class Event(msgspec.Struct, frozen=True, gc=False):
     """A notice for the subscribers of a context. `kind` is `message`, `compaction`, `configured`,
-    `tombstoned`, `purged`, `message_erased`,
-    `erased` (without an id) when the archive has erased contexts, or
-    `restored` (without an id) when the shard has the contexts of a backup."""
+    `tombstoned`, `purged` or `message_erased`. Three kinds have no id: `erased` when the archive
+    has erased contexts, `restored` when the shard has the contexts of a backup, and `discarded`
+    when an upload ends without its message."""
 
     kind: str
-    """Also `discarded` (without an id), when an upload ends without its message."""
     context_id: str
     first_seq: int = 0
     """The seq of the first message in `bodies`, or of the erased one."""
@@ -119,25 +122,40 @@ class ShardState:
     def known_key(
         self, context: Context, use: KeyUse | None, rules: Rules, found: Found
     ) -> CommandResult | None:
-        """The result of the first command with this idempotency key; None if the key is new."""
-        return (
-            None
-            if use is None
-            else idempotency.known_key(
-                context, use, rules, found, self.clock_ms, self.keys_since_ms
+        """The result of the first command with this idempotency key. None if the key is new, not
+        among the newest `rules.keys_max` of the context, or older than `rules.keys_ttl_ms`. Raises
+        `IdempotencyConflict`."""
+        if use is None or (row := context.fresh_keys.get(use.key) or found.key) is None:
+            return None
+        keys = context.meta.keys
+        if row.number < max(keys.first, keys.newest - rules.keys_max + 1):
+            return None
+        since_ms = max(self.keys_since_ms, keys.since_ms, self.clock_ms - rules.keys_ttl_ms + 1)
+        if row.at_ms < since_ms:
+            return None
+        if row.digest not in (use.digest, ERASED_DIGEST):
+            raise IdempotencyConflict(
+                "This idempotency key was used before with a different request; use a new key.",
+                key=use.key,
             )
-        )
+        return row.result
 
     def remember(
         self, context: Context, use: KeyUse | None, rules: Rules, result: CommandResult
     ) -> None:
-        """Store the result of a command under its idempotency key, if it has one."""
+        """Store the result of a command under its idempotency key, if it has one, and forget keys
+        that are too old. Forgotten keys stay forgotten even if a setting grows, because some
+        replicas may have deleted them already."""
         if use is None:
             return
-        idempotency.remember(context, use, rules, result, self.clock_ms)
-        meta = context.meta
-        if meta.keys.newest % idempotency.KEYS_PER_SWEEP == 0:
-            self.changes.keys_below[context.ordinal] = (meta.keys.first, meta.keys.since_ms)
+        keys = context.meta.keys
+        keys.newest += 1
+        keys.first = max(keys.first, keys.newest - rules.keys_max + 1)
+        keys.since_ms = max(keys.since_ms, self.clock_ms - rules.keys_ttl_ms + 1)
+        context.fresh_keys[use.key] = KeyRow(keys.newest, self.clock_ms, use.digest, result)
+        self.changes.touch(context)
+        if keys.newest % KEYS_PER_SWEEP == 0:
+            self.changes.keys_below[context.ordinal] = keys.first, keys.since_ms
 
     def follow(self, tokenizer: str, old: str | None, new: str | None) -> None:
         """Update the number of contexts that refer to each named policy, and note the context's

@@ -4,6 +4,10 @@ A unit is a message with all that must stay with it: the results of its calls, a
 that led to them. A turn is a user message and everything up to the next one. docs/design/windows.md
 ("Calls and results") has the rules for special cases. Invariants: each item is in exactly one unit;
 `link` leaves the same calls open as joining the items one by one.
+
+A provider's own summary (Claude's `compaction` block, OpenAI's `compaction` item) stands for all
+that came before it, and the provider ignores those messages. So they cost nothing any more, and the
+newest summary is in the floor. They stay until the next eviction: a request goes back as it came.
 """
 
 from collections.abc import Sequence
@@ -18,6 +22,8 @@ from context_node.contexts.window.items import (
     SUMMARY,
     SYSTEM_ROLES,
     Item,
+    edited,
+    recounted_summary,
 )
 from context_node.messages.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT, PartInfo
 
@@ -382,3 +388,29 @@ def _newest_units(items: Sequence[Item], unit_of: Sequence[Unit]) -> list[Unit]:
         if item.to_seq == newest_seq and item.kind != MARKER:
             found[id(unit_of[position])] = unit_of[position]
     return list(found.values())
+
+
+def discounted(items: Sequence[Item]) -> list[Item] | None:
+    """The items, with no cost for what stands before a provider's summary. The pinned prefix keeps
+    its cost, and so does a unit that goes on behind the summary. None if no cost changes."""
+    found = find_provider_summary(items)
+    if found is None:
+        return None
+    end, part = found
+    new = list(items)
+    for unit in link(items).units:
+        if not unit.in_prefix and not unit.waiting and unit.positions[-1] < end:
+            for position in unit.positions:
+                new[position] = _without_cost(items[position], len(items[position].parts))
+    new[end] = _without_cost(items[end], part)
+    return None if new == list(items) else new
+
+
+def _without_cost(item: Item, parts: int) -> Item:
+    """The item with no cost for its first parts."""
+    if not any(part.tokens for part in item.parts[:parts]):
+        return item
+    counts = (*[0] * parts, *[part.tokens for part in item.parts[parts:]])
+    if item.kind == LIVE:
+        return edited(item, counts=counts)
+    return recounted_summary(item, counts) if item.kind == SUMMARY else item

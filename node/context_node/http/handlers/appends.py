@@ -9,9 +9,9 @@ from msgspec import UNSET
 
 from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import ApiError, InvalidRequest
-from context_node.contexts.api.recall import RecallResult
 from context_node.contexts.api.requests import Append, Delta, NewMessage, NewText, ReadWindow
 from context_node.contexts.api.results import Appended, ErrorResult
+from context_node.contexts.api.searches import RecallResult
 from context_node.http.auth import require
 from context_node.http.calls import Call
 from context_node.http.handlers.media import window_with_files

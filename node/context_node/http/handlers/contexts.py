@@ -7,7 +7,6 @@ from msgspec import UNSET
 
 from context_node.contexts.api.errors import InvalidRequest, Unavailable
 from context_node.contexts.api.fields import RETENTION_PATTERN
-from context_node.contexts.api.recall import RecallSettings
 from context_node.contexts.api.requests import (
     ChooseBranch,
     Fork,
@@ -16,6 +15,7 @@ from context_node.contexts.api.requests import (
     PolicyChoice,
     PutContext,
 )
+from context_node.contexts.api.searches import RecallSettings
 from context_node.contexts.api.views import ContextView, Recall
 from context_node.http import tenants
 from context_node.http.calls import Call, valid_id

@@ -7,8 +7,8 @@ from typing import Annotated
 import msgspec
 
 from context_node.contexts.api.errors import InvalidRequest
-from context_node.contexts.api.loads import ClusterRestore, Completion, LoadPart
 from context_node.contexts.shard.commands import PolicyRecord
+from context_node.contexts.shard.loads import ClusterRestore, Completion, LoadPart
 from context_node.http.calls import Call, valid_id
 from context_node.http.routing import ADMIN, CONTEXT, MSGPACK, Routes
 

@@ -24,8 +24,7 @@ from context_node.contexts.api.fields import (
     Tools,
     Version,
 )
-from context_node.contexts.api.recall import Skipped
-from context_node.contexts.api.searches import Coverage
+from context_node.contexts.api.searches import Coverage, Skipped
 from context_node.contexts.api.views import ContextView, NamedPolicyView, UsageSum, WindowMetadata
 from context_node.contexts.shard.audit import Cause
 from context_node.health.cluster_view import NodePolicies

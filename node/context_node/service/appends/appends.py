@@ -26,7 +26,7 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.api.requests import Append, NewMessage
 from context_node.contexts.api.results import Appended
-from context_node.contexts.apply.basis import model_basis, window_basis
+from context_node.contexts.apply.checks import model_basis, window_basis
 from context_node.contexts.shard.commands import (
     AppendMessages,
     Defaults,
@@ -35,11 +35,10 @@ from context_node.contexts.shard.commands import (
     NewHead,
     PutConfig,
     Rules,
+    key_use,
 )
-from context_node.contexts.shard.configuration import first_config
 from context_node.contexts.shard.context import Config, Context
-from context_node.contexts.shard.idempotency import key_use
-from context_node.contexts.shard.policies import recall_for, strategy_for
+from context_node.contexts.shard.policies import first_config, recall_for, strategy_for
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS

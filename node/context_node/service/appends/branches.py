@@ -12,12 +12,17 @@ from msgspec.structs import replace
 from context_node.contexts.api.errors import accepted
 from context_node.contexts.api.requests import ChooseBranch
 from context_node.contexts.api.views import ContextView
-from context_node.contexts.apply.basis import window_basis
-from context_node.contexts.apply.evicted_units import with_unit
+from context_node.contexts.apply.checks import window_basis
+from context_node.contexts.apply.returning import with_unit
 from context_node.contexts.apply.switches import pinned_seqs, whole_messages
-from context_node.contexts.shard.commands import NewHead, Rules, StoredMessage, SwitchBranch
+from context_node.contexts.shard.commands import (
+    NewHead,
+    Rules,
+    StoredMessage,
+    SwitchBranch,
+    key_use,
+)
 from context_node.contexts.shard.context import Context
-from context_node.contexts.shard.idempotency import key_use
 from context_node.contexts.window.extents import to_extents
 from context_node.contexts.window.items import (
     LIVE,

@@ -15,11 +15,11 @@ from msgspec.structs import replace
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.requests import Delta, NewMessage
 from context_node.contexts.api.results import Appended
-from context_node.contexts.apply.basis import model_basis
+from context_node.contexts.apply.checks import model_basis
 from context_node.contexts.apply.deltas import check_base
 from context_node.contexts.shard.commands import GrowMessage, Rules
 from context_node.contexts.shard.context import Context, IdRow, messages_budget
-from context_node.contexts.shard.idempotency import DIGEST_BYTES
+from context_node.contexts.shard.message_ids import DIGEST_BYTES
 from context_node.contexts.shard.policies import strategy_for
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import not_found

@@ -18,8 +18,8 @@ from context_node.contexts.api.views import (
     shown_setting,
 )
 from context_node.contexts.apply.checks import check_seq
+from context_node.contexts.compaction.compactors import Run
 from context_node.contexts.compaction.plan import resolve_ratios
-from context_node.contexts.compaction.run_state import Run
 from context_node.contexts.shard.commands import PolicySpec
 from context_node.contexts.shard.context import (
     STATUSES,

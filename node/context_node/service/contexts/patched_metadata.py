@@ -12,9 +12,8 @@ from context_node.contexts.api.patched_metadata import NO_MEMBERS, PatchedRow, o
 from context_node.contexts.api.requests import PatchMetadata
 from context_node.contexts.apply.checks import check_seq
 from context_node.contexts.shard.changes import SEQ_MASK
-from context_node.contexts.shard.commands import PatchMessageMetadata, Rules
+from context_node.contexts.shard.commands import PatchMessageMetadata, Rules, key_use
 from context_node.contexts.shard.context import BodyRow, Context
-from context_node.contexts.shard.idempotency import key_use
 from context_node.contexts.shard.shard_state import not_found
 from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica

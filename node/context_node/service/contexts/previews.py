@@ -13,8 +13,8 @@ from context_node.contexts.api.errors import Overloaded, accepted
 from context_node.contexts.api.requests import Compact, PreviewPolicy
 from context_node.contexts.api.views import PolicyPreview, TrialResult, WindowChange
 from context_node.contexts.apply.machine import Machine
+from context_node.contexts.compaction.fitting import Replay
 from context_node.contexts.compaction.plan import Plan
-from context_node.contexts.compaction.replay import Replay
 from context_node.contexts.render import render_window, window_metadata
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import (
@@ -24,7 +24,6 @@ from context_node.contexts.shard.commands import (
     Rules,
     StoredMessage,
 )
-from context_node.contexts.shard.configuration import changed_config, first_config
 from context_node.contexts.shard.context import (
     Config,
     Context,
@@ -32,6 +31,7 @@ from context_node.contexts.shard.context import (
     extra_tokens,
     opening_tokens,
 )
+from context_node.contexts.shard.policies import changed_config, first_config
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import ShardState, not_found
 from context_node.contexts.window.items import (

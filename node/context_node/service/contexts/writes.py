@@ -21,9 +21,8 @@ from context_node.contexts.api.errors import (
 from context_node.contexts.api.requests import Compact, PatchMetadata, PutContext, Usage
 from context_node.contexts.api.results import Put, Rewritten
 from context_node.contexts.api.views import ContextView, StoredContext
-from context_node.contexts.apply.basis import model_basis, version_basis, window_basis
-from context_node.contexts.apply.checks import conflict
-from context_node.contexts.apply.pins import check_may_pin
+from context_node.contexts.apply.checks import conflict, model_basis, version_basis, window_basis
+from context_node.contexts.apply.returning import check_may_pin
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import (
@@ -38,8 +37,8 @@ from context_node.contexts.shard.commands import (
     RewriteWindow,
     Rules,
     Tombstone,
+    key_use,
 )
-from context_node.contexts.shard.configuration import changed_config, changed_metadata, first_config
 from context_node.contexts.shard.context import (
     ACTIVE,
     Config,
@@ -47,7 +46,7 @@ from context_node.contexts.shard.context import (
     calibration,
     calibration_max,
 )
-from context_node.contexts.shard.idempotency import key_use
+from context_node.contexts.shard.policies import changed_config, changed_metadata, first_config
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.items import MARKER, SYSTEM_ROLES

@@ -24,6 +24,7 @@ from context_node.contexts.api.errors import (
     accepted,
 )
 from context_node.contexts.apply.files import INTERRUPTED
+from context_node.contexts.shard.branches import Lineage
 from context_node.contexts.shard.file_state import (
     CHUNK_BYTES,
     EndUpload,
@@ -31,7 +32,6 @@ from context_node.contexts.shard.file_state import (
     Upload,
     split_chunks,
 )
-from context_node.contexts.shard.lineage import Lineage
 from context_node.contexts.window.items import FileRef
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory

@@ -23,21 +23,19 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.api.requests import ListContexts
 from context_node.contexts.api.results import Rewritten
-from context_node.contexts.apply.basis import model_basis
-from context_node.contexts.apply.checks import check_seq
-from context_node.contexts.apply.erased_windows import (
+from context_node.contexts.apply.checks import check_seq, model_basis
+from context_node.contexts.apply.erasures import (
     ErasureScope,
     redacted_window,
     returning_ranges,
     uncounted,
 )
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
-from context_node.contexts.shard.branches import Branch
+from context_node.contexts.shard.branches import Branch, Lineage, ancestor_id, appender_id
 from context_node.contexts.shard.commands import EraseMessage, Recount, Rules, StoredMessage
 from context_node.contexts.shard.context import Context, ContextMeta
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.file_state import Upload
-from context_node.contexts.shard.lineage import Lineage, ancestor_id, appender_mark
 from context_node.contexts.shard.list_filter import Family, ListFilter, family_of
 from context_node.contexts.shard.shard_state import not_found
 from context_node.replication.replica import Replica
@@ -61,7 +59,7 @@ class Original(msgspec.Struct, frozen=True, array_like=True):
 
     root_id: str
     mark: bytes
-    """See `appender_mark`."""
+    """See `appender_id`."""
     seq: int
 
 
@@ -123,7 +121,7 @@ class MessageErasures:
         _, context = await find_context(self.shards, context_id)
         meta = context.meta
         check_seq(meta, seq)
-        mark = appender_mark(context_id, meta.created_at_ms, meta.lineage, seq)
+        mark = appender_id(context_id, meta.created_at_ms, meta.lineage, seq)
         original = Original(family_of(context_id, meta).root_id, mark, seq)
         return original, _holder(context_id, meta, original)
 
@@ -236,7 +234,7 @@ def _is_copy(fork: Lineage, original: Original) -> bool:
     """Whether a fork has the message from one of its ancestors."""
     seq = original.seq
     return (
-        not fork.omits(seq) and seq <= fork.seq and appender_mark("", 0, fork, seq) == original.mark
+        not fork.omits(seq) and seq <= fork.seq and appender_id("", 0, fork, seq) == original.mark
     )
 
 
@@ -250,7 +248,7 @@ def _holders_among(replica: Replica, ids: list[str], original: Original) -> list
             and original.seq <= meta.last_seq
             and not meta.omits(original.seq)
             and original.mark
-            == appender_mark(context_id, meta.created_at_ms, meta.lineage, original.seq)
+            == appender_id(context_id, meta.created_at_ms, meta.lineage, original.seq)
         ):
             holders.append(_holder(context_id, meta, original))
     return holders

@@ -17,9 +17,9 @@ from context_node.admission.scheduler import gather_all, next_slice
 from context_node.contexts.api.errors import ApiError, OutcomeUnknown
 from context_node.contexts.api.requests import ListContexts
 from context_node.contexts.shard.audit import Actor
+from context_node.contexts.shard.branches import ancestor_id
 from context_node.contexts.shard.context import ContextMeta, read_meta
 from context_node.contexts.shard.index_terms import root_term, scalar_text
-from context_node.contexts.shard.lineage import ancestor_id
 from context_node.contexts.shard.list_filter import ListFilter
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory

@@ -18,8 +18,8 @@ from msgspec.structs import replace
 from context_node import tokens
 from context_node.admission.scheduler import next_slice
 from context_node.contexts.api.errors import ApiError, ArchiveUnavailable
-from context_node.contexts.api.recall import RecallResult, RecallSettings, Skipped
 from context_node.contexts.api.requests import Append
+from context_node.contexts.api.searches import RecallResult, RecallSettings, Skipped
 from context_node.contexts.apply.recalls import is_worth_a_block, question_position
 from context_node.contexts.compaction.plan import Plan, free_tokens
 from context_node.contexts.shard.branches import Branch, count_in, seqs_in

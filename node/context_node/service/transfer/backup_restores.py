@@ -11,7 +11,6 @@ from typing import TypeVar
 from context_node.admission.scheduler import gather_all
 from context_node.backup.row_checks import check_policy
 from context_node.contexts.api.errors import ApiError, Stale, Unavailable, Unprocessable, accepted
-from context_node.contexts.api.loads import ClusterRestore, LoadPart, ShardRestore
 from context_node.contexts.apply.loads import (
     check_can_restore,
     has_same_settings,
@@ -19,7 +18,13 @@ from context_node.contexts.apply.loads import (
 )
 from context_node.contexts.shard.audit import Actor
 from context_node.contexts.shard.commands import Defaults, PolicyRecord, RestorePolicies
-from context_node.contexts.shard.loads import BeginRestore, EndRestore
+from context_node.contexts.shard.loads import (
+    BeginRestore,
+    ClusterRestore,
+    EndRestore,
+    LoadPart,
+    ShardRestore,
+)
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD

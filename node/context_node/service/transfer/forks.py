@@ -28,15 +28,15 @@ from context_node.contexts.api.errors import (
     StorageLimitExceeded,
     Unprocessable,
 )
-from context_node.contexts.api.loads import Completion, LoadPart, RowBatch
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.api.requests import Fork
 from context_node.contexts.api.views import ContextView
-from context_node.contexts.apply.basis import check_basis, model_basis
-from context_node.contexts.apply.checks import check_seq
+from context_node.contexts.apply.checks import check_basis, check_seq, model_basis
 from context_node.contexts.apply.loads import INTERRUPTED, exists
 from context_node.contexts.shard.audit import NO_ACTOR
-from context_node.contexts.shard.commands import KeyUse, Rules, StoredMessage
+from context_node.contexts.shard.branches import fork_lineage
+from context_node.contexts.shard.changes import Found
+from context_node.contexts.shard.commands import KeyUse, Rules, StoredMessage, key_use
 from context_node.contexts.shard.context import (
     ACTIVE,
     Context,
@@ -47,8 +47,7 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.shard.erasures import erased_seqs, omitted
 from context_node.contexts.shard.file_state import Upload
-from context_node.contexts.shard.idempotency import Found, key_use
-from context_node.contexts.shard.lineage import fork_lineage
+from context_node.contexts.shard.loads import Completion, LoadPart, RowBatch
 from context_node.contexts.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.extents import Extent, WithBody

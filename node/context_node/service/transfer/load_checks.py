@@ -24,7 +24,6 @@ from context_node.backup.row_checks import (
     read_message,
 )
 from context_node.contexts.api.errors import Unprocessable
-from context_node.contexts.api.loads import ContextEnd, RowBatch
 from context_node.contexts.shard.changes import SEQ_MASK
 from context_node.contexts.shard.context import (
     Config,
@@ -32,7 +31,8 @@ from context_node.contexts.shard.context import (
     WindowRecord,
 )
 from context_node.contexts.shard.file_state import CHUNK_BYTES, Upload, chunk_count
-from context_node.contexts.shard.idempotency import is_id_digest
+from context_node.contexts.shard.loads import ContextEnd, RowBatch
+from context_node.contexts.shard.message_ids import is_id_digest
 from context_node.contexts.window.extents import BodyWithInfo, Edited, Unchanged
 from context_node.contexts.window.items import info_decoder
 from context_node.contexts.window.preambles import Preamble

@@ -14,13 +14,12 @@ from msgspec.structs import replace
 from context_node import tokens
 from context_node.backup.row_checks import MALFORMED, check_patched, parse_record
 from context_node.contexts.api.errors import Stale, Unprocessable, accepted
-from context_node.contexts.api.loads import Completion, LoadPart, RowBatch
 from context_node.contexts.api.views import ContextView
 from context_node.contexts.apply.loads import INTERRUPTED, exists, waiting_load
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
 from context_node.contexts.shard.commands import FinishLoad, KeyUse, Rules
 from context_node.contexts.shard.file_state import Upload
-from context_node.contexts.shard.loads import LoadRows
+from context_node.contexts.shard.loads import Completion, LoadPart, LoadRows, RowBatch
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory

@@ -16,9 +16,9 @@ from msgspec.structs import replace
 
 from context_node.admission.scheduler import next_slice
 from context_node.contexts.api.errors import ArchiveUnavailable
-from context_node.contexts.apply.erased_windows import RETURNING_BYTES_MAX
-from context_node.contexts.apply.evicted_units import UNIT_REACH, find_unit, newest_callers
+from context_node.contexts.apply.erasures import RETURNING_BYTES_MAX
 from context_node.contexts.apply.recounts import recounted_items
+from context_node.contexts.apply.returning import UNIT_REACH, find_unit, newest_callers
 from context_node.contexts.apply.rewrites import restored_item
 from context_node.contexts.shard.branches import Branch, count_in
 from context_node.contexts.shard.commands import FoundCall, Recount, StoredMessage

@@ -13,8 +13,7 @@ from typing import Any, Final, NamedTuple
 import apsw
 import msgspec
 
-from context_node.contexts.api.held_files import HeldFile
-from context_node.contexts.shard.file_state import FileChanges
+from context_node.contexts.shard.file_state import FileChanges, HeldFile
 from context_node.storage.state.mapping import machine_record
 from context_node.storage.state.tables import read_applied
 

@@ -1,8 +1,12 @@
-"""Configurations of the compactors that run outside the state machine: a model, a webhook, a plugin
-or a worker.
+"""The compactors outside the state machine (a model, a webhook, a plugin or a worker): their
+configurations and their runs.
 
 The state machine treats all of them as `manual`: it evicts above the budget only. The leader of a
 shard runs them, and their result comes back as a rewrite of a range.
+
+A `Run` says which range a compactor replaces now, and when it may begin again. It is replicated, so
+that a new leader does not begin the same range a second time. A run ends with a rewrite of its
+range, with a reported failure, or at its deadline.
 """
 
 import re
@@ -58,9 +62,9 @@ class Compactor(StrategyConfig, frozen=True, forbid_unknown_fields=True, kw_only
 
     def check(self, field: str) -> None:
         """Raises `InvalidPolicy` for a value that is out of range. `field` is the config's path."""
-        _check_range(self.max_tokens, 16, 100_000, f"{field}.max_tokens")
-        _check_range(self.timeout_s, 0.1, 3600, f"{field}.timeout_s")
-        _check_range(self.runs_per_hour, 1, 10_000, f"{field}.runs_per_hour")
+        check_range(self.max_tokens, 16, 100_000, f"{field}.max_tokens")
+        check_range(self.timeout_s, 0.1, 3600, f"{field}.timeout_s")
+        check_range(self.runs_per_hour, 1, 10_000, f"{field}.runs_per_hour")
 
 
 class Summarize(Compactor, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -143,8 +147,9 @@ COMPACTORS: dict[str, type[Compactor]] = {
 """By the name of the strategy."""
 
 
-def _check_range(value: float, low: float, high: float, field: str) -> None:
-    if not low <= value <= high:
+def check_range(value: float | None, low: float, high: float, field: str) -> None:
+    """Raises `InvalidPolicy` for a value of this field that is set and not in [low, high]."""
+    if value is not None and not low <= value <= high:
         raise InvalidPolicy(f"{field} must be from {low:,} to {high:,}, not {value}.", field=field)
 
 
@@ -172,3 +177,68 @@ def _check_key(name: str | None, field: str) -> None:
             " and '-'. Never put the key itself into a policy.",
             field=field,
         )
+
+
+HOUR_MS = 3_600_000
+
+LATE = "There was no response in time."
+
+
+class Run(msgspec.Struct, frozen=True, array_like=True):
+    """The newest run of a context. Times are those of commands."""
+
+    number: int
+    covers: tuple[int, int]
+    until_ms: int
+    """Its deadline; 0 once it has ended."""
+    since_ms: int
+    """When the hour began in which `count` runs began."""
+    count: int
+    failures: int = 0
+    """Failures since the last success."""
+    error: str = ""
+    """The last failure, as a sentence."""
+    retry_at_ms: int = 0
+    """No run begins before this time."""
+
+
+def next_run_ms(run: Run | None, now_ms: int, per_hour: int) -> int:
+    """The time from which the next run may begin; not after `now_ms` if it may begin now."""
+    if run is None:
+        return 0
+    at_ms = max(run.until_ms, run.retry_at_ms)
+    if run.count >= per_hour:
+        at_ms = max(at_ms, run.since_ms + HOUR_MS)
+    return at_ms
+
+
+def begun(run: Run | None, covers: tuple[int, int], now_ms: int, until_ms: int) -> Run:
+    """The next run, after `run`."""
+    if run is None:
+        return Run(1, covers, until_ms, now_ms, 1)
+    if run.until_ms:
+        run = failed(run, LATE, 0)
+    is_same_hour = now_ms < run.since_ms + HOUR_MS
+    return msgspec.structs.replace(
+        run,
+        number=run.number + 1,
+        covers=covers,
+        until_ms=until_ms,
+        since_ms=run.since_ms if is_same_hour else now_ms,
+        count=run.count + 1 if is_same_hour else 1,
+    )
+
+
+def failed(run: Run, error: str, retry_at_ms: int) -> Run:
+    """The run after a failure."""
+    return msgspec.structs.replace(
+        run, until_ms=0, failures=run.failures + 1, error=error, retry_at_ms=retry_at_ms
+    )
+
+
+def rewritten(run: Run | None, covers: tuple[int, int]) -> Run | None:
+    """The run after a rewrite of a range. It ends if any message of its own range was rewritten:
+    its result would be refused then."""
+    if run is None or not run.until_ms or run.covers[0] > covers[1] or run.covers[1] < covers[0]:
+        return run
+    return msgspec.structs.replace(run, until_ms=0, failures=0, error="", retry_at_ms=0)

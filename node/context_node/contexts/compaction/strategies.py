@@ -3,7 +3,7 @@
 `parse_strategy` refuses invalid configurations before they reach the log (S1) and returns a
 `Strategy`, which compaction runs when commands are applied. Each strategy has a revision number.
 Its behaviour changes only with a new revision. `summarize`, `webhook`, `plugin` and `worker` run
-outside (`compactor_configs`), so here they only have their configuration checked.
+outside (`compactors`), so here they only have their configuration checked.
 """
 
 from collections.abc import Callable, Mapping
@@ -14,21 +14,26 @@ from typing import Any, TypeVar, get_args
 import msgspec
 
 from context_node.contexts.api.errors import InvalidPolicy
-from context_node.contexts.compaction.compactor_configs import (
+from context_node.contexts.compaction.compactors import (
     COMPACTORS,
     StrategyConfig,
+    check_range,
+)
+from context_node.contexts.compaction.edits import (
+    ClearMedia,
+    ClearToolResults,
+    SkipParts,
+    shorten_outputs,
 )
 from context_node.contexts.compaction.plan import Strategy
-from context_node.contexts.compaction.strategies.clear_media import ClearMedia
-from context_node.contexts.compaction.strategies.clear_tool_results import ClearToolResults
-from context_node.contexts.compaction.strategies.shorten_outputs import shorten_outputs
-from context_node.contexts.compaction.strategies.skip_parts import SkipParts
 from context_node.messages.compression import Compression
 
 T = TypeVar("T")
 
 KEEP_FIRST_MAX = 100
 RECENT_TURNS_MAX = 100
+LIMIT_MAX = 1_000_000
+COUNT_MAX = 1_000_000_000
 
 
 class LastNConfig(StrategyConfig, frozen=True):
@@ -113,7 +118,7 @@ def parse_strategy(name: str, config: Mapping[str, Any], field: str = "config") 
     keep_first = config.get("keep_first")
     if keep_first is None:
         return strategy
-    _check_count(keep_first, "keep_first", field, KEEP_FIRST_MAX)
+    check_range(keep_first, 0, KEEP_FIRST_MAX, f"{field}.keep_first")
     return replace(strategy, keep_first=keep_first)
 
 
@@ -139,20 +144,6 @@ def _valid_values(kind: type, where: str) -> str:
     return ", ".join(value for value in values if isinstance(value, str))
 
 
-def _check_limit(limit: int | None, field: str) -> None:
-    if limit is not None and not 1 <= limit <= 1_000_000:
-        raise InvalidPolicy(
-            f"{field}.limit must be from 1 to 1,000,000, not {limit}.", field=f"{field}.limit"
-        )
-
-
-def _check_count(value: int, name: str, field: str, most: int = 1_000_000_000) -> None:
-    if not 0 <= value <= most:
-        raise InvalidPolicy(
-            f"{field}.{name} must be from 0 to {most:,}, not {value}.", field=f"{field}.{name}"
-        )
-
-
 def _check_names(values: list[str], name: str, field: str) -> None:
     if len(values) > 256 or any(not value or len(value) > 256 for value in values):
         raise InvalidPolicy(
@@ -163,7 +154,7 @@ def _check_names(values: list[str], name: str, field: str) -> None:
 
 def _parse_last_n(config: Mapping[str, Any], field: str) -> Strategy:
     limit = _convert(LastNConfig, config, field).limit
-    _check_limit(limit, field)
+    check_range(limit, 1, LIMIT_MAX, f"{field}.limit")
     return Strategy(limit=limit)
 
 
@@ -181,15 +172,15 @@ def _parse_skip_parts(config: Mapping[str, Any], field: str) -> Strategy:
             f"{field}.kinds must name at least one part type.", field=f"{field}.kinds"
         )
     _check_names(kinds, "kinds", field)
-    _check_limit(parsed.limit, field)
-    _check_count(parsed.keep_last, "keep_last", field)
+    check_range(parsed.limit, 1, LIMIT_MAX, f"{field}.limit")
+    check_range(parsed.keep_last, 0, COUNT_MAX, f"{field}.keep_last")
     return Strategy((SkipParts(tuple(kinds), parsed.keep_last),), parsed.limit)
 
 
 def _parse_clear(config: Mapping[str, Any], field: str) -> Strategy:
     parsed = _convert(ClearToolResultsConfig, config, field)
-    _check_count(parsed.keep_last, "keep_last", field)
-    _check_count(parsed.clear_at_least, "clear_at_least", field)
+    check_range(parsed.keep_last, 0, COUNT_MAX, f"{field}.keep_last")
+    check_range(parsed.clear_at_least, 0, COUNT_MAX, f"{field}.clear_at_least")
     _check_names(parsed.exclude_tools, "exclude_tools", field)
     return Strategy(
         (
@@ -205,7 +196,7 @@ def _parse_clear(config: Mapping[str, Any], field: str) -> Strategy:
 
 def _parse_clear_media(config: Mapping[str, Any], field: str) -> Strategy:
     keep_last = _convert(ClearMediaConfig, config, field).keep_last
-    _check_count(keep_last, "keep_last", field)
+    check_range(keep_last, 0, COUNT_MAX, f"{field}.keep_last")
     return Strategy((ClearMedia(keep_last),))
 
 
@@ -216,11 +207,7 @@ def _parse_agent(config: Mapping[str, Any], field: str) -> Strategy:
 
 def _parse_semantic(config: Mapping[str, Any], field: str) -> Strategy:
     count = _convert(SemanticConfig, config, field).recent_turns
-    if not 1 <= count <= RECENT_TURNS_MAX:
-        raise InvalidPolicy(
-            f"{field}.recent_turns must be from 1 to {RECENT_TURNS_MAX}, not {count}.",
-            field=f"{field}.recent_turns",
-        )
+    check_range(count, 1, RECENT_TURNS_MAX, f"{field}.recent_turns")
     return Strategy(recent_turns=count)
 
 

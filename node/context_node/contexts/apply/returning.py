@@ -1,20 +1,105 @@
-"""Units that left a window and return to it: for a pin, or for a late result.
+"""Pins, and the units that return to a window for a pin or for a late result.
 
-The leader finds the unit in the history with `find_unit` and sends it with the command. Functions
-change nothing. Invariant: a returned call has its result or a marker (W2).
+A pinned message that had left the window comes back with its unit. The leader finds the unit in the
+history with `find_unit` and sends it with the command. Only `pin` changes the context. Invariant: a
+returned call has its result or a marker (W2).
 """
 
 from collections.abc import Container, Iterable, Sequence
 
 import msgspec
 
-from context_node.contexts.apply.rewrites import restored_item
-from context_node.contexts.shard.commands import StoredMessage
-from context_node.contexts.shard.prepared_messages import PreparedMessage
+from context_node.contexts.api.errors import Stale, Unprocessable
+from context_node.contexts.api.results import CommandResult, Rewritten
+from context_node.contexts.apply.archive_positions import bring_back
+from context_node.contexts.apply.checks import check_active, check_seq
+from context_node.contexts.apply.rewrites import finish_rewrite, restored_item
+from context_node.contexts.compaction.plan import compact
+from context_node.contexts.shard.commands import PinMessage, StoredMessage
+from context_node.contexts.shard.context import Context, ContextMeta
+from context_node.contexts.shard.shard_state import Event, ShardState
 from context_node.contexts.window.items import LIVE, MARKER, Item, edited, info_decoder
 from context_node.contexts.window.units import Unit, is_undisturbed, link
 from context_node.contexts.window.window import Window
-from context_node.messages.parts import CALL, CALL_AND_RESULT, RESULT
+from context_node.messages.parts import CALL, CALL_AND_RESULT
+
+
+def pin(state: ShardState, command: PinMessage) -> tuple[CommandResult, Event | None]:
+    """Pin or unpin a message. Raises an `ApiError`; the state is then unchanged."""
+    context = state.existing(command)
+    check_active(context)
+    meta = context.meta
+    check_may_pin(meta, command.seq)
+    if command.pinned:
+        items = pinned_items(context, command.seq, command.restored)
+    else:
+        items = unpinned_items(context, command.seq)
+    if items is None:
+        return Rewritten(meta.version), None
+    context.window.replace_items(items)
+    context.mark_rewritten(meta.version + 1, command.seq, command.seq)
+    outcome = compact(context.window, state.plan(context, command.rules))
+    bring_back(state, context, command.restored)
+    return finish_rewrite(state, context, command, outcome)
+
+
+def check_may_pin(meta: ContextMeta, seq: int) -> None:
+    """Raises `MessageNotFound`, or `Unprocessable` for a message of another branch."""
+    check_seq(meta, seq)
+    if seq not in meta.branch:
+        raise Unprocessable(
+            f"Message {seq} is not on the active branch; switch to a branch that has it first.",
+            seq=seq,
+            head_seq=meta.head_seq,
+        )
+
+
+def pinned_items(
+    context: Context, seq: int, restored: Sequence[StoredMessage]
+) -> list[Item] | None:
+    """The items with the message `seq` pinned; None if it is pinned already. A message that has
+    left the window comes back with its unit, `restored`, which replaces the parts of the unit that
+    are still in the window."""
+    items = context.window.items
+    present = [item for item in items if item.kind == LIVE and item.seq == seq]
+    if present:
+        if all(item.pinned for item in present):
+            return None
+        return [
+            edited(item, pinned=True) if item.kind == LIVE and item.seq == seq else item
+            for item in items
+        ]
+    if not any(each.seq == seq for each in restored):
+        raise Stale(f"Message {seq} has just left the window.")
+    if all(len(message.skipped) == _count_parts(message) for message in restored):
+        raise Unprocessable(
+            f"Message {seq} cannot be pinned: it has nothing for a model, or only tool results"
+            " whose calls are not in the history.",
+            seq=seq,
+        )
+    new = with_unit(items, restored, seq)
+    if new is None:
+        raise Unprocessable(
+            f"Message {seq} cannot be pinned: other messages in the window use its tool call ids.",
+            seq=seq,
+        )
+    return new
+
+
+def _count_parts(message: StoredMessage) -> int:
+    return len(info_decoder.decode(message.info).parts)
+
+
+def unpinned_items(context: Context, seq: int) -> list[Item] | None:
+    """The items with the message `seq` unpinned; None if it is not pinned."""
+    items = context.window.items
+    if not any(item.pinned and item.seq == seq and item.kind == LIVE for item in items):
+        return None
+    return [
+        edited(item, pinned=False) if item.kind == LIVE and item.seq == seq else item
+        for item in items
+    ]
+
 
 UNIT_REACH = 256
 """Messages before and after a message that are searched for its calls and results."""
@@ -61,35 +146,6 @@ def newest_callers(rows: Iterable[StoredMessage], call_ids: Container[str]) -> d
         for part in info_decoder.decode(row.info).parts
         if part.kind in (CALL, CALL_AND_RESULT) and part.call_id in call_ids
     }
-
-
-def missing_calls(window: Window, messages: Sequence[PreparedMessage]) -> list[str]:
-    """The ids of results in `messages` for which neither the window nor an earlier
-    prepared message has a call."""
-    for message in messages:
-        for part in message.parts:
-            if part.kind == RESULT:
-                return _missing_calls(window, messages)
-    return []
-
-
-def _missing_calls(window: Window, messages: Sequence[PreparedMessage]) -> list[str]:
-    known: set[str] = set()
-    missing: dict[str, None] = {}
-    for message in messages:
-        for part in message.parts:
-            if part.kind in (CALL, CALL_AND_RESULT):
-                known.add(part.call_id)
-            elif (
-                part.kind == RESULT
-                and part.call_id not in known
-                and part.call_id not in window.open_calls
-            ):
-                missing[part.call_id] = None
-    if not missing:
-        return []
-    links = link(window.items)
-    return [each for each in missing if each not in links.results and each not in links.open_calls]
 
 
 def with_unit(

@@ -1,4 +1,4 @@
-"""Archive marks: how far the archive has confirmed a history, and what may leave the hot store.
+"""Archive positions: how far the archive has confirmed a history, and what may leave the hot store.
 
 The leader reports what the archive holds. Invariants: a trim never passes the newest message that
 the archive has confirmed (H6); messages in a window stay hot, and a command that returns an
@@ -14,6 +14,7 @@ from context_node.contexts.shard.commands import NoteArchived, StoredMessage, Us
 from context_node.contexts.shard.context import ArchivePosition, Context
 from context_node.contexts.shard.shard_state import ShardState
 from context_node.contexts.window.items import LIVE
+from context_node.contexts.window.ranges import without
 
 
 def use_archive(state: ShardState, command: UseArchive) -> CommandResult:
@@ -34,44 +35,33 @@ def use_archive(state: ShardState, command: UseArchive) -> CommandResult:
 
 
 def note_archived(state: ShardState, command: NoteArchived) -> CommandResult:
-    """Take over the marks that are ahead of the present ones. Marks of another incarnation are
+    """Take over the positions that are ahead of the present ones. Those of another incarnation are
     ignored. Version, revision and times stay as they are."""
     gone: dict[int, list[tuple[int, int]]] = {}
-    for mark in command.archived:
-        context = state.contexts.get(mark.context_id)
-        if context is None or context.meta.incarnation != mark.incarnation:
+    for reached in command.archived:
+        context = state.contexts.get(reached.context_id)
+        if context is None or context.meta.incarnation != reached.incarnation:
             continue
         meta = context.meta
         if meta.archive.epoch != state.archive_epoch:
             meta.archive = ArchivePosition(state.archive_epoch)
-        if meta.archive.seq < mark.seq <= meta.sealed_seq:
-            meta.archive.seq = mark.seq
-        if meta.archive.revision < mark.revision <= meta.revision:
-            meta.archive.revision = mark.revision
-        upto = min(mark.trimmed_seq, meta.archive.seq)
+        if meta.archive.seq < reached.seq <= meta.sealed_seq:
+            meta.archive.seq = reached.seq
+        if meta.archive.revision < reached.revision <= meta.revision:
+            meta.archive.revision = reached.revision
+        upto = min(reached.trimmed_seq, meta.archive.seq)
         if upto > meta.archive.trimmed_seq:
             meta.archive.trimmed_seq = upto
             state.has_trimmed = True
             # Trim from the first message on: messages that an earlier trim had to leave in the
             # window may have left it since.
-            gone[context.ordinal] = list(_gaps(context.held_ranges(upto), upto))
+            gone[context.ordinal] = without([(1, upto)], context.held_ranges(upto))
         state.changes.touch(context)
     if gone:
         state.changes.trim(gone)
     for erased in command.erased:
         state.erasures.pop(erased, None)
     return Done()
-
-
-def _gaps(held: Iterable[tuple[int, int]], upto: int) -> Iterable[tuple[int, int]]:
-    """The parts of [1, upto] that are outside the ascending ranges `held`."""
-    begin = 1
-    for first, last in held:
-        if begin < first:
-            yield begin, first - 1
-        begin = max(begin, last + 1)
-    if begin <= upto:
-        yield begin, upto
 
 
 def bring_back(state: ShardState, context: Context, restored: Iterable[StoredMessage]) -> None:
