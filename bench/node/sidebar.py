@@ -27,7 +27,8 @@ from typing import Any
 
 import msgspec
 
-from context_node.contexts.shard.changes import rowid
+from context_node.contexts.api.loads import RowBatch
+from context_node.contexts.shard.changes import LoadedBatch
 from context_node.contexts.shard.context import encode_record, read_record
 from context_node.contexts.shard.index_terms import index_terms
 from context_node.contexts.window.preambles import NO_PREAMBLE
@@ -114,7 +115,7 @@ def fill_shard(
     with contextlib.closing(StateStore(path, shard, StateOptions(cache_bytes=128 << 20))) as store:
         machine = machine_record(store.applied().machine)
         after = msgspec.structs.replace(machine, next_ordinal=machine.next_ordinal + len(numbers))
-        changes = StateChanges(
+        flush = StateChanges(
             dataclasses.replace(store.applied(), machine=msgspec.msgpack.encode(after))
         )
         for ordinal, number in enumerate(numbers, machine.next_ordinal):
@@ -124,9 +125,9 @@ def fill_shard(
             meta.created_at_ms = meta.updated_at_ms = meta.last_message_at_ms = at_ms
             terms = index_terms(context_id, meta.metadata, None)
             own = encode_record(meta, window)
-            changes.contexts.append(context_row(ordinal, context_id, meta, own, NO_PREAMBLE, terms))
-            changes.loaded.messages += enumerate(packed, rowid(ordinal, 1))
-        store.flush(changes)
+            flush.contexts.append(context_row(ordinal, context_id, meta, own, NO_PREAMBLE, terms))
+            flush.changes.loaded.append(LoadedBatch(ordinal, RowBatch(1, packed), None))
+        store.flush(flush)
 
 
 def list_ms(api: Api, count: int, case: str, rng: random.Random) -> float:

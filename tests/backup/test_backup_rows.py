@@ -14,7 +14,6 @@ from context_node.backup.catalog import list_entries
 from context_node.backup.creation import Creation
 from context_node.backup.errors import BackupFailed
 from context_node.backup.pages import ArchivedQuery, Query, RowsQuery
-from context_node.backup.parts import COPIED_COLUMNS, DERIVED_TABLES
 from context_node.backup.reader import read_policies
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.requests import Append, Fork, PutContext, PutPolicy
@@ -24,6 +23,7 @@ from context_node.storage.state.mapping import MachineRecord
 from context_node.storage.state.packing import unpack
 from context_node.storage.state.tables import SCHEMA
 from support.archive.postgres import postgres_server
+from support.disks.backed_up_tables import COPIED_COLUMNS, DERIVED_TABLES
 from support.machine.effort import EFFORT
 from support.nodes.archived_nodes import archived_node
 from support.nodes.backed_up_nodes import (

@@ -11,7 +11,6 @@ from context_node.backup.creation import Creation
 from context_node.backup.errors import BackupRefused
 from context_node.backup.offline.repair import LOST_FILE_TEXT, LOST_TEXT, Repair
 from context_node.backup.offline.survivors import open_survivors
-from context_node.backup.parts import COPIED_COLUMNS
 from context_node.backup.sources import Origin
 from context_node.cli.backup.offline import FileSource
 from context_node.contexts.api.requests import Append, Fork, PatchMetadata, PutContext, PutPolicy
@@ -30,6 +29,7 @@ from context_node.storage.disk import REAL_DISK
 from context_node.storage.sqlite import PAGE_BYTES, connect
 from context_node.storage.state.snapshots import remove_database
 from context_node.storage.state.state_store import StateStore
+from support.disks.backed_up_tables import COPIED_COLUMNS
 from support.disks.damage import change_text
 from support.disks.stored_text import packed_rows
 from support.machine.effort import EFFORT

@@ -26,9 +26,7 @@ from support.nodes.running_nodes import SHARDS, NodeLife, append, history, messa
 
 
 def test_not_shard_leader_is_not_here_between_nodes_and_unavailable_to_clients() -> None:
-    data = rpc.encode_error(
-        NotShardLeader("Another node leads that shard.", leader=3, retry_after_s=1)
-    )
+    data = rpc.encode_error(NotShardLeader("Another node leads that shard.", leader=3))
     assert msgspec.msgpack.decode(data)[0] == "not_here"
     with pytest.raises(NotShardLeader) as caught:
         rpc.compare.decode_response(data)
@@ -156,7 +154,7 @@ def test_a_policy_is_stored_once_even_if_a_shard_refuses_its_copy(tmp_path: Path
         propose = replica.propose
 
         def refuse(*_: Any) -> None:
-            raise NotShardLeader("This shard has no leader here now.", retry_after_s=1)
+            raise NotShardLeader("This shard has no leader here now.")
 
         replica.propose = refuse
         assert (

@@ -14,6 +14,7 @@ import pytest
 from context_node.cluster import rpc
 from context_node.cluster.rpc import REPORT, Member, Report, ReportedShard
 from context_node.contexts.api.errors import ApiError
+from context_node.contexts.shard.cluster_state import MarkNode
 from context_node.security.cluster_secrets import ClusterSecrets
 from context_node.transport.handshake import PeerIdentity
 from context_node.transport.mesh import Transport
@@ -83,7 +84,7 @@ def test_s5_a_removed_node_with_the_secret_is_refused(tmp_path: Path, claims: st
                 (rpc.describe, rpc.describe.encode()),
                 (GET_CONTEXT, GET_CONTEXT.encode(None, "c", None)),
                 (rpc.nodes, rpc.nodes.encode()),
-                (rpc.mark_node, rpc.mark_node.encode(0, 2, None, True, None)),
+                (rpc.change_cluster, rpc.change_cluster.encode(MarkNode(0, 0, 2, draining=True))),
             )
             for call, request in requests:
                 response = await non_member.request(

@@ -28,7 +28,7 @@ def test_a_panic_becomes_an_exception_that_names_the_replica() -> None:
     with pytest.raises(ReplicaPanicked, match="out of range") as ended:
         cluster[2].step(FATAL)
     assert (ended.value.group_id, ended.value.replica_id) == (9, 2)
-    assert "to_commit 1000" in ended.value.message
+    assert "to_commit 1000" in ended.value.detail
     assert cluster[2].poisoned
 
 

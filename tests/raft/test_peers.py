@@ -112,7 +112,7 @@ def test_an_invalid_message_is_refused_and_changes_nothing(bad: bytes) -> None:
     before = repr(cluster[2].status())
     with pytest.raises(BadMessage) as refused:
         cluster[2].step(bad)
-    assert refused.value.reason
+    assert refused.value.detail
     assert (refused.value.group_id, refused.value.replica_id) == (9, 2)
     assert repr(cluster[2].status()) == before
     assert not cluster[2].has_ready()

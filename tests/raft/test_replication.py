@@ -180,7 +180,7 @@ def test_uncommitted_entries_are_limited_in_bytes() -> None:
             group.propose(b"x" * 300)
             accepted += 1
     assert accepted == 3
-    assert "uncommitted" in dropped.value.reason
+    assert "uncommitted" in dropped.value.detail
     assert group.status().uncommitted_bytes == 900
     last = group.last_index
     cluster.restart(2)

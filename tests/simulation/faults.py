@@ -17,7 +17,6 @@ from context_node.replication.maintenance.loop import Maintenance
 from context_node.replication.maintenance.scrub import Scrub
 from context_node.replication.replica import Replica
 from context_node.storage.errors import StorageError
-from context_node.storage.state.rows import CheckpointResult
 from context_node.storage.state.state_store import StateStore
 from simulation.administrator import FACTOR, Administrator
 from simulation.clients import LOGS, RANDOM_IDS
@@ -338,9 +337,9 @@ class Faults:
             return
         stores = [replica.store for replica in life.replicas if replica.failure is None]
 
-        def checkpoint(store: StateStore, *_: int) -> CheckpointResult:
+        def checkpoint(store: StateStore, *_: int) -> bool:
             self.validator.mark("a checkpoint was not complete")
-            return CheckpointResult(False, store.applied().index)
+            return False
 
         for store in stores:
             vars(store)["checkpoint"] = partial(checkpoint, store)

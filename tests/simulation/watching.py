@@ -115,7 +115,7 @@ class _Watch:
     def checkpoint(self, original: Any, store: StateStore, *arguments: int) -> Any:
         index = store.applied().index
         result = original(store, *arguments)
-        if result.complete:
+        if result:
             self.validator.checkpointed(store.path, index)
         return result
 

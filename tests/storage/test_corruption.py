@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.contexts.shard.changes import rowid
+from context_node.contexts.shard.changes import Changes, rowid
 from context_node.raft import HardState
 from context_node.storage.errors import StorageCorrupt, StorageError
 from context_node.storage.log.log_store import LogStore
@@ -31,7 +31,7 @@ def open_log(folder: Path) -> LogStore:
 
 def fill(store: StateStore) -> StateStore:
     for seq, body in BODIES:
-        store.flush(replace(changes(seq), messages=[(rowid(1, seq), body, b"")]))
+        store.flush(replace(changes(seq), changes=Changes([(rowid(1, seq), body, b"")])))
     return store
 
 
@@ -110,7 +110,9 @@ def test_an_interrupted_checkpoint_without_its_wal_gives_no_mixed_state() -> Non
         store = fill(StateStore("state.db", SHARD, StateOptions(exclusive=True, disk=disk)))
         store.checkpoint()
         store.flush(
-            replace(changes(4), messages=[(rowid(1, seq), body, b"") for seq, body in newer])
+            replace(
+                changes(4), changes=Changes([(rowid(1, seq), body, b"") for seq, body in newer])
+            )
         )
         disk.cut_at = disk.operations + operations
         with suppress(StorageError):

@@ -116,12 +116,12 @@ def test_the_index_has_no_metadata_and_nothing_of_a_deleted_context(tmp_path: Pa
         flush = changes(index)
         flush.contexts = [context(1, "a:1", at=at, metadata={"user": user})]
         store.flush(flush)
-        entries = store._all("SELECT * FROM listings", ())
+        entries = store.query("SELECT * FROM listings", ())
         assert [(type(term), *rest) for term, *rest in entries] == [(int, 0, at, "a:1")] * 3
     flush = changes(9)
-    flush.deleted_contexts = [1]
+    flush.changes.purged = [1]
     store.flush(flush)
-    assert store._all("SELECT * FROM listings", ()) == []
+    assert store.query("SELECT * FROM listings", ()) == []
     store.close()
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.contexts.shard.changes import rowid
+from context_node.contexts.shard.changes import Changes, rowid
 from context_node.raft import HardState
 from context_node.storage.errors import DiskFull, StorageFailed
 from context_node.storage.log.log_store import LogStore
@@ -67,7 +67,7 @@ def test_a_flush_refused_by_a_full_disk_succeeds_later(small_disk: Path) -> None
     def changes(index: int) -> StateChanges:
         body = random_body(random.Random(index), 1000)
         rows = [(rowid(1, index * 100 + n), body, b"") for n in range(100)]
-        return StateChanges(Applied(index, 1, b"", 0), messages=rows)
+        return StateChanges(Applied(index, 1, b"", 0), Changes(messages=rows))
 
     index = 0
     with pytest.raises(DiskFull):
@@ -78,6 +78,6 @@ def test_a_flush_refused_by_a_full_disk_succeeds_later(small_disk: Path) -> None
     assert store.applied().index == index
     (small_disk / "ballast").unlink()
     store.flush(changes(index + 1))
-    assert store.checkpoint().complete
+    assert store.checkpoint()
     assert len(store.messages(1, [(0, 1 << 31)])) == 100 * (index + 1)
     store.close()

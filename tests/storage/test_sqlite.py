@@ -6,15 +6,17 @@ from pathlib import Path
 import apsw
 import pytest
 
+from context_node.storage.data_directory import DataDirectory
 from context_node.storage.disk import DiskAccess
 from context_node.storage.errors import DiskFull, StorageCorrupt, StorageFailed, storage_error
+from context_node.storage.log.log_file import LogOptions
 from context_node.storage.sqlite import (
     CACHE_BYTES_MIN,
-    CacheBudget,
     DatabaseOptions,
     check_sqlite_version,
     open_database,
 )
+from context_node.storage.state.state_store import StateOptions
 
 
 @pytest.mark.parametrize("version", ["3.7.0", "3.40.1", "3.54.1"])
@@ -33,9 +35,10 @@ def test_the_library_that_is_loaded_is_accepted() -> None:
     check_sqlite_version()
 
 
-def test_databases_share_the_cache_budget_down_to_a_floor() -> None:
-    assert CacheBudget(node_bytes=64 << 20, databases=32).each_bytes == 2 << 20
-    assert CacheBudget(node_bytes=1 << 20, databases=1000).each_bytes == CACHE_BYTES_MIN
+@pytest.mark.parametrize(("shards", "each_bytes"), [(31, 2 << 20), (999, CACHE_BYTES_MIN)])
+def test_databases_share_the_cache_budget_down_to_a_floor(shards: int, each_bytes: int) -> None:
+    directory = DataDirectory("data", shards, LogOptions(), StateOptions(), DiskAccess(), 64 << 20)
+    assert directory.state_options.cache_bytes == each_bytes
 
 
 def test_a_database_is_opened_with_its_options(tmp_path: Path) -> None:

@@ -8,14 +8,17 @@ from pathlib import Path
 import pytest
 import zstandard
 
+from context_node.contexts.api.results import Done
 from context_node.contexts.shard.changes import rowid
+from context_node.contexts.shard.context import IdRow, KeyRow
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageCorrupt, StorageFailed
 from context_node.storage.state.packing import name_hash, unpack
-from context_node.storage.state.rows import NOTHING_APPLIED, Applied, IdempotencyRow, StateChanges
+from context_node.storage.state.rows import NOTHING_APPLIED, Applied, StateChanges
 from context_node.storage.state.search_index import SWEEP_COST
 from context_node.storage.state.state_store import SWEEP_ROWS_PER_FLUSH, StateOptions, StateStore
 from support.disks.state_changes import (
+    RESULT,
     SHARD,
     StateModel,
     changes,
@@ -87,7 +90,7 @@ ORDINAL_MAX = 2**31 - 1
 def test_messages_are_read_by_range_and_by_page(store: StateStore) -> None:
     flush = changes(1)
     for ordinal in (1, 2, ORDINAL_MAX):
-        flush.messages += [
+        flush.changes.messages += [
             (rowid(ordinal, seq), b"%d-%d" % (ordinal, seq), b"info") for seq in range(1, 21)
         ]
     store.flush(flush)
@@ -100,9 +103,9 @@ def test_messages_are_read_by_range_and_by_page(store: StateStore) -> None:
 
 def test_old_keys_are_deleted_by_number_and_by_time(store: StateStore) -> None:
     flush = changes(1)
-    flush.keys = [(1, f"key-{n}", n, 1000 + n, b"digest", b"result") for n in range(10)]
-    flush.keys += [(2, "other", 1, 5, b"digest", b"result")]
-    flush.keys_below = [(1, 2, 0)]
+    flush.keys = [(1, f"key-{n}", n, 1000 + n, b"digest", RESULT) for n in range(10)]
+    flush.keys += [(2, "other", 1, 5, b"digest", RESULT)]
+    flush.changes.keys_below = {1: (2, 0)}
     store.flush(flush)
 
     def left() -> list[int]:
@@ -110,14 +113,14 @@ def test_old_keys_are_deleted_by_number_and_by_time(store: StateStore) -> None:
 
     assert left() == list(range(2, 10))
     following = changes(2)
-    following.keys_below = [(1, 0, 1006)]
+    following.changes.keys_below = {1: (0, 1006)}
     store.flush(following)
     assert left() == [6, 7, 8, 9]
     final = changes(3)
-    final.keys_below = [(1, 0, 10_000)]
+    final.changes.keys_below = {1: (0, 10_000)}
     store.flush(final)
     assert left() == []
-    assert store.key(2, "other") == IdempotencyRow(1, 5, b"digest", b"result")
+    assert store.key(2, "other") == KeyRow(1, 5, b"digest", Done())
 
 
 def test_policies_are_kept_by_name(store: StateStore) -> None:
@@ -136,8 +139,7 @@ def test_p7_a_checkpoint_returns_the_durable_index(store: StateStore) -> None:
         flush.contexts = [context(index, f"c{index}")]
         store.flush(flush)
     assert store.wal_bytes > 0
-    result = store.checkpoint()
-    assert (result.complete, result.applied_index) == (True, 5)
+    assert store.checkpoint() and store.applied().index == 5
     assert store.wal_bytes == 0
 
 
@@ -145,8 +147,8 @@ def test_a_checkpoint_empties_only_a_large_wal(store: StateStore) -> None:
     wal = Path(store.path + "-wal")
     store.flush(changes(1))
     size = wal.stat().st_size
-    assert store.checkpoint(wal_keep_bytes=size).complete and wal.stat().st_size == size
-    assert store.checkpoint(wal_keep_bytes=size - 1).complete and wal.stat().st_size == 0
+    assert store.checkpoint(wal_keep_bytes=size) and wal.stat().st_size == size
+    assert store.checkpoint(wal_keep_bytes=size - 1) and wal.stat().st_size == 0
 
 
 def test_a_checkpoint_blocked_by_a_reader_is_not_complete(
@@ -160,10 +162,10 @@ def test_a_checkpoint_blocked_by_a_reader_is_not_complete(
     reader.execute("BEGIN")
     reader.execute("SELECT count(*) FROM contexts").fetchall()
     store.flush(changes(2))
-    assert not store.checkpoint().complete
+    assert not store.checkpoint()
     assert not store.vacuum()
     reader.execute("COMMIT")
-    assert store.checkpoint().complete
+    assert store.checkpoint()
     reader.close()
 
 
@@ -186,13 +188,13 @@ def test_reads_and_flushes_continue_during_checkpoints(tmp_path: Path) -> None:
     for index in range(1, 301):
         flush = changes(index)
         flush.contexts = [context(1, "c", at=index)]
-        flush.messages = [(rowid(1, index * 10 + n), b"x" * 500, b"") for n in range(10)]
+        flush.changes.messages = [(rowid(1, index * 10 + n), b"x" * 500, b"") for n in range(10)]
         store.flush(flush)
         assert len(store.page(1, index * 10, index * 10 + 9, 100)) == 10
     stop.set()
     worker.join()
     assert failures == []
-    assert store.checkpoint().complete
+    assert store.checkpoint()
     store.close()
     again = StateStore(str(tmp_path / "state.db"), SHARD)
     assert again.applied().index == 300
@@ -204,12 +206,14 @@ def test_a_deleted_context_disappears_at_once_and_its_rows_in_steps(store: State
     flush = changes(1)
     count = SWEEP_ROWS_PER_FLUSH * 2
     flush.contexts = [context(1, "long"), context(2, "other")]
-    flush.messages = [(rowid(o, seq), b"x", b"") for o in (1, 2) for seq in range(1, count + 1)]
-    flush.message_ids = [(1, f"m{n}", n, n, 1, b"") for n in range(50)]
-    flush.rewrites = [(1, 1, b"r")]
+    flush.changes.messages = [
+        (rowid(o, seq), b"x", b"") for o in (1, 2) for seq in range(1, count + 1)
+    ]
+    flush.changes.message_ids = [(1, f"m{n}", IdRow(n, n, 1, b"")) for n in range(50)]
+    flush.changes.rewrites = [(1, 1, b"r")]
     store.flush(flush)
     deletion = changes(2)
-    deletion.deleted_contexts = [1]
+    deletion.changes.purged = [1]
     deletion.contexts = [context(3, "long")]
     store.flush(deletion)
     again = store.context_by_id("long")
@@ -235,18 +239,18 @@ def test_a_vacuum_removes_purged_bytes_from_the_files(store: StateStore, tmp_pat
     ]
     for ordinal in (1, 2):
         text = b"secret-text " * 200 if ordinal == 1 else b"public-text " * 200
-        flush.messages += [(rowid(ordinal, seq), text, b"i") for seq in range(1, 8000)]
-    flush.messages.append((rowid(1, 8000), random_body(random.Random(1), 50_000), b"i"))
+        flush.changes.messages += [(rowid(ordinal, seq), text, b"i") for seq in range(1, 8000)]
+    flush.changes.messages.append((rowid(1, 8000), random_body(random.Random(1), 50_000), b"i"))
     flush.keys = [(1, "secret-key", 1, 1, b"d", b"secret-result")]
     store.flush(flush)
-    assert store.checkpoint().complete
+    assert store.checkpoint()
     secrets = (b"secret-id", b"secret-user", b"secret-text", b"secret-result")
     secrets += (name_hash("secret-key"),)
     long = [max(packed_rows(store), key=len)]
     assert all(files_with(tmp_path, secret) for secret in secrets)
     assert fragments_in(tmp_path, long, but_not=[])
     deletion = changes(2)
-    deletion.deleted_contexts = [1]
+    deletion.changes.purged = [1]
     store.flush(deletion)
     assert store.vacuum()
     assert [secret for secret in secrets if files_with(tmp_path, secret)] == []
@@ -290,7 +294,7 @@ def test_a_backup_that_cannot_be_written_does_not_stop_the_shard(
 def test_the_digest_does_not_depend_on_how_messages_are_compressed(store: StateStore) -> None:
     """Nodes may have different versions of the library."""
     flush = changes(1)
-    flush.messages = [(rowid(1, 1), b"Thank you for your question. " * 9, b"info")]
+    flush.changes.messages = [(rowid(1, 1), b"Thank you for your question. " * 9, b"info")]
     store.flush(flush)
     digest, (packed,) = store.digest(), packed_rows(store)
     other = zstandard.ZstdCompressor(-5, write_checksum=True).compress(b"\0".join(unpack(packed)))
@@ -303,7 +307,7 @@ def test_a_message_that_was_damaged_before_it_reached_its_page_is_corrupt(
     store: StateStore,
 ) -> None:
     flush = changes(1)
-    flush.messages = [(rowid(1, 1), b"Pay 100", b""), (rowid(1, 2), b"intact", b"")]
+    flush.changes.messages = [(rowid(1, 1), b"Pay 100", b""), (rowid(1, 2), b"intact", b"")]
     store.flush(flush)
     damaged = packed_rows(store)[0].replace(b"100", b"900")
     store._database.execute("UPDATE messages SET packed=? WHERE row_id=?", (damaged, rowid(1, 1)))
@@ -330,7 +334,7 @@ def test_equal_rows_have_equal_digests(tmp_path: Path) -> None:
         Applied(model.applied.index + 1, 9, b"members", model.applied.clock_ms, b"m")
     )
     one.flush(last)
-    last.messages = [(rowid(model.next_ordinal, 1), b"one more", b"")]
+    last.changes.messages = [(rowid(model.next_ordinal, 1), b"one more", b"")]
     other.flush(last)
     assert one.digest()[0] == other.digest()[0]
     assert one.digest() != other.digest()

@@ -49,9 +49,8 @@ class Life:
                 self.history[changes.applied.index] = self.model.contents()
                 store.flush(changes)
                 if rng.random() < 0.15:
-                    result = store.checkpoint(wal_keep_bytes=100_000)
-                    assert result.complete
-                    self.durable_index = result.applied_index
+                    assert store.checkpoint(wal_keep_bytes=100_000)
+                    self.durable_index = changes.applied.index
                 elif rng.random() < 0.03:
                     assert store.vacuum()
                     self.durable_index = changes.applied.index
@@ -157,7 +156,7 @@ def test_a_flush_on_a_full_disk_changes_nothing_and_works_when_there_is_space() 
             model.flush(changes)
             disk.space_bytes = sum(len(inode.cached) for inode in disk.names.values()) + 50_000
     disk.space_bytes = None
-    assert store.checkpoint().complete
+    assert store.checkpoint()
     assert read_contents(store, model) == model.contents()
     store.close()
     disk.close()

@@ -148,7 +148,7 @@ class Archiver:
         """The backlogs of shards that this node still leads; new leaders report the others."""
         for shard, led in self._led.items():
             replica = self._shards.held(shard)
-            if replica is not None and is_led(replica):
+            if replica is not None and replica.leads:
                 yield led.reported_backlog
 
     def health(self) -> ArchiveView:
@@ -315,12 +315,12 @@ class Archiver:
         led = {
             one.shard: one
             for one in self._shards.all()
-            if is_led(one) and one.applied_term == one.group.term
+            if one.leads and one.applied_term == one.group.term
         }
         for shard in self._led.keys() - led.keys():
             del self._led[shard]
         for replica in led.values():
-            if not is_led(replica):
+            if not replica.leads:
                 continue  # lost its leadership while another shard was scanned
             term = replica.group.term
             known = self._led.get(replica.shard)
@@ -381,17 +381,12 @@ class Archiver:
                 led is None
                 or led.is_outdated
                 or not led.is_scanned
-                or not is_led(replica)
+                or not replica.leads
                 or led.term != replica.group.term
             ):
                 # The leadership has changed since the round began.
                 return TurnResult()
             return await self._copier.turn(replica, led)
-
-
-def is_led(replica: Replica) -> bool:
-    """Whether this node leads the replica's shard."""
-    return replica.leads
 
 
 def as_archive_error(error: BaseException) -> ArchiveError:

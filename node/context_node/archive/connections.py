@@ -9,6 +9,8 @@ from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]
 
+from context_node.archive.uris import usable
+
 logger = logging.getLogger("contextstore.archive")
 
 
@@ -42,6 +44,23 @@ class Connector:
         return await asyncpg.connect(dsn, **how, statement_cache_size=0)
 
 
+async def open_pool(
+    dsn: str, connector: Connector, size_max: int, timeout_s: float, command_timeout_s: float
+) -> Any:
+    """A pool of at most `size_max` connections. It connects at the first query, within `timeout_s`.
+    Raises asyncpg's errors, and `ArchiveError` for an invalid URI."""
+    return await asyncpg.create_pool(
+        usable(dsn),
+        min_size=0,
+        max_size=size_max,
+        timeout=timeout_s,
+        command_timeout=command_timeout_s,
+        server_settings={"application_name": "contextstore"},
+        reset=_nothing_to_reset,
+        connect=connector,
+    )
+
+
 async def _has_limited(connection: Any, statement_timeout_s: float) -> bool:
     """Set the timeout of the session, and return True, if no pooler is in between.
 
@@ -56,7 +75,7 @@ async def _has_limited(connection: Any, statement_timeout_s: float) -> bool:
     return await asked.fetchval() is not None
 
 
-async def nothing_to_reset(_connection: Any) -> None:
+async def _nothing_to_reset(_connection: Any) -> None:
     """A `reset` for asyncpg's pools that does nothing: the default costs a round trip per batch.
 
     Settings apply to one transaction, or to all users of a connection. Connections with an error

@@ -15,7 +15,7 @@ import asyncpg  # type: ignore[import-untyped]
 import msgspec
 
 from context_node.archive import schema as sql
-from context_node.archive.connections import Connector, nothing_to_reset
+from context_node.archive.connections import Connector, open_pool
 from context_node.archive.errors import ArchiveError, Fenced, MessagesMissing, archive_errors
 from context_node.archive.rows import (
     ArchivedContext,
@@ -30,7 +30,7 @@ from context_node.archive.rows import (
     patched_columns,
     with_digest,
 )
-from context_node.archive.uris import uri_errors, usable
+from context_node.archive.uris import uri_errors
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.storage.state.audit import NumberedEvent
 
@@ -90,19 +90,14 @@ class Postgres:
         self._schema = '"' + options.schema.replace('"', '""') + '"'
         self._timeout_s = options.command_timeout_s
         self._connector = Connector()
-        dsn = usable(options.dsn)
         with archive_errors(), uri_errors():
-            pool = asyncpg.create_pool(
-                dsn,
-                min_size=0,
-                max_size=options.pool_max,
-                timeout=options.connect_timeout_s,
-                command_timeout=options.command_timeout_s,
-                server_settings={"application_name": "contextstore"},
-                reset=nothing_to_reset,
-                connect=self._connector,
+            self._pool = await open_pool(
+                options.dsn,
+                self._connector,
+                options.pool_max,
+                options.connect_timeout_s,
+                self._timeout_s,
             )
-            self._pool = await pool
             try:
                 async with self._transaction() as connection:
                     if only_reads:

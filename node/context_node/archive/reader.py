@@ -14,11 +14,11 @@ import asyncpg  # type: ignore[import-untyped]
 import msgspec
 
 from context_node.archive import schema as sql
-from context_node.archive.connections import Connector, nothing_to_reset
+from context_node.archive.connections import Connector, open_pool
 from context_node.archive.errors import ArchiveError, archive_errors
 from context_node.archive.postgres import PostgresOptions
 from context_node.archive.rows import message_data, verified
-from context_node.archive.uris import uri_errors, usable
+from context_node.archive.uris import uri_errors
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.shard.audit import AuditEvent
 from context_node.contexts.shard.commands import PolicyRecord
@@ -90,19 +90,11 @@ class ArchiveReader:
     async def open(self) -> None:
         """Connect, and check that this version can read the archive."""
         options = self._options
-        dsn = usable(options.dsn)
         with archive_errors(), uri_errors():
-            self._pool = await asyncpg.create_pool(
-                dsn,
-                min_size=0,
-                max_size=self._connections + 1,
-                timeout=options.connect_timeout_s,
-                command_timeout=COMMAND_TIMEOUT_S,
-                server_settings={"application_name": "contextstore"},
-                reset=nothing_to_reset,
-                connect=Connector(),
+            size_max = self._connections + 1
+            self._pool = await open_pool(
+                options.dsn, Connector(), size_max, options.connect_timeout_s, COMMAND_TIMEOUT_S
             )
-            # The pool connects at the first query.
             is_there = await self._value(sql.HELD, f"{self._schema}.meta")
         if not is_there:
             raise ArchiveError(

@@ -3,9 +3,11 @@
 A context is a sequence of parts. The first has its `Header`: all that can change. The other rows
 are only added or replaced, so a later backup has a new header and the rows behind the `Mark` of the
 earlier one. After an erasure it has the whole context again.
+
+A test lists the tables and columns that a backup has, and compares them with the schema.
 """
 
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -13,33 +15,6 @@ from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.shard.file_state import HeldFile
 from context_node.contexts.window.ranges import Range
 from context_node.storage.state.rows import ContextRow, PolicyRow, RewriteRow
-
-COPIED_COLUMNS: Final = {
-    "contexts": ContextRow._fields,
-    "messages": ("row_id", "packed"),
-    "message_ids": ("ordinal", "id", "seq", "version", "estimate", "digest"),
-    "keys": ("ordinal", "key", "number", "at", "digest", "result"),
-    "rewrites": ("ordinal", "version", "record"),
-    "patched_metadata": ("ordinal", *PatchedRow._fields),
-    "preambles": ("ordinal", "record"),
-    "policies": PolicyRow._fields,
-    "file_holders": ("ordinal", "digest", "record"),
-    "file_chunks": ("digest", "number", "data"),
-}
-"""What a backup has of a state database, by table. A test compares this with the schema."""
-
-DERIVED_TABLES: Final = (
-    "meta",
-    "audit",
-    "graves",
-    *("search", "search_config", "search_data", "search_docsize", "search_idx", "search_state"),
-    "totals",
-    "listings",
-    "file_objects",
-    "file_graves",
-)
-"""These belong to the cluster, or follow from the contexts. `erasures.py` keeps the erasures of
-`audit` beside the backups."""
 
 PackedMessage = tuple[int, bytes]
 """(seq, the message as `packing.pack` returns it)."""

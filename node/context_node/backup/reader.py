@@ -83,12 +83,8 @@ def _is_due(chunk: tuple[bytes, int, bytes], due: dict[bytes, int]) -> bool:
 
 
 def _take_open_message(ordinal: int, header: Header) -> Part | None:
-    message, row, header.open_message, header.open_id = (
-        header.open_message,
-        header.open_id,
-        None,
-        None,
-    )
+    message, row = header.open_message, header.open_id
+    header.open_message = header.open_id = None
     if message is None:
         return None
     return Part(ordinal, messages=[message], message_ids=[] if row is None else [row])

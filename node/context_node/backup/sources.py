@@ -1,6 +1,6 @@
 """Where the rows of a backup come from: the nodes of a cluster, or their data directories."""
 
-from typing import Any, Final, Protocol
+from typing import Protocol, TypeVar
 
 import msgspec
 
@@ -21,6 +21,8 @@ from context_node.backup.pages import (
 from context_node.backup.parts import PackedMessage
 from context_node.storage.state.audit import NumberedEvent
 
+Result = TypeVar("Result")
+
 
 class Origin(msgspec.Struct, frozen=True):
     """The cluster that is backed up. `now_ms` is its time, in Unix milliseconds."""
@@ -40,14 +42,6 @@ class Source(Protocol):
         ...
 
 
-_STATE: Final = msgspec.msgpack.Decoder(tuple[int, ShardState])
-_LISTING: Final = msgspec.msgpack.Decoder(tuple[int, Listing])
-_ROWS: Final = msgspec.msgpack.Decoder(tuple[int, list[RowsResponse]])
-_ERASURES: Final = msgspec.msgpack.Decoder(tuple[int, list[NumberedEvent]])
-_ARCHIVED: Final = msgspec.msgpack.Decoder(tuple[int, list[PackedMessage] | None])
-_FILE: Final = msgspec.msgpack.Decoder(tuple[int, bytes | None])
-
-
 class ShardReader:
     """Asks a source about one shard; `pages` describes the queries. Any replica may respond, but
     no response is older than the one before. Methods raise `BackupError`."""
@@ -59,33 +53,25 @@ class ShardReader:
 
     async def state(self) -> ShardState:
         """The first call sees all writes that were acknowledged before it."""
-        state: ShardState = await self._ask(StateQuery(), _STATE)
-        return state
+        return await self._ask(StateQuery(), tuple[int, ShardState])
 
     async def listing(self, after: int, below: int) -> Listing:
-        listing: Listing = await self._ask(ListQuery(after, below), _LISTING)
-        return listing
+        return await self._ask(ListQuery(after, below), tuple[int, Listing])
 
     async def rows(self, wants: list[Want]) -> list[RowsResponse]:
-        responses: list[RowsResponse] = await self._ask(RowsQuery(wants), _ROWS)
-        return responses
+        return await self._ask(RowsQuery(wants), tuple[int, list[RowsResponse]])
 
     async def archived(self, ordinal: int, first: int, last: int) -> list[PackedMessage] | None:
-        found: list[PackedMessage] | None = await self._ask(
-            ArchivedQuery(ordinal, first, last), _ARCHIVED
-        )
-        return found
+        query = ArchivedQuery(ordinal, first, last)
+        return await self._ask(query, tuple[int, list[PackedMessage] | None])
 
     async def file(self, ordinal: int, digest: bytes, start: int) -> bytes | None:
-        found: bytes | None = await self._ask(FileQuery(ordinal, digest, start), _FILE)
-        return found
+        return await self._ask(FileQuery(ordinal, digest, start), tuple[int, bytes | None])
 
     async def erasures(self, first: int) -> list[NumberedEvent]:
-        events: list[NumberedEvent] = await self._ask(ErasuresQuery(first), _ERASURES)
-        return events
+        return await self._ask(ErasuresQuery(first), tuple[int, list[NumberedEvent]])
 
-    async def _ask(self, query: Query, decoder: "msgspec.msgpack.Decoder[tuple[int, Any]]") -> Any:
-        self._index, result = decoder.decode(
-            await self._source.ask(self._shard, query, self._index)
-        )
+    async def _ask(self, query: Query, kind: type[tuple[int, Result]]) -> Result:
+        response = await self._source.ask(self._shard, query, self._index)
+        self._index, result = msgspec.msgpack.decode(response, type=kind)
         return result

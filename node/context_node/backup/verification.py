@@ -6,6 +6,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from context_node.admission.scheduler import gather_all
 from context_node.backup.catalog import (
     REQUESTS_MAX,
     Entry,
@@ -83,11 +84,7 @@ async def check_backup(
             done += one.bytes
             on_progress(done)
 
-    for failure in await asyncio.gather(
-        *(read() for _ in range(READS_MAX)), return_exceptions=True
-    ):
-        if failure is not None:
-            raise failure
+    await gather_all(read() for _ in range(READS_MAX))
     text, note = "\n".join(sorted(problems)), damaged_path(manifest.id)
     with suppress(BackupError):
         if problems:

@@ -13,9 +13,16 @@ from context_node.cluster.connections import MemberConnections
 from context_node.cluster.endpoint import Endpoint
 from context_node.cluster.members import Members
 from context_node.cluster.reports import Reports
-from context_node.cluster.rpc import Digest, NodeStatus
+from context_node.cluster.rpc import AdminCommand, NodeStatus
 from context_node.cluster.status.overview import Absence, cluster_view
 from context_node.contexts.api.errors import ApiError, Unavailable, Unprocessable
+from context_node.contexts.shard.cluster_state import (
+    AdvanceEpoch,
+    MarkNode,
+    NodeRecord,
+    RaiseLevel,
+    SetReplication,
+)
 from context_node.health.cluster_view import (
     ClusterView,
     NodePolicies,
@@ -24,6 +31,7 @@ from context_node.health.cluster_view import (
     ShardComparison,
 )
 from context_node.replication.shards import SYSTEM_SHARD
+from context_node.storage.state.rows import StateDigest
 
 LOOK_TIMEOUT_S = 2.0
 """Maximum time that a node has to report its status."""
@@ -159,39 +167,26 @@ class ClusterAdmin:
                     number=number,
                     shards=held[:20],
                 )
-        await self._endpoint.call_leader(
-            SYSTEM_SHARD, rpc.mark_node, epoch, number, cordoned, draining, removed
-        )
+        await self._change(MarkNode(0, epoch, number, cordoned, draining, removed))
 
     async def set_replication(self, factor: int, epoch: int = 0) -> None:
         """Set the number of voters that each shard should have."""
-        await self._endpoint.call_leader(SYSTEM_SHARD, rpc.set_replication, epoch, factor)
+        await self._change(SetReplication(0, epoch, factor))
 
     async def raise_level(self, level: int, epoch: int = 0) -> None:
         """Allow commands up to this revision. Refused while a member does not understand them.
         Cannot be undone."""
-        await self._endpoint.call_leader(SYSTEM_SHARD, rpc.raise_level, epoch, level)
+        await self._change(RaiseLevel(0, epoch, level))
 
     async def policies(self) -> list[NodePolicies]:
         """The named policies that the replicas of each node have."""
-        members = self._members.all()
-        responses = await asyncio.gather(*(self._held_policies(node.number) for node in members))
-        return [
-            (
-                NodePolicies(node.number, node.name, False, 0, {})
-                if held is None
-                else NodePolicies(
-                    node.number, node.name, True, held.replicas, held.generations, held.errors
-                )
-            )
-            for node, held in zip(members, responses, strict=True)
-        ]
+        return await asyncio.gather(*map(self._policies, self._members.all()))
 
-    async def _held_policies(self, number: int) -> rpc.HeldPolicies | None:
+    async def _policies(self, node: NodeRecord) -> NodePolicies:
         try:
-            return await self._endpoint.call(number, rpc.policies, timeout_s=LOOK_TIMEOUT_S)
+            return await self._endpoint.call(node.number, rpc.policies, timeout_s=LOOK_TIMEOUT_S)
         except ApiError:
-            return None
+            return NodePolicies(node.number, node.name, False, 0, {})
 
     async def compare(self, shard: int) -> ShardComparison:
         """Make all replicas of a shard hash their state after the same log entry, and compare the
@@ -221,8 +216,8 @@ class ClusterAdmin:
             )
         return ShardComparison(
             shard,
-            taken[0].index,
-            len({(one.index, one.digest) for one in taken}) == 1,
+            taken[0].applied_index,
+            len(set(taken)) == 1,
             [
                 ReplicaDigest(
                     member.node, one.digest.hex() if one is not None and one.digest else None
@@ -231,7 +226,7 @@ class ClusterAdmin:
             ],
         )
 
-    async def _digest(self, node: int, shard: int, mark: str, until: float) -> Digest | None:
+    async def _digest(self, node: int, shard: int, mark: str, until: float) -> StateDigest | None:
         """The digest of a node's replica; None if there is none by `until`."""
         loop = asyncio.get_running_loop()
         while loop.time() < until:
@@ -268,7 +263,10 @@ class ClusterAdmin:
         step that an older administrator began a moment earlier still takes effect; it is safe, only
         not wanted."""
         if epoch:
-            await self._endpoint.call_leader(SYSTEM_SHARD, rpc.advance_epoch, epoch)
+            await self._change(AdvanceEpoch(0, epoch))
+
+    async def _change(self, command: AdminCommand) -> None:
+        await self._endpoint.call_leader(SYSTEM_SHARD, rpc.change_cluster, command)
 
     def _check_node(self, number: int) -> None:
         if all(node.number != number for node in self._members.all()):

@@ -162,9 +162,7 @@ class ConfChanges:
                 f"The members of shard {leader.shard} cannot change now: {error}.", retry_after_s=1
             ) from None
         except (NotLeader, ProposalDropped):
-            raise NotShardLeader(
-                "This node does not lead that shard now; try again shortly.", retry_after_s=1
-            ) from None
+            raise NotShardLeader() from None
         engine.queue(leader)
         until = self._loop.time() + CHANGE_TIMEOUT_S
         while leader.applied_index < index or leader.members.joint:

@@ -121,9 +121,7 @@ class MemberConnections:
         """The connections to other nodes. Raises `NotShardLeader` before `start` and after `stop`;
         the call was not sent then, so the caller may ask another node."""
         if self._transport is None:
-            raise NotShardLeader(
-                "The node is not connected to the others now; try again shortly.", retry_after_s=1
-            )
+            raise NotShardLeader("The node is not connected to the others now; try again shortly.")
         return self._transport
 
     def _take_secrets(self) -> None:

@@ -11,7 +11,6 @@ from typing import Any
 
 from context_node.cluster import rpc
 from context_node.cluster.endpoint import Endpoint
-from context_node.cluster.rpc import Digest
 from context_node.contexts.api.errors import accepted
 from context_node.contexts.shard.commands import Compare
 from context_node.health.cluster_view import ShardComparison
@@ -19,6 +18,7 @@ from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
 from context_node.replication.shards import host_node
 from context_node.storage.errors import StorageError
+from context_node.storage.state.rows import StateDigest
 from context_node.storage.worker import Worker
 
 logger = logging.getLogger("contextstore.cluster")
@@ -69,7 +69,7 @@ class ConsistencyChecks:
         self._worker = worker
         self._spawn = spawn
         self._now_ms = now_ms
-        self._taken: dict[int, dict[str, Digest | None]] = {}
+        self._taken: dict[int, dict[str, StateDigest | None]] = {}
         """By shard and mark; None while the digest is being computed."""
         endpoint.serve(rpc.compare, self._compare)
         endpoint.serve(rpc.digest, self._digest)
@@ -83,7 +83,7 @@ class ConsistencyChecks:
         while len(taken) > KEPT:
             del taken[next(iter(taken))]
         if replica.storing.locked():
-            taken[mark] = Digest(replica.applied_index, b"")
+            taken[mark] = StateDigest(replica.applied_index, b"")
             return
         replica.flush()
         self._spawn(self._hash(replica, mark, replica.applied_index), "compare")
@@ -99,10 +99,10 @@ class ConsistencyChecks:
                     pass  # the next use of the database raises it again
         taken = self._taken.get(replica.shard, {})
         if mark in taken:
-            taken[mark] = Digest(index, digest)
+            taken[mark] = StateDigest(index, digest)
 
     async def _compare(self, shard: int, mark: str) -> None:
         accepted(await self._endpoint.require_leader(shard).propose(Compare(self._now_ms(), mark)))
 
-    async def _digest(self, shard: int, mark: str) -> Digest | None:
+    async def _digest(self, shard: int, mark: str) -> StateDigest | None:
         return self._taken.get(shard, {}).get(mark)

@@ -100,7 +100,6 @@ class Endpoint:
         except PeerUnavailable as error:
             raise NotShardLeader(
                 f"Node {self._members.node_name(node)} cannot be reached; try again shortly.",
-                retry_after_s=1,
                 why=str(error),
             ) from None
         except PeerBusy:
@@ -179,11 +178,7 @@ class Endpoint:
         """The replica of a shard that this node leads. Raises `NotShardLeader` if it does not."""
         replica = self._shards.held(shard)
         if replica is None or not replica.leads:
-            raise NotShardLeader(
-                "This node does not lead that shard now; try again shortly.",
-                retry_after_s=1,
-                leader=self._reports.find_leader(shard),
-            )
+            raise NotShardLeader(leader=self._reports.find_leader(shard))
         return replica
 
     async def _leader(self, shard: int) -> int:
@@ -212,7 +207,6 @@ class Endpoint:
     def _non_member_error(self, peer: PeerIdentity) -> ApiError:
         if self._members.may_be_new(peer):
             return NotShardLeader(
-                "This node does not know the calling node as a member yet; try again shortly.",
-                retry_after_s=1,
+                "This node does not know the calling node as a member yet; try again shortly."
             )
         return Unavailable("The calling node is not a member of this cluster.")

@@ -86,9 +86,7 @@ class LeaderTransfers:
                 asks, asks_at = asks + 1, now + 2 * options.raft_tick_s * options.election_ticks
             await asyncio.sleep(0.01)
         if leader.failure is not None:
-            raise NotShardLeader(
-                "This node does not lead that shard now; try again shortly.", retry_after_s=1
-            )
+            raise NotShardLeader()
 
     async def hand_over(self) -> None:
         """Transfer every leadership to the most up-to-date follower, and wait for pending writes,

@@ -8,6 +8,8 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from context_node.cluster import rpc
 from context_node.cluster.connections import MemberConnections
 from context_node.cluster.endpoint import Endpoint
@@ -18,11 +20,9 @@ from context_node.contexts.api.errors import ApiError, Unavailable, Unprocessabl
 from context_node.contexts.api.results import NodeNumber
 from context_node.contexts.shard.cluster_state import (
     AdvanceEpoch,
-    MarkNode,
     NodeRecord,
     RaiseLevel,
     RegisterNode,
-    SetReplication,
 )
 from context_node.replication.replica_store import ReplicaStore
 from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader
@@ -57,10 +57,7 @@ class Membership:
         self._client_url = ""
         endpoint.serve(rpc.join, self._register)
         endpoint.serve(rpc.nodes, self._nodes)
-        endpoint.serve(rpc.mark_node, self._mark_node)
-        endpoint.serve(rpc.set_replication, self._set_replication)
-        endpoint.serve(rpc.raise_level, self._raise_level)
-        endpoint.serve(rpc.advance_epoch, self._advance_epoch)
+        endpoint.serve(rpc.change_cluster, self._change_cluster)
 
     # --- being a member -----------------------------------------------------------------------
 
@@ -238,9 +235,7 @@ class Membership:
         if system is None or not system.leads:
             leader = self._reports.find_leader(SYSTEM_SHARD)
             if not leader or leader == self._members.number:
-                raise NotShardLeader(
-                    "The cluster has no leader now; try again shortly.", retry_after_s=1
-                )
+                raise NotShardLeader("The cluster has no leader now; try again shortly.")
             return await self._endpoint.call(leader, rpc.join, member)
         command = RegisterNode(
             self._now_ms(),
@@ -281,35 +276,13 @@ class Membership:
             raise Unavailable("This node has no replica of the system group; ask another node.")
         return tuple(self._members.all())
 
-    async def _mark_node(
-        self,
-        epoch: int,
-        number: int,
-        cordoned: bool | None,
-        draining: bool | None,
-        removed: bool | None,
-    ) -> None:
+    async def _change_cluster(self, command: rpc.AdminCommand) -> None:
         system = self._endpoint.require_leader(SYSTEM_SHARD)
-        accepted(
-            await system.propose(
-                MarkNode(self._now_ms(), epoch, number, cordoned, draining, removed)
-            )
-        )
-        self._reports.changed.set()
-
-    async def _set_replication(self, epoch: int, factor: int) -> None:
-        system = self._endpoint.require_leader(SYSTEM_SHARD)
-        accepted(await system.propose(SetReplication(self._now_ms(), epoch, factor)))
-        self._reports.changed.set()
-
-    async def _advance_epoch(self, epoch: int) -> None:
-        system = self._endpoint.require_leader(SYSTEM_SHARD)
-        accepted(await system.propose(AdvanceEpoch(self._now_ms(), epoch)))
-
-    async def _raise_level(self, epoch: int, level: int) -> None:
-        system = self._endpoint.require_leader(SYSTEM_SHARD)
-        accepted(await system.propose(RaiseLevel(self._now_ms(), epoch, level)))
-        self._reports.report_due.set()
+        accepted(await system.propose(replace(command, at_ms=self._now_ms())))
+        if isinstance(command, RaiseLevel):
+            self._reports.report_due.set()
+        elif not isinstance(command, AdvanceEpoch):
+            self._reports.changed.set()
 
 
 def _check_error(error: Exception) -> None:

@@ -24,9 +24,17 @@ from context_node.contexts.api.errors import (
     Unavailable,
     to_result,
 )
-from context_node.contexts.shard.cluster_state import BackupRecord, NodeRecord
-from context_node.health.cluster_view import ArchiveView
+from context_node.contexts.shard.cluster_state import (
+    AdvanceEpoch,
+    BackupRecord,
+    MarkNode,
+    NodeRecord,
+    RaiseLevel,
+    SetReplication,
+)
+from context_node.health.cluster_view import ArchiveView, NodePolicies
 from context_node.replication.shards import NotShardLeader
+from context_node.storage.state.rows import StateDigest
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
@@ -131,20 +139,8 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """See `MembersWatch.unreachable_s`."""
 
 
-class HeldPolicies(msgspec.Struct, frozen=True, array_like=True):
-    """The named policies on a node; see `NodePolicies`."""
-
-    replicas: int
-    generations: dict[str, int]
-    errors: dict[str, str] = {}
-
-
-class Digest(msgspec.Struct, frozen=True, array_like=True):
-    """The hash of a replica's state at a log index."""
-
-    index: int
-    digest: bytes
-    """Empty if the state could not be hashed at that index."""
+AdminCommand = MarkNode | SetReplication | RaiseLevel | AdvanceEpoch
+"""A step of an administrator in the system group. The leader replaces `at_ms` by its own time."""
 
 
 RAFT, REPORT, QUIESCE, AWAKE, BEAT, KEYS = b"R", b"L", b"Q", b"W", b"B", b"K"
@@ -221,7 +217,7 @@ class RemoteCall(Generic[*Arguments, Result]):
             return self._result.decode(body)
         message, details = _errors.decode(body)
         if code == _NOT_HERE:
-            raise NotShardLeader(message, leader=int(details.get("leader", 0)), retry_after_s=1)
+            raise NotShardLeader(message, leader=int(details.get("leader", 0)))
         if code in BY_RESULT_CODE:
             error = BY_RESULT_CODE[code](message)
             error.details = details
@@ -284,21 +280,13 @@ def notice(number: int, conditions: tuple[str, ...], reason: str) -> None: ...
 @_read
 def leader(shard: int) -> int: ...
 @_read
-def policies() -> HeldPolicies: ...
+def policies() -> NodePolicies: ...
 @_write
-def mark_node(
-    epoch: int, number: int, cordoned: bool | None, draining: bool | None, removed: bool | None
-) -> None: ...
-@_write
-def set_replication(epoch: int, factor: int) -> None: ...
-@_write
-def advance_epoch(epoch: int) -> None: ...
-@_write
-def raise_level(epoch: int, level: int) -> None: ...
+def change_cluster(command: AdminCommand) -> None: ...
 @_write
 def compare(shard: int, mark: str) -> None: ...
 @_read
-def digest(shard: int, mark: str) -> Digest | None: ...
+def digest(shard: int, mark: str) -> StateDigest | None: ...
 
 
 # --- replicas: sent to the shard's leader, or to the node that gets the replica ---------------

@@ -37,40 +37,23 @@ class NotLeader(_ReplicaError):
 
 
 class ProposalDropped(_ReplicaError):
-    """The leader cannot accept the proposal now. Nothing was appended, so a later retry is safe."""
-
-    @property
-    def reason(self) -> str:
-        """Either too many uncommitted bytes, or a transfer of the leadership."""
-        return self.detail
+    """The leader cannot accept the proposal now. Nothing was appended, so a later retry is safe.
+    `detail`: either too many uncommitted bytes, or a transfer of the leadership."""
 
 
 class BadMessage(_ReplicaError):
-    """No correct peer sends these bytes to this replica. Nothing changed."""
-
-    @property
-    def reason(self) -> str:
-        """The defect of the message."""
-        return self.detail
+    """No correct peer sends these bytes to this replica. Nothing changed.
+    `detail`: the defect of the message."""
 
 
 class ConfChangeRefused(_ReplicaError):
-    """The present configuration does not allow this change of members. Nothing was appended."""
-
-    @property
-    def reason(self) -> str:
-        """The rule that the change violates."""
-        return self.detail
+    """The present configuration does not allow this change of members. Nothing was appended.
+    `detail`: the rule that the change violates."""
 
 
 class ReplicaPanicked(_ReplicaError):
     """An invariant of this replica is broken. Every later call raises this error again. Other
-    groups are not affected."""
-
-    @property
-    def message(self) -> str:
-        """The text and location of the panic."""
-        return self.detail
+    groups are not affected. `detail`: the text and location of the panic."""
 
 
 class CorruptRecord(RaftError):

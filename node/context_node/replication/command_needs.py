@@ -28,14 +28,13 @@ from context_node.contexts.shard.commands import (
     Tombstone,
     UseArchive,
 )
-from context_node.contexts.shard.context import Context, IdRow
+from context_node.contexts.shard.context import Context, IdRow, Rows, read_context
 from context_node.contexts.shard.file_state import EndUpload, FileCommand, MoveFile, StoreChunk
 from context_node.contexts.shard.loads import LoadCommand, LoadRows
 from context_node.contexts.shard.message_ids import find_revision, known_rows
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
 from context_node.contexts.shard.shard_state import ShardState
 from context_node.storage.state.applied_rows import AppliedRows
-from context_node.storage.state.mapping import key_row
 from context_node.storage.state.state_store import StateStore
 
 MakesRoom = (
@@ -84,6 +83,23 @@ WithText = (
 """Commands for a context that carry messages."""
 
 
+def load_context(
+    context_id: str, state: ShardState, store: StateStore, rows: Callable[[int], Rows]
+) -> Context | None:
+    """Read a context from the database into `state`; None if it does not exist. `rows` returns the
+    reader of the stored messages of an ordinal."""
+    row = store.context_by_id(context_id)
+    if row is None or row.ordinal in state.changes.purged:
+        return None
+    context = read_context(context_id, row.ordinal, row.record, rows(row.ordinal))
+    if context.meta.rows.preamble_revision:
+        context.preamble = store.preamble(row.ordinal)
+    if context.meta.rows.file_bytes:
+        context.files = store.files.held(row.ordinal)
+    state.contexts[context_id] = context
+    return context
+
+
 def needs_stored_rows(command: Command, state: ShardState) -> bool:
     """Whether the database must have all changes before the command is applied. It may then change
     old rows, which readers take from the database, so another flush must follow."""
@@ -116,8 +132,8 @@ def found_for(
         context_of(command.context_id)
         return Found(rows=AppliedRows(store, state.changes))
     elif isinstance(command, NoteArchived):
-        for mark in command.archived:
-            context_of(mark.context_id)
+        for position in command.archived:
+            context_of(position.context_id)
         return NOTHING_FOUND
     elif isinstance(command, EndUpload):
         context_of(command.context_id)
@@ -131,7 +147,7 @@ def found_for(
         key = command.key
     context, known = context_of(command.context_id), None
     if context is not None and key is not None and key.key not in context.fresh_keys:
-        known = key_row(store.key(context.ordinal, key.key))
+        known = store.key(context.ordinal, key.key)
     if isinstance(command, FinishLoad):
         return Found(known, rows=AppliedRows(store, state.changes))
     if context is not None and isinstance(command, PatchMessageMetadata):

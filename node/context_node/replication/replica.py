@@ -31,7 +31,7 @@ from context_node.contexts.shard.commands import (
     decode_command,
     encode_command,
 )
-from context_node.contexts.shard.context import BodyInfoRow, Context, Rows, RowsGone, read_context
+from context_node.contexts.shard.context import BodyInfoRow, Context, Rows, RowsGone
 from context_node.contexts.shard.shard_state import Event
 from context_node.contexts.window.ranges import Range
 from context_node.raft import (
@@ -49,13 +49,14 @@ from context_node.replication.command_needs import (
     MakesRoom,
     added_bytes,
     found_for,
+    load_context,
     may_have_erased_text,
     needs_stored_rows,
 )
 from context_node.replication.held_messages import HeldMessages, SnapshotAnnouncements
 from context_node.replication.proposals import Proposal, Proposals
 from context_node.replication.read_index import PendingReads
-from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader, host_node
+from context_node.replication.shards import NOT_LED, SYSTEM_SHARD, NotShardLeader, host_node
 from context_node.storage.errors import StorageCorrupt, StorageError
 from context_node.storage.state.mapping import state_changes
 from context_node.storage.state.state_store import StateStore
@@ -63,6 +64,7 @@ from context_node.storage.state.state_store import StateStore
 DISK_FULL = (
     "The disk is full: only reads and deletions work. Writes work again as soon as there is space."
 )
+TOO_MANY_WRITES = "Too many writes are pending in this shard; try again shortly."
 FULL_RETRY_S = 5
 """Delay before the retry of a write that a full disk refused. Space comes back only slowly."""
 
@@ -205,9 +207,7 @@ class Replica:
                 raise StorageLimitExceeded("This write does not fit into the storage limit.")
         queued_bytes = self._proposals.queued_bytes
         if queued_bytes and queued_bytes + len(data) > self.queued_bytes_max:
-            raise Overloaded(
-                "Too many writes are pending in this shard; try again shortly.", retry_after_s=1
-            )
+            raise Overloaded(TOO_MANY_WRITES, retry_after_s=1)
         try:
             index, term = self.group.propose(data)
         except NotLeader:
@@ -215,9 +215,7 @@ class Replica:
         except ProposalDropped:
             if self.has_peers and self.group.status().transferee:
                 raise self._not_leader() from None
-            raise Overloaded(
-                "Too many writes are pending in this shard; try again shortly.", retry_after_s=1
-            ) from None
+            raise Overloaded(TOO_MANY_WRITES, retry_after_s=1) from None
         except ReplicaPanicked as error:
             self.stop(error)
             raise Unavailable(str(self.failure)) from None
@@ -230,14 +228,10 @@ class Replica:
     def _not_leader(self) -> Unavailable:
         """The error of a replica that does not lead. If the group has other members, the caller
         may ask another node at once."""
-        text = "This node does not lead the shard now; try again shortly."
+        if not self.has_peers:
+            return Unavailable(NOT_LED, retry_after_s=1)
         leader = self.group.leader_id
-        known = host_node(leader) if leader != self.group.replica_id else 0
-        return (
-            NotShardLeader(text, retry_after_s=1, leader=known)
-            if self.has_peers
-            else Unavailable(text, retry_after_s=1)
-        )
+        return NotShardLeader(leader=host_node(leader) if leader != self.group.replica_id else 0)
 
     def _take_members(self, conf_state: bytes) -> None:
         self.conf_state = conf_state
@@ -480,15 +474,7 @@ class Replica:
         self.used[context_id] = None
         context = self.machine.contexts.get(context_id)
         if context is None:
-            row = self.store.context_by_id(context_id)
-            if row is None or row.ordinal in self.machine.changes.purged:
-                return None
-            context = read_context(context_id, row.ordinal, row.record, self.rows(row.ordinal))
-            if context.meta.rows.preamble_revision:
-                context.preamble = self.store.preamble(row.ordinal)
-            if context.meta.rows.file_bytes:
-                context.files = self.store.files.held(row.ordinal)
-            self.machine.contexts[context_id] = context
+            context = load_context(context_id, self.machine, self.store, self.rows)
         return context
 
     def totals(self, prefixes: Sequence[str]) -> list[Totals]:

@@ -15,6 +15,8 @@ SYSTEM_SHARD = 65_535
 """The group for cluster-wide state. Context shards count from 0."""
 
 
+NOT_LED = "This node does not lead that shard now; try again shortly."
+
 NODE_SHIFT = 40
 """Position of the node number in a replica id; the bits below are random. A node number is never
 given to another store. The id therefore shows where the replica is, and never returns on another
@@ -46,7 +48,7 @@ class NotShardLeader(Unavailable):
     Between nodes the error is called `not_here` (`rpc`). Clients see the code of `Unavailable`.
     """
 
-    def __init__(self, message: str, *, leader: int = 0, **details: Any) -> None:
+    def __init__(self, message: str = NOT_LED, *, leader: int = 0, **details: Any) -> None:
         """`leader`: the number of the shard's leader, as far as this node knows; otherwise 0."""
-        super().__init__(message, **details)
+        super().__init__(message, retry_after_s=1, **details)
         self.leader = leader

@@ -22,7 +22,7 @@ from context_node.storage.log.identity_file import MemberIdentity, read_identity
 from context_node.storage.log.log_file import LogOptions
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.records import RAFT_RECORDS, LogIdentity, RecoveredShard
-from context_node.storage.sqlite import CacheBudget
+from context_node.storage.sqlite import CACHE_BYTES_MIN
 from context_node.storage.state.mapping import to_applied
 from context_node.storage.state.rows import StateChanges
 from context_node.storage.state.snapshots import remove_database
@@ -67,7 +67,7 @@ class DataDirectory:
         self._corrupt_log_path = self.log_path + ".corrupt"
         self._log_options = replace(log, disk=disk)
         # One database for each shard and one for the system group.
-        cache_bytes = CacheBudget(state_cache_bytes, shards + 1).each_bytes
+        cache_bytes = max(CACHE_BYTES_MIN, state_cache_bytes // (shards + 1))
         self.state_options = replace(
             state, cache_bytes=cache_bytes, disk=disk, on_corruption=self.note_corruption
         )
@@ -105,7 +105,7 @@ class DataDirectory:
         store = StateStore(path, shard, self.state_options)
         try:
             store.flush(StateChanges(to_applied(Machine(), index, index, conf_state)))
-            if not store.checkpoint().complete:
+            if not store.checkpoint():
                 raise StorageFailed(path, "create", "the first checkpoint was not complete")
         finally:
             store.close()

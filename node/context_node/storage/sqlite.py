@@ -45,21 +45,6 @@ Synchronous = Literal["OFF", "NORMAL", "FULL"]
 
 
 @dataclass(frozen=True, slots=True)
-class CacheBudget:
-    """The page cache of the node, shared equally by its databases."""
-
-    node_bytes: int
-    """In [0, 2**40]."""
-    databases: int
-    """In [1, 10**6]."""
-
-    @property
-    def each_bytes(self) -> int:
-        """Page cache of one database, at least `CACHE_BYTES_MIN`."""
-        return max(CACHE_BYTES_MIN, self.node_bytes // max(1, self.databases))
-
-
-@dataclass(frozen=True, slots=True)
 class DatabaseOptions:
     """How one database is opened."""
 

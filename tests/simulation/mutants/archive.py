@@ -87,8 +87,9 @@ MUTANTS = (
         "every replica writes to the archive, with the newest term that it knows",
         "the fence: only the current leader changes the archive",
         (
-            (ARCHIVER, "    return replica.leads\n", "    return replica.failure is None\n"),
-            (ARCHIVER, "if is_led(one) and one.applied_term == one.group.term", "if is_led(one)"),
+            (ARCHIVER, "one.leads and one.applied_term == one.group.term", "not one.failure"),
+            (ARCHIVER, "if not replica.leads:", "if replica.failure:"),
+            (ARCHIVER, "or not replica.leads", "or replica.failure"),
         ),
     ),
     Mutant(

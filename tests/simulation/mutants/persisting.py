@@ -159,8 +159,8 @@ MUTANTS = (
         (
             (
                 MAINTENANCE,
-                "        result = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))\n",
-                "        result = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))\n        stored = (replica.stored_index, replica.stored_term)\n",
+                "        is_done = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))\n",
+                "        is_done = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))\n        stored = (replica.stored_index, replica.stored_term)\n",
             ),
         ),
     ),
@@ -170,8 +170,8 @@ MUTANTS = (
         (
             (
                 MAINTENANCE,
-                "        result = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))\n",
-                "        result = await self._worker.run(lambda: type('Faked', (), {'complete': True}))\n",
+                "        is_done = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))\n",
+                "        is_done = await self._worker.run(lambda: True)\n",
             ),
         ),
     ),
@@ -181,10 +181,10 @@ MUTANTS = (
         (
             (
                 MAINTENANCE,
-                "        if result.complete:\n            replica.note_durable",
+                "        if is_done:\n            replica.note_durable",
                 "        if True:\n            replica.note_durable",
             ),
-            (MAINTENANCE, "        return bool(result.complete)\n", "        return True\n"),
+            (MAINTENANCE, "        return bool(is_done)\n", "        return True\n"),
         ),
     ),
     Mutant(

@@ -9,12 +9,15 @@ from typing import Any
 
 import msgspec
 
+from context_node.contexts.api.results import Done
 from context_node.contexts.shard.changes import rowid
+from context_node.contexts.shard.context import IdRow
 from context_node.contexts.shard.index_terms import index_terms
 from context_node.storage.state.rows import NOTHING_APPLIED, Applied, ContextRow, StateChanges
 from context_node.storage.state.state_store import StateStore
 
 SHARD = 3
+RESULT = msgspec.msgpack.encode(Done())
 
 
 def open_state(tmp_path: Path, name: str = "state.db") -> StateStore:
@@ -55,10 +58,10 @@ class StateModel:
     policies: dict[str, tuple[int, int, bytes]] = field(default_factory=dict)
     ids_ever: set[str] = field(default_factory=set)
 
-    def flush(self, changes: StateChanges) -> None:
+    def flush(self, flush: StateChanges) -> None:
         """Apply the changes as `StateStore.flush` must."""
-        self.applied = changes.applied
-        for ordinal in changes.deleted_contexts:
+        self.applied = flush.applied
+        for ordinal in flush.changes.purged:
             self.contexts.pop(ordinal, None)
             tables: list[dict[Any, Any]] = [
                 self.messages,
@@ -69,22 +72,22 @@ class StateModel:
             for table in tables:
                 for key in [key for key in table if key[0] == ordinal]:
                     del table[key]
-        for row in changes.contexts:
+        for row in flush.contexts:
             self.contexts[row[0]] = ContextRow(*row)
-        for at, body, info in changes.messages:
+        for at, body, info in flush.changes.messages:
             self.messages[at >> 32, at & 0xFFFFFFFF] = (body, info)
-        for ordinal, message_id, *rest in changes.message_ids:
+        for ordinal, message_id, id_row in flush.changes.message_ids:
             self.ids_ever.add(message_id)
-            self.message_ids[ordinal, message_id] = tuple(rest)  # type: ignore[assignment]
-        for ordinal, key_text, *columns in changes.keys:
+            self.message_ids[ordinal, message_id] = msgspec.structs.astuple(id_row)
+        for ordinal, key_text, *columns in flush.keys:
             self.keys[ordinal, key_text] = tuple(columns)  # type: ignore[assignment]
-        for ordinal, number, at in changes.keys_below:
+        for ordinal, (number, at) in flush.changes.keys_below.items():
             for key in [key for key, value in self.keys.items() if key[0] == ordinal]:
                 if self.keys[key][0] < number or self.keys[key][1] < at:
                     del self.keys[key]
-        for ordinal, version, record in changes.rewrites:
+        for ordinal, version, record in flush.changes.rewrites:
             self.rewrites[ordinal, version] = record
-        for name, generation, deleted, record in changes.policies:
+        for name, generation, deleted, record in flush.policies:
             self.policies[name] = (generation, deleted, record)
 
     def contents(self) -> dict[str, Any]:
@@ -104,23 +107,23 @@ class StateModel:
         before = self.applied
         clock_ms = before.clock_ms + rng.randint(0, 50)
         index = before.index + rng.randint(1, 9)
-        changes = StateChanges(
+        flush = StateChanges(
             Applied(index, 1 + index // 50, b"members", clock_ms, rng.randbytes(8))
         )
         for _ in range(rng.randint(0, 2)):
-            self._create(changes, rng, clock_ms)
+            self._create(flush, rng, clock_ms)
         for ordinal in rng.sample(
             sorted(self.contexts), min(len(self.contexts), rng.randint(0, 3))
         ):
             if rng.random() < 0.15:
-                changes.deleted_contexts.append(ordinal)
+                flush.changes.purged.append(ordinal)
             else:
-                self._touch(changes, rng, ordinal, clock_ms)
+                self._touch(flush, rng, ordinal, clock_ms)
         if rng.random() < 0.2:
-            changes.policies.append((f"policy-{rng.randint(0, 3)}", index, 0, rng.randbytes(20)))
-        return changes
+            flush.policies.append((f"policy-{rng.randint(0, 3)}", index, 0, rng.randbytes(20)))
+        return flush
 
-    def _create(self, changes: StateChanges, rng: random.Random, clock_ms: int) -> None:
+    def _create(self, flush: StateChanges, rng: random.Random, clock_ms: int) -> None:
         ordinal = self.next_ordinal
         self.next_ordinal += 1
         metadata = json.dumps(
@@ -141,16 +144,14 @@ class StateModel:
             clock_ms,
             f"[0,{ordinal % 5 + 2}]",
         )
-        changes.contexts.append(row)
-        self._append(changes, rng, ordinal, clock_ms)
+        flush.contexts.append(row)
+        self._append(flush, rng, ordinal, clock_ms)
 
-    def _touch(
-        self, changes: StateChanges, rng: random.Random, ordinal: int, clock_ms: int
-    ) -> None:
+    def _touch(self, flush: StateChanges, rng: random.Random, ordinal: int, clock_ms: int) -> None:
         row = self.contexts[ordinal]
         status = rng.choice((0, 0, 1))
         record = rng.randbytes(rng.choice((10, 500)))
-        changes.contexts.append(
+        flush.contexts.append(
             ContextRow(
                 ordinal,
                 row.id,
@@ -167,27 +168,27 @@ class StateModel:
                 row.terms,
             )
         )
-        self._append(changes, rng, ordinal, clock_ms)
+        self._append(flush, rng, ordinal, clock_ms)
         if rng.random() < 0.3:
-            changes.keys_below.append((ordinal, changes.applied.index - 40, clock_ms - 300))
+            flush.changes.keys_below[ordinal] = flush.applied.index - 40, clock_ms - 300
 
-    def _append(
-        self, changes: StateChanges, rng: random.Random, ordinal: int, clock_ms: int
-    ) -> None:
-        index = changes.applied.index
+    def _append(self, flush: StateChanges, rng: random.Random, ordinal: int, clock_ms: int) -> None:
+        index = flush.applied.index
         last = max((seq for at, seq in self.messages if at == ordinal), default=0)
         for seq in range(last + 1, last + 1 + rng.randint(0, 6)):
-            changes.messages.append(
+            flush.changes.messages.append(
                 (rowid(ordinal, seq), random_body(rng, rng.choice((20, 400, 5000))), b"info")
             )
-            changes.message_ids.append(
-                (ordinal, f"message-{rng.getrandbits(32):08x}", seq, seq, 5, rng.randbytes(8))
+            flush.changes.message_ids.append(
+                (
+                    ordinal,
+                    f"message-{rng.getrandbits(32):08x}",
+                    IdRow(seq, seq, 5, rng.randbytes(8)),
+                )
             )
-        changes.keys.append(
-            (ordinal, f"key-{rng.randint(0, 9)}", index, clock_ms, b"digest", b"result")
-        )
+        flush.keys.append((ordinal, f"key-{rng.randint(0, 9)}", index, clock_ms, b"digest", RESULT))
         if rng.random() < 0.2:
-            changes.rewrites.append((ordinal, index, rng.randbytes(30)))
+            flush.changes.rewrites.append((ordinal, index, rng.randbytes(30)))
 
 
 def read_contents(store: StateStore, model: StateModel) -> dict[str, Any]:
@@ -213,7 +214,11 @@ def read_contents(store: StateStore, model: StateModel) -> dict[str, Any]:
             if o in alive
             for message_id, row in store.message_ids(o, model.ids_ever).items()
         },
-        "keys": {at: tuple(row) for at, row in found.items() if row is not None},
+        "keys": {
+            at: (row.number, row.at_ms, row.digest, msgspec.msgpack.encode(row.result))
+            for at, row in found.items()
+            if row is not None
+        },
         "rewrites": {
             (o, version): r
             for o in ordinals

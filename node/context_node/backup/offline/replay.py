@@ -13,9 +13,9 @@ from context_node.contexts.shard.commands import (
     PreparedCommand,
     decode_command,
 )
-from context_node.contexts.shard.context import Context, read_context
+from context_node.contexts.shard.context import Context
 from context_node.raft import EntryKind, LoggedEntry
-from context_node.replication.command_needs import found_for, needs_stored_rows
+from context_node.replication.command_needs import found_for, load_context, needs_stored_rows
 from context_node.storage.state.mapping import read_machine, state_changes
 from context_node.storage.state.state_store import StateStore
 
@@ -68,16 +68,9 @@ class Replay:
         self.machine.contexts.clear()
 
     def _context(self, context_id: str) -> Context | None:
-        contexts = self.machine.contexts
-        if context_id not in contexts:
-            row = self._store.context_by_id(context_id)
-            if row is None or row.ordinal in self.machine.changes.purged:
-                return None
-            rows = partial(self._store.messages, row.ordinal)
-            contexts[context_id] = read_context(context_id, row.ordinal, row.record, rows)
-            contexts[context_id].preamble = self._store.preamble(row.ordinal)
-            contexts[context_id].files = self._store.files.held(row.ordinal)
-        return contexts[context_id]
+        return self.machine.contexts.get(context_id) or load_context(
+            context_id, self.machine, self._store, lambda at: partial(self._store.messages, at)
+        )
 
 
 def _for_any_window(command: PreparedCommand) -> PreparedCommand:

@@ -213,7 +213,7 @@ def _is_intact(copy: StateCopy) -> bool:
     if not copy.is_whole or store.corruption is not None:
         return False
     try:
-        return store.checkpoint().complete and store.scrub(0, 1 << 32) is not None
+        return store.checkpoint() and store.scrub(0, 1 << 32) is not None
     except StorageCorrupt:
         return False
 

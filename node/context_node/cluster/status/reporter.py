@@ -1,15 +1,15 @@
 """The status that a node reports: its replicas, their progress and their named policies."""
 
-from collections.abc import Callable, Iterable
-from typing import NamedTuple
+from collections.abc import Callable
 
 from context_node.cluster import rpc
 from context_node.cluster.connections import MemberConnections
 from context_node.cluster.endpoint import Endpoint
 from context_node.cluster.join import ClusterBootstrap
 from context_node.cluster.members import Members
-from context_node.cluster.rpc import Follower, HeldPolicies, NodeHealth, NodeStatus, ReplicaStatus
-from context_node.health.cluster_view import ArchiveView, SelfView
+from context_node.cluster.rpc import Follower, NodeHealth, NodeStatus, ReplicaStatus
+from context_node.contexts.shard.policies import Policy
+from context_node.health.cluster_view import ArchiveView, NodePolicies, SelfView
 from context_node.health.conditions import Readiness
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
@@ -104,67 +104,44 @@ class StatusReporter:
     async def _describe_other(self, number: int) -> NodeStatus:
         return await self._endpoint.call(number, rpc.describe, timeout_s=1.0)
 
-    async def _policies(self) -> HeldPolicies:
-        replicas, generations = describe_policies(self._store.shards.replicas())
-        return HeldPolicies(replicas, generations, self._policy_errors())
+    async def _policies(self) -> NodePolicies:
+        """The policies of this node's working replicas."""
+        held = [one.machine.policies for one in self._store.shards.replicas() if not one.failure]
+        generations = {
+            name: min(_generation(policies.get(name)) for policies in held)
+            for name in sorted(set().union(*held))
+        }
+        number, name = self._members.number, self._members.name
+        return NodePolicies(number, name, True, len(held), generations, self._policy_errors())
 
 
 def describe_replica(replica: Replica) -> ReplicaStatus:
     """The status of a replica. If its Raft group has failed, leader, term, commit and last index
     are 0."""
-    leader = term = commit = last_index = 0
-    followers: tuple[Follower, ...] = ()
-    if not replica.group.poisoned:
-        status = replica.group.status()
-        leader, term, commit, last_index = (
-            host_node(status.leader_id),
-            status.term,
-            status.commit,
-            status.last_index,
-        )
-        followers = tuple(
-            Follower(one.replica_id, one.match_index, one.state, one.recent_active)
-            for one in status.progress
-        )
+    status = None if replica.group.poisoned else replica.group.status()
     members = replica.members
     return ReplicaStatus(
-        replica.shard,
-        replica.group.replica_id,
-        replica.leads,
-        leader,
-        term,
-        replica.applied_index,
-        commit,
-        last_index,
-        replica.log_bytes,
-        members.voters,
-        members.learners,
-        members.joint,
-        replica.failure,
-        followers,
-        replica.store.corruption is not None,
-        replica.machine.restore.is_running,
+        shard=replica.shard,
+        replica_id=replica.group.replica_id,
+        is_leader=replica.leads,
+        leader=host_node(status.leader_id) if status else 0,
+        term=status.term if status else 0,
+        applied=replica.applied_index,
+        commit=status.commit if status else 0,
+        last_index=status.last_index if status else 0,
+        log_bytes=replica.log_bytes,
+        voters=members.voters,
+        learners=members.learners,
+        is_joint=members.joint,
+        failure=replica.failure,
+        followers=tuple(
+            Follower(one.replica_id, one.match_index, one.state, one.recent_active)
+            for one in (status.progress if status else ())
+        ),
+        is_corrupt=replica.store.corruption is not None,
+        is_restoring=replica.machine.restore.is_running,
     )
 
 
-class PolicyGenerations(NamedTuple):
-    """The policies that a node's replicas have."""
-
-    replicas: int
-    """The number of working replicas."""
-    generations: dict[str, int]
-    """By policy name, the lowest generation that one of them has; 0 if one lacks the policy."""
-
-
-def describe_policies(replicas: Iterable[Replica]) -> PolicyGenerations:
-    """The policies of the working ones among `replicas`."""
-    working = [replica for replica in replicas if replica.failure is None]
-    names = {name for replica in working for name in replica.machine.policies}
-    found = {}
-    for name in sorted(names):
-        held = [replica.machine.policies.get(name) for replica in working]
-        found[name] = min(
-            0 if policy is None or policy.record.deleted else policy.record.generation
-            for policy in held
-        )
-    return PolicyGenerations(len(working), found)
+def _generation(policy: Policy | None) -> int:
+    return 0 if policy is None or policy.record.deleted else policy.record.generation

@@ -265,11 +265,11 @@ class Maintenance:
             if replica.failure is not None:
                 return False
             stored = (replica.stored_index, replica.stored_term)
-            result = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))
+            is_done = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))
         self.checkpoints += 1
-        if result.complete:
+        if is_done:
             replica.note_durable(*stored)
-        return bool(result.complete)
+        return bool(is_done)
 
     def _truncate(self, replica: Replica, keeps_for_others: bool) -> None:
         with suppress(Unavailable), replica.guarding():

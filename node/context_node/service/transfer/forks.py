@@ -70,7 +70,6 @@ from context_node.service.windows.past_windows import (
     read_version_at_message,
     read_window_at_message,
 )
-from context_node.storage.state.mapping import key_row
 
 SLICE_BYTES = 512 << 10
 SLICE_ROWS = 500
@@ -206,7 +205,7 @@ class Forks:
             replica, context = await find_context(self.shards, fork_id)
         except ContextNotFound:
             return None
-        row = None if key is None else key_row(replica.store.key(context.ordinal, key.key))
+        row = None if key is None else replica.store.key(context.ordinal, key.key)
         if replica.machine.known_key(context, key, self.rules, Found(row)) is None:
             raise exists(fork_id)
         return describe_context(replica, context)

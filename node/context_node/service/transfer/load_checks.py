@@ -38,9 +38,8 @@ from context_node.contexts.window.items import info_decoder
 from context_node.contexts.window.preambles import Preamble
 from context_node.replication.replica import Replica
 from context_node.replication.shards import shard_for
-from context_node.storage.state.mapping import key_row
+from context_node.storage.state.mapping import decode_result
 from context_node.storage.state.packing import NAME_BYTES, name_hash, unpack
-from context_node.storage.state.rows import IdempotencyRow
 
 MESSAGE_BYTES_MAX = 64 << 20
 """Maximum size of a message after decompression."""
@@ -102,12 +101,12 @@ class LoadChecker:
                 and is_id_digest(digest),
                 "a message id is invalid",
             )
-        for name, number, at_ms, digest, result in batch.keys:
+        for name, number, at_ms, _digest, result in batch.keys:
             _require(
                 len(name) == NAME_BYTES and 0 <= number <= NUMBER_MAX and 0 <= at_ms <= TIME_MAX_MS,
                 "an idempotency key is invalid",
             )
-            key_row(IdempotencyRow(number, at_ms, digest, result))
+            decode_result(result)
             self.clock_ms = max(self.clock_ms, at_ms)
         for version, record in batch.rewrites:
             check_rewrite(version, record)

@@ -4,17 +4,16 @@ Invariant: the rows are exactly the changes of commands up to the applied index.
 read back equal the original ones (W5).
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 import msgspec
 
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.apply.machine import Machine
-from context_node.contexts.shard.changes import LoadedBatch, rowid
+from context_node.contexts.shard.changes import LoadedBatch
 from context_node.contexts.shard.cluster_state import ClusterState
 from context_node.contexts.shard.context import (
     ContextMeta,
-    KeyRow,
     context_size_bytes,
     is_over_budget,
     saved_tokens,
@@ -38,7 +37,6 @@ from context_node.contexts.window.preambles import (
 from context_node.storage.state.rows import (
     Applied,
     ContextRow,
-    IdempotencyRow,
     PolicyRow,
     StateChanges,
 )
@@ -62,8 +60,7 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
 
 _encode = msgspec.msgpack.Encoder().encode
 _machines = msgspec.msgpack.Decoder(MachineRecord)
-_results: msgspec.msgpack.Decoder[CommandResult] = msgspec.msgpack.Decoder(CommandResult)
-decode_result = _results.decode
+decode_result: Callable[[bytes], CommandResult] = msgspec.msgpack.Decoder(CommandResult).decode
 
 
 def machine_record(data: bytes) -> MachineRecord:
@@ -93,30 +90,7 @@ def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) ->
     """Convert the machine's changes to rows, together with the applied index that they belong
     to."""
     changes = machine.changes
-    rows = StateChanges(
-        to_applied(machine, index, term, conf_state),
-        deleted_contexts=changes.purged,
-        trimmed=[
-            (rowid(ordinal, first), rowid(ordinal, last))
-            for ordinal, gone in changes.trimmed.items()
-            for first, last in gone
-        ],
-        messages=changes.messages,
-        never_stored=changes.never_stored,
-        erased_messages=changes.erased_messages,
-        files=changes.files,
-        message_ids=[
-            (ordinal, message_id, row.seq, row.version, row.estimate, row.digest)
-            for ordinal, message_id, row in changes.message_ids
-        ],
-        rewrites=[*changes.rewrites],
-        patched=[(at, *row) for at, rows in changes.patched.items() for row in rows.values()],
-        expired_keys=changes.expired_keys,
-        erased_ids=changes.erased_ids,
-        erased_keys=changes.erased_keys,
-        audit=[event for event, _ in changes.audit],
-        keys_below=[(ordinal, number, at) for ordinal, (number, at) in changes.keys_below.items()],
-    )
+    rows = StateChanges(to_applied(machine, index, term, conf_state), changes)
     for context in changes.contexts.values():
         meta, ordinal = context.meta, context.ordinal
         rows.contexts.append(
@@ -173,12 +147,8 @@ def context_row(
 
 
 def _add_loaded(rows: StateChanges, loaded: LoadedBatch) -> None:
+    """Add the row and the preamble of the context whose load ends with this batch, if any."""
     ordinal, batch, meta = loaded
-    rows.loaded.messages += enumerate(batch.messages, rowid(ordinal, batch.first_seq))
-    rows.loaded.message_ids += [(ordinal, *row) for row in batch.ids]
-    rows.loaded.keys += [(ordinal, *row) for row in batch.keys]
-    rows.rewrites += [(ordinal, *row) for row in batch.rewrites]
-    rows.patched += [(ordinal, *row) for row in batch.patched]
     if (end := batch.end) is None or meta is None:
         return
     own = decode_preamble(end.preamble) if end.preamble else NO_PREAMBLE
@@ -203,10 +173,3 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
         stored = policy_decoder.decode(row.record)
         machine.policies[row.name] = parse_policy(stored.record, stored.users, stored.sizes)
     return machine
-
-
-def key_row(row: IdempotencyRow | None) -> KeyRow | None:
-    """Convert a stored idempotency key to the state machine's form."""
-    return (
-        None if row is None else KeyRow(row.number, row.at, row.digest, _results.decode(row.result))
-    )

@@ -18,10 +18,10 @@ from typing import Any, Final
 import apsw
 import msgspec
 
+from context_node.contexts.shard.changes import Changes, rowid
 from context_node.messages.texts import message_text
 from context_node.search.words import TOKENIZER, folded
 from context_node.storage.state.packing import unpack
-from context_node.storage.state.rows import StateChanges
 
 SCHEMA: Final = f"""
 CREATE VIRTUAL TABLE search USING fts5(
@@ -67,13 +67,21 @@ class SearchIndex:
         return {at: size[0] if len(size) == 1 else _varint(size) for at, size in rows}
 
 
-def write(connection: apsw.Connection, changes: StateChanges, *, is_on: bool) -> None:
+def write(connection: apsw.Connection, changes: Changes, *, is_on: bool) -> None:
     """Index the messages of a flush. Erased ones leave also if the index is off."""
     if is_on:
-        loaded = ((at, unpack(packed)[0]) for at, packed in changes.loaded.messages)
+        loaded = (
+            (at, unpack(packed)[0])
+            for ordinal, batch, _ in changes.loaded
+            for at, packed in enumerate(batch.messages, rowid(ordinal, batch.first_seq))
+        )
         new = ((row[0], row[1]) for row in chain(changes.never_stored, changes.messages))
         _put(connection, dict(chain(new, loaded)).items())
-    elif changes.messages or changes.never_stored or changes.loaded.messages:
+    elif (
+        changes.messages
+        or changes.never_stored
+        or any(one.batch.messages for one in changes.loaded)
+    ):
         connection.execute(_NOTE_MISSING)
     _delete(connection, changes.erased_messages)
 

@@ -4,7 +4,7 @@ Invariants
 - The effects of log entries and the applied index change in one transaction. After a crash the
   database holds exactly the effects of the entries up to its applied index, and the log is replayed
   from there (H3).
-- A flush is durable only after `checkpoint` returned `complete` for its applied index. The log may
+- A flush is durable only after `checkpoint` returned True for its applied index. The log may
   be truncated up to there and no further (P7). The value of `applied` right after opening is
   durable, because opening rewrites the WAL (P9).
 - An error that leaves the disk in doubt poisons the store: every later call raises (P10). A full
@@ -33,7 +33,7 @@ import zstandard
 
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
-from context_node.contexts.shard.context import BodyInfoRow, BodyRow, IdRow
+from context_node.contexts.shard.context import BodyInfoRow, BodyRow, IdRow, KeyRow
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, decode_preamble
 from context_node.contexts.window.ranges import Range
 from context_node.storage.disk import REAL_DISK, DiskAccess
@@ -61,13 +61,12 @@ from context_node.storage.state import files, search_index
 from context_node.storage.state import tables as sql
 from context_node.storage.state.audit import add_events
 from context_node.storage.state.listing import Listings
+from context_node.storage.state.mapping import decode_result
 from context_node.storage.state.packing import name_hash, pack, unpack
 from context_node.storage.state.rows import (
     NOTHING_APPLIED,
     Applied,
-    CheckpointResult,
     ContextRow,
-    IdempotencyRow,
     PolicyRow,
     RewriteRow,
     ShardTotals,
@@ -135,12 +134,12 @@ class StateStore:
             ),
         )
         self._execute = self._database.execute
-        self.totals = PrefixTotals(self._all)
-        self.files = files.StoredFiles(self._all)
+        self.totals = PrefixTotals(self.query)
+        self.files = files.StoredFiles(self.query)
         self.dropped_objects: deque[str] = deque(maxlen=_DROPPED_OBJECTS_MAX)
         """Names of objects that may be deleted. A later search for orphans finds forgotten ones."""
-        self.listings = Listings(self._all)
-        self.search = search_index.SearchIndex(self._all)
+        self.listings = Listings(self.query)
+        self.search = search_index.SearchIndex(self.query)
         try:
             self._applied = self._initialize()
             self.shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
@@ -215,20 +214,23 @@ class StateStore:
         self, ordinal: int, first: int, last: int, after_revision: int = 0
     ) -> dict[int, PatchedRow]:
         """By seq, the patched metadata of the messages [first, last], if it is newer."""
-        rows = self._all(sql.PATCHED, (ordinal, first, last, after_revision))
+        rows = self.query(sql.PATCHED, (ordinal, first, last, after_revision))
         return {row[0]: PatchedRow(*row) for row in rows}
 
-    def key(self, ordinal: int, key: str) -> IdempotencyRow | None:
+    def key(self, ordinal: int, key: str) -> KeyRow | None:
         """The stored idempotency key; None if it is unknown."""
         row = self._one(
             "SELECT number, at, digest, result FROM keys WHERE ordinal=? AND key=?",
             (ordinal, name_hash(key)),
         )
-        return IdempotencyRow(*row) if row is not None else None
+        if row is None:
+            return None
+        number, at_ms, digest, result = row
+        return KeyRow(number, at_ms, digest, decode_result(result))
 
     def rewrites(self, ordinal: int, first: int, last: int, limit: int = -1) -> list[RewriteRow]:
         """Return the rewrites with version in [first, last], ascending: all, or `limit`."""
-        rows = self._all(_REWRITES + " LIMIT ?", (ordinal, first, last, limit))
+        rows = self.query(_REWRITES + " LIMIT ?", (ordinal, first, last, limit))
         return [RewriteRow(*row) for row in rows]
 
     def last_rewrite(self, ordinal: int, version: int) -> RewriteRow | None:
@@ -237,41 +239,45 @@ class StateStore:
         return RewriteRow(*row) if row is not None else None
 
     def query(self, statement: str, values: Sequence[Any] = ()) -> list[Any]:
-        """The rows of a query that another module of this package has built."""
-        return self._all(statement, values)
+        """The rows of a query. Other modules of this package build their own."""
+        if self._poison is not None:
+            self._check_usable()
+        try:
+            return self._execute(statement, values).fetchall()
+        except (apsw.Error, UnicodeDecodeError) as error:
+            raise self._fail("read", error) from error
 
     def policies(self) -> list[PolicyRow]:
         """All named policies, ordered by name."""
-        rows = self._all("SELECT name, generation, deleted, record FROM policies ORDER BY name", ())
+        rows = self.query("SELECT name, generation, deleted, record FROM policies ORDER BY name")
         return [PolicyRow(*row) for row in rows]
 
     def list_contexts(self, *, after: str | None = None, limit: int) -> list[ContextRow]:
         """The first `limit` contexts by id, after the id `after`. `listings` has filters."""
-        rows = self._all(sql.CONTEXTS + " WHERE id>? ORDER BY id LIMIT ?", (after or "", limit))
+        rows = self.query(sql.CONTEXTS + " WHERE id>? ORDER BY id LIMIT ?", (after or "", limit))
         return [ContextRow(*row) for row in rows]
 
     # --- writing ------------------------------------------------------------------------------
 
-    def flush(self, changes: StateChanges) -> None:
-        """Write `changes` in one transaction, without fsync.
+    def flush(self, flush: StateChanges) -> None:
+        """Write `flush` in one transaction, without fsync.
 
         Raises `DiskFull` or `StorageFailed`, with nothing written, and `ValueError` if the applied
         index would decrease.
         """
         self._check_usable()
-        if changes.applied.index < self._applied.index:
-            raise ValueError(
-                f"applied index {changes.applied.index} is below {self._applied.index}"
-            )
-        sizes = ((row[0], row[1], row[7], row[8]) for row in changes.contexts)
-        growth = self.totals.growth(sizes, changes.deleted_contexts)
+        if flush.applied.index < self._applied.index:
+            raise ValueError(f"applied index {flush.applied.index} is below {self._applied.index}")
+        changes = flush.changes
+        sizes = ((row.ordinal, row.id, row.messages, row.size_bytes) for row in flush.contexts)
+        growth = self.totals.growth(sizes, changes.purged)
         try:
             with self._transaction(self._database):
-                self._write(changes)
+                self._write(flush)
                 search_index.write(self._database, changes, is_on=self._options.has_index)
                 replaced = []
-                if changes.files or changes.deleted_contexts:
-                    replaced = files.write(self._database, changes.files, changes.deleted_contexts)
+                if changes.files or changes.purged:
+                    replaced = files.write(self._database, changes.files, changes.purged)
                 has_file_graves = bool(self._execute(files.HAS_GRAVES).get)
                 sql.sweep(self._database, SWEEP_ROWS_PER_FLUSH)
                 shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
@@ -283,7 +289,7 @@ class StateStore:
             apsw.NotADBError,
         ) as error:
             raise self._fail("flush", error) from error
-        self._applied, self.shard_totals = changes.applied, shard_totals
+        self._applied, self.shard_totals = flush.applied, shard_totals
         self.has_file_graves = has_file_graves
         self.dropped_objects += replaced
         self.totals.add(growth)
@@ -296,11 +302,15 @@ class StateStore:
 
     # --- for a worker -------------------------------------------------------------------------
 
-    def checkpoint(self, wal_keep_bytes: int = WAL_KEEP_BYTES) -> CheckpointResult:
+    def checkpoint(self, wal_keep_bytes: int = WAL_KEEP_BYTES) -> bool:
         """Make all flushed changes durable, and restart the WAL. Its file is used again, or emptied
-        if it is larger than `wal_keep_bytes`."""
+        if it is larger than `wal_keep_bytes`.
+
+        Returns whether everything up to the applied index is fsynced, so that the log may be
+        truncated up to there. Otherwise try again later.
+        """
         self._check_usable()
-        applied_index, written = self._applied.index, self._pages
+        written = self._pages
         with self._worker_connection("checkpoint") as connection:
             complete = self._mark.checkpoint(connection)
             self.file_bytes = self._options.disk.size(self.path)
@@ -309,7 +319,7 @@ class StateStore:
                 self._mark.checkpoint(connection, truncate=True)
         if complete:
             self._wal_start = written
-        return CheckpointResult(complete, applied_index)
+        return complete
 
     def sweep_files(self, rows_max: int) -> int:
         """Delete about `rows_max` chunks that nothing needs. The owner must not flush during
@@ -418,12 +428,7 @@ class StateStore:
             try:
                 applied = sql.read_applied(connection)
                 hashed = hashlib.blake2b(digest_size=32)
-                applied_state = (
-                    applied.index,
-                    applied.clock_ms,
-                    applied.machine,
-                    applied.next_ordinal,
-                )
+                applied_state = (applied.index, applied.clock_ms, applied.machine)
                 hashed.update(msgspec.msgpack.encode(applied_state))
                 for statement in sql.DIGESTED:
                     # In SQLite: a loop in Python would wait for the interpreter lock at each row.
@@ -468,54 +473,24 @@ class StateStore:
         return sql.read_applied(self._database)
 
     def _one(self, statement: str, values: Sequence[Any]) -> Any:
-        rows = self._all(statement, values)
+        rows = self.query(statement, values)
         return rows[0] if rows else None
-
-    def _all(self, statement: str, values: Sequence[Any]) -> list[Any]:
-        if self._poison is not None:
-            self._check_usable()
-        try:
-            return self._execute(statement, values).fetchall()
-        except (apsw.Error, UnicodeDecodeError) as error:
-            raise self._fail("read", error) from error
 
     def _unpacked(self, statement: str, values: Sequence[Any]) -> list[BodyInfoRow]:
         try:
-            return [(seq, *unpack(packed)) for seq, packed in self._all(statement, values)]
+            return [(seq, *unpack(packed)) for seq, packed in self.query(statement, values)]
         except zstandard.ZstdError as error:
             damage = StorageCorrupt(self.path, "read", f"a message is damaged: {error}")
             raise self._fail("read", damage) from error
 
-    def _write(self, changes: StateChanges) -> None:
-        many = self._database.executemany
-        if changes.deleted_contexts:
-            ordinals = [(ordinal,) for ordinal in changes.deleted_contexts]
-            many(sql.DELETE_CONTEXT, ordinals)
-            many(sql.DELETE_PREAMBLE, ordinals)
-            many(sql.ADD_GRAVE, ordinals)
-        for statement, rows in (
-            (sql.PUT_CONTEXT, changes.contexts),
-            (sql.TRIM, changes.trimmed),
-            (sql.PUT_MESSAGE, [(at, pack(body, info)) for at, body, info in changes.messages]),
-            (sql.PUT_MESSAGE_ID, _with_name_hashes(changes.message_ids)),
-            (sql.PUT_KEY, _with_name_hashes(changes.keys)),
-            (sql.DELETE_KEYS_BELOW, changes.keys_below),
-            (sql.DELETE_EXPIRED_KEYS, changes.expired_keys),
-            (sql.ERASE_ID, changes.erased_ids),
-            (sql.ERASE_KEY, changes.erased_keys),
-            (sql.PUT_REWRITE, changes.rewrites),
-            (sql.PUT_PATCHED, changes.patched),
-            (sql.PUT_POLICY, changes.policies),
-            (sql.PUT_PREAMBLE, changes.preambles),
-            (sql.PUT_MESSAGE, changes.loaded.messages),
-            (sql.PUT_MESSAGE_ID, changes.loaded.message_ids),
-            (sql.PUT_KEY, changes.loaded.keys),
-        ):
+    def _write(self, flush: StateChanges) -> None:
+        many, changes = self._database.executemany, flush.changes
+        for statement, rows in _writes(flush):
             if rows:
                 many(statement, rows)
         if changes.audit:
-            add_events(self._database, changes.audit)
-        self._put_applied(changes.applied)
+            add_events(self._database, [event for event, _ in changes.audit])
+        self._put_applied(flush.applied)
 
     def _put_applied(self, applied: Applied) -> None:
         rows = (
@@ -524,7 +499,6 @@ class StateStore:
             ("conf_state", applied.conf_state),
             ("clock_ms", applied.clock_ms),
             ("machine", applied.machine),
-            ("next_ordinal", applied.next_ordinal),
         )
         self._database.executemany(sql.PUT_META, rows)
 
@@ -578,8 +552,36 @@ class StateStore:
         return failure
 
 
-def _with_name_hashes(rows: Iterable[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
-    return [(ordinal, name_hash(name), *rest) for ordinal, name, *rest in rows]
+def _writes(flush: StateChanges) -> Iterator[tuple[str, Sequence[Any]]]:
+    """The statements of a flush in their order, each with its rows."""
+    changes = flush.changes
+    for statement in (sql.DELETE_CONTEXT, sql.DELETE_PREAMBLE, sql.ADD_GRAVE):
+        yield statement, [(ordinal,) for ordinal in changes.purged]
+    yield sql.PUT_CONTEXT, flush.contexts
+    for ordinal, ranges in changes.trimmed.items():
+        yield sql.TRIM, [(rowid(ordinal, first), rowid(ordinal, last)) for first, last in ranges]
+    yield sql.PUT_MESSAGE, [(at, pack(body, info)) for at, body, info in changes.messages]
+    ids = [
+        (ordinal, name_hash(name), row.seq, row.version, row.estimate, row.digest)
+        for ordinal, name, row in changes.message_ids
+    ]
+    yield sql.PUT_MESSAGE_ID, ids
+    yield sql.PUT_KEY, [(ordinal, name_hash(key), *rest) for ordinal, key, *rest in flush.keys]
+    yield sql.DELETE_KEYS_BELOW, [(ordinal, *kept) for ordinal, kept in changes.keys_below.items()]
+    yield sql.DELETE_EXPIRED_KEYS, changes.expired_keys
+    yield sql.ERASE_ID, changes.erased_ids
+    yield sql.ERASE_KEY, changes.erased_keys
+    yield sql.PUT_REWRITE, changes.rewrites
+    for ordinal, patched in changes.patched.items():
+        yield sql.PUT_PATCHED, [(ordinal, *row) for row in patched.values()]
+    yield sql.PUT_POLICY, flush.policies
+    yield sql.PUT_PREAMBLE, flush.preambles
+    for ordinal, batch, _ in changes.loaded:  # These rows are packed and hashed already.
+        yield sql.PUT_MESSAGE, [*enumerate(batch.messages, rowid(ordinal, batch.first_seq))]
+        yield sql.PUT_MESSAGE_ID, [(ordinal, *row) for row in batch.ids]
+        yield sql.PUT_KEY, [(ordinal, *row) for row in batch.keys]
+        yield sql.PUT_REWRITE, [(ordinal, *row) for row in batch.rewrites]
+        yield sql.PUT_PATCHED, [(ordinal, *row) for row in batch.patched]
 
 
 def _rowids(ordinal: int, first: int, last: int) -> tuple[int, int]:

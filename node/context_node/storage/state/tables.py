@@ -196,7 +196,6 @@ def read_applied(connection: apsw.Connection) -> Applied:
         meta["conf_state"],
         meta["clock_ms"],
         meta["machine"],
-        meta["next_ordinal"],
     )
 
 

@@ -1,0 +1,33 @@
+"""The tables of a state database, divided into those that a backup has and the others."""
+
+from typing import Final
+
+from context_node.contexts.api.patched_metadata import PatchedRow
+from context_node.storage.state.rows import ContextRow, PolicyRow
+
+COPIED_COLUMNS: Final = {
+    "contexts": ContextRow._fields,
+    "messages": ("row_id", "packed"),
+    "message_ids": ("ordinal", "id", "seq", "version", "estimate", "digest"),
+    "keys": ("ordinal", "key", "number", "at", "digest", "result"),
+    "rewrites": ("ordinal", "version", "record"),
+    "patched_metadata": ("ordinal", *PatchedRow._fields),
+    "preambles": ("ordinal", "record"),
+    "policies": PolicyRow._fields,
+    "file_holders": ("ordinal", "digest", "record"),
+    "file_chunks": ("digest", "number", "data"),
+}
+"""What a backup has of a state database, by table. A test compares this with the schema."""
+
+DERIVED_TABLES: Final = (
+    "meta",
+    "audit",
+    "graves",
+    *("search", "search_config", "search_data", "search_docsize", "search_idx", "search_state"),
+    "totals",
+    "listings",
+    "file_objects",
+    "file_graves",
+)
+"""These belong to the cluster, or follow from the contexts. `backup/erasures.py` keeps the erasures
+of `audit` beside the backups."""
