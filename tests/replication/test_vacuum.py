@@ -159,7 +159,7 @@ def test_concurrent_vacuums_run_one_after_the_other(
         async def watched(job: Callable[[LogStore], None]) -> None:
             def work(log: LogStore) -> None:
                 needed.append(
-                    sum(log.first_index(replica.shard) is not None for replica in node.replicas)
+                    sum(bool(log.reread(replica.shard).records) for replica in node.replicas)
                 )
                 job(log)
 

@@ -175,7 +175,7 @@ def test_a_removed_shard_can_be_created_again(tmp_path: Path) -> None:
     assert (found[1].replica_id, recovered_view(found)[1].entries) == (555, ((1, 9),))
 
 
-def test_entries_are_read_from_the_disk_for_a_lagging_follower(tmp_path: Path) -> None:
+def test_a_replica_that_restarts_rereads_the_records_with_live_entries(tmp_path: Path) -> None:
     store = started(tmp_path)
     for first in range(1, 41, 4):
         store.append(
@@ -184,14 +184,10 @@ def test_entries_are_read_from_the_disk_for_a_lagging_follower(tmp_path: Path) -
     store.append([(1, record(39, [390], (2, 0, 0)))])
     store.truncate(1, 6, 1, HardState(2, 0, 6))
     store.commit()
-    assert (store.first_index(1), store.last_index(1)) == (5, 39)
-    slices = store.read(1, 7, 100, bytes_max=1 << 20)
-    assert [(it.first, it.last) for it in slices][:2] == [(7, 8), (9, 12)]
-    assert [(it.first, it.last) for it in slices][-2:] == [(37, 38), (39, 39)]
-    assert [(it.first, it.last) for it in store.read(1, 10, 11, bytes_max=1 << 20)] == [(10, 11)]
-    assert len(store.read(1, 7, 100, bytes_max=1)) == 1
-    assert store.read(1, 2, 100, bytes_max=1 << 20) == []
-    assert store.read(1, 40, 50, bytes_max=1 << 20) == []
+    found = store.reread(1)
+    assert store.last_index(1) == 39 and len(found.records) == 10
+    assert found.records[0] == record(5, [5, 6, 7, 8])
+    assert found.records[-1] == record(39, [390], (2, 0, 0))
     store.close()
 
 

@@ -77,26 +77,16 @@ class LogStoreMachine(RuleBasedStateMachine):
         self.model = to_model(self.committed)
         self.open()
 
-    @rule(seed=st.integers(0, 1 << 32))
-    def read(self, seed: int) -> None:
-        """Any range of live entries can be read."""
+    @rule()
+    def reread(self) -> None:
+        """All live entries can be read."""
         assert self.store is not None
-        rng = random.Random(seed)
         for shard, it in self.model.shards.items():
-            if not it.entries:
-                continue
-            first = rng.choice(sorted(it.entries))
-            last = rng.randint(first, it.last_index)
-            found: dict[int, int] = {}
-            while max(found, default=first - 1) < last:
-                slices = self.store.read(
-                    shard, max(found, default=first - 1) + 1, last, rng.choice((1, 500, 1 << 20))
-                )
-                assert slices
-                for part in slices:
-                    entries = unpack_entries(part.record)
-                    found |= {index: entries[index] for index in range(part.first, part.last + 1)}
-            assert found == {index: it.entries[index] for index in range(first, last + 1)}
+            reread, found = self.store.reread(shard), dict[int, int]()
+            for entries in map(unpack_entries, reread.records):
+                found = {at: one for at, one in found.items() if at < min(entries)} | entries
+            live = range(reread.truncated_index + 1, it.last_index + 1)
+            assert {index: found[index] for index in live} == it.entries
 
     @invariant()
     def the_end_of_each_shard_is_known(self) -> None:

@@ -9,9 +9,7 @@ Invariants
 """
 
 from array import array
-from bisect import bisect_left
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from context_node.raft import RecordBounds
@@ -19,16 +17,6 @@ from context_node.raft import RecordBounds
 _COMPACT_AFTER: Final = 1024
 
 NOTHING: Final[Sequence[int]] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class Span:
-    """Live entries [first, last] of a shard in slot `slot` of batch `batch`."""
-
-    batch: int
-    slot: int
-    first: int
-    last: int
 
 
 def check_follows(last_index: int, bounds: RecordBounds) -> int:
@@ -134,22 +122,11 @@ class ShardSpans:
         records."""
         return [location >> 16 for location in self._locations[self._start :]]
 
-    def first_index(self) -> int | None:
-        """The oldest entry that can still be read; None if there is none."""
+    def with_entries(self) -> Iterator[tuple[int, int]]:
+        """(batch, slot) of every record with live entries, oldest first."""
         for at in range(self._start, len(self._locations)):
             if self._lasts[at]:
-                return self._firsts[at]
-        return None
-
-    def covering(self, first: int, last: int) -> Iterator[Span]:
-        """The spans with entries in [first, last], ascending. Their ranges may extend beyond it."""
-        for at in range(self._find(first), len(self._locations)):
-            if not self._lasts[at]:
-                continue
-            if self._firsts[at] > last:
-                return
-            location = self._locations[at]
-            yield Span(location >> 16, (location & 0xFFFF) >> 1, self._firsts[at], self._lasts[at])
+                yield self._locations[at] >> 16, (self._locations[at] & 0xFFFF) >> 1
 
     def _cut_from(self, first: int) -> list[int]:
         """Void the entries from `first` on. A voided record with a hard state is still needed for
@@ -171,14 +148,3 @@ class ShardSpans:
             self._lasts.append(high)
         freed.reverse()
         return freed
-
-    def _find(self, index: int) -> int:
-        """Return the first span that reaches `index`, by a binary search that skips spans without
-        entries."""
-
-        def reaches(at: int) -> int:
-            while at > self._start and not self._lasts[at]:
-                at -= 1
-            return self._lasts[at]
-
-        return bisect_left(range(len(self._locations)), index, lo=self._start, key=reaches)

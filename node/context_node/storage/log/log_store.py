@@ -30,7 +30,6 @@ from context_node.storage.log.log_file import LOG_OPTIONS, LogOptions
 from context_node.storage.log.metadata import LogNotes
 from context_node.storage.log.records import (
     LogIdentity,
-    LogSlice,
     RecordCodec,
     RecoveredShard,
     ShardRecord,
@@ -115,20 +114,15 @@ class LogStore:
     def reread(self, shard: int) -> RecoveredShard:
         """Return a shard as it is on the disk now, like `recover`, for a replica that restarts.
         Raises `StorageError`."""
-        row, spans = self._row(shard), self._spans[shard]
-        first = spans.first_index()
-        slices = [] if first is None else self.read(shard, first, spans.last_index, 1 << 62)
+        self._file.check_usable()
+        row = self._row(shard)
+        records = [self._read(batch, slot) for batch, slot in self._spans[shard].with_entries()]
         state = row.hard_state
-        for one in slices:
-            found = self._codec.hard_state(one.record)
+        for record in records:
+            found = self._codec.hard_state(record)
             state = state if found is None else state.merged(found)
         return RecoveredShard(
-            row.replica_id,
-            row.generation,
-            state,
-            row.truncated_index,
-            row.truncated_term,
-            [one.record for one in slices],
+            row.replica_id, row.generation, state, row.truncated_index, row.truncated_term, records
         )
 
     # --- writing: bound on the event loop, made durable by `seal` and a sync --------------------
@@ -238,36 +232,6 @@ class LogStore:
 
     # --- reading ------------------------------------------------------------------------------
 
-    def read(self, shard: int, first: int, last: int, bytes_max: int) -> list[LogSlice]:
-        """Read entries [first, last] of `shard` from the disk, for a follower that lags. They
-        ascend without gaps.
-
-        Stops once the records have `bytes_max` bytes, but returns at least one. Returns nothing if
-        `first` was truncated or does not exist yet. Raises `StorageError`.
-        """
-        self._file.check_usable()
-        slices: list[LogSlice] = []
-        size = 0
-        for span in self._spans[shard].covering(first, last):
-            if not slices and span.first > first:
-                return []
-            try:
-                row = self._file.execute(
-                    "SELECT records FROM batches WHERE batch=?", (span.batch,)
-                ).get
-                record = unpack_batch(span.batch, row)[span.slot][2]
-            except (apsw.Error, ValueError, TypeError) as error:
-                raise self._file.fail(f"read batch {span.batch}", error) from error
-            slices.append(LogSlice(max(first, span.first), min(last, span.last), record))
-            size += len(record)
-            if size >= bytes_max:
-                break
-        return slices
-
-    def first_index(self, shard: int) -> int | None:
-        """The oldest entry of `shard` that `read` can return; None if there is none."""
-        return self._spans[shard].first_index()
-
     def last_index(self, shard: int) -> int:
         """The newest entry of `shard`, or its truncation point."""
         return self._spans[shard].last_index
@@ -321,6 +285,13 @@ class LogStore:
         self._file.close()
 
     # --- helpers, in calling order ------------------------------------------------------------
+
+    def _read(self, batch: int, slot: int) -> bytes:
+        try:
+            row = self._file.execute("SELECT records FROM batches WHERE batch=?", (batch,)).get
+            return unpack_batch(batch, row)[slot][2]
+        except (apsw.Error, ValueError, TypeError) as error:
+            raise self._file.fail(f"read batch {batch}", error) from error
 
     def _checked(self, records: Sequence[ShardRecord]) -> list[RecordBounds]:
         if not 0 < len(records) <= RECORDS_MAX:

@@ -63,15 +63,6 @@ class RecoveredShard:
 
 
 @dataclass(frozen=True, slots=True)
-class LogSlice:
-    """Entries [first, last] of `record`. Other entries in the record must not be used."""
-
-    first: int
-    last: int
-    record: bytes
-
-
-@dataclass(frozen=True, slots=True)
 class ShardRow:
     """A shard's row: the hard state and truncation point of its last truncation (P7), and the
     batches that they cover.
