@@ -116,36 +116,24 @@ class Backlog:
                 if (context := contexts.get(row.id)) is not None:
                     self._find(replica, context)
                 elif row.ordinal not in replica.machine.changes.purged:
-                    self._find_stored(replica, row)
+                    self._find(replica, row)
             after = rows[-1].id
             await asyncio.sleep(0)
 
-    def _find(self, replica: Replica, context: Context) -> None:
-        meta = context.meta
-        if self._is_behind(meta, replica.machine.archive_epoch):
-            archived = archived_upto(meta, replica.machine.archive_epoch)
-            first = list(
-                hot_history(
-                    replica, context, archived + 1, min(meta.sealed_seq, archived + SAMPLED)
-                )
-            )
-            self._estimate(context.id, first, meta.sealed_seq - archived)
-
-    def _find_stored(self, replica: Replica, row: ContextRow) -> None:
-        meta = read_meta(row.record)
-        if self._is_behind(meta, replica.machine.archive_epoch):
-            archived = archived_upto(meta, replica.machine.archive_epoch)
-            first = replica.store.page(row.ordinal, archived + 1, meta.sealed_seq, SAMPLED)
-            self._estimate(row.id, first, meta.sealed_seq - archived)
-
-    def _estimate(self, context_id: str, first: list[BodyRow], count: int) -> None:
-        self.drop(context_id)
-        self._put(
-            context_id,
-            first,
-            count,
-            sum(len(body) for _, body in first) * count // max(1, len(first)),
-        )
+    def _find(self, replica: Replica, stored: Context | ContextRow) -> None:
+        """Add a context, from memory or from the database, if it is to be copied."""
+        meta = stored.meta if isinstance(stored, Context) else read_meta(stored.record)
+        if not self._is_behind(meta, replica.machine.archive_epoch):
+            return
+        archived = archived_upto(meta, replica.machine.archive_epoch)
+        count, last = meta.sealed_seq - archived, min(meta.sealed_seq, archived + SAMPLED)
+        if isinstance(stored, Context):
+            first = list(hot_history(replica, stored, archived + 1, last))
+        else:
+            first = replica.store.page(stored.ordinal, archived + 1, meta.sealed_seq, SAMPLED)
+        size = sum(len(body) for _, body in first) * count // max(1, len(first))
+        self.drop(stored.id)
+        self._put(stored.id, first, count, size)
 
     def _put(self, context_id: str, first: list[BodyRow], count: int, size: int) -> None:
         since = _inserted_ms(first[0][1]) if first else self._now_ms()

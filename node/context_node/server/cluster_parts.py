@@ -18,7 +18,6 @@ from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import NodeHealth
 from context_node.cluster.snapshot_transfer import SnapshotTransfers
 from context_node.cluster.status.members_watch import MembersWatch
-from context_node.cluster.status.notices import Notices
 from context_node.cluster.status.reporter import StatusReporter
 from context_node.health.cluster_view import ArchiveView
 from context_node.health.conditions import NodeCondition, Readiness
@@ -94,6 +93,7 @@ class ClusterParts:
             store,
             self.members,
             self.connections,
+            self.reports,
             self.endpoint,
             self.bootstrap,
             options.version,
@@ -103,7 +103,6 @@ class ClusterParts:
             health,
             self.watch.unreachable_s,
         )
-        self.notices = Notices(store, self.members, self.connections, self.reports, self.endpoint)
         self.admin = ClusterAdmin(
             self.members,
             self.connections,

@@ -132,7 +132,7 @@ class Recovery:
         if self._cluster is not None and not isinstance(error, StoreRemoved | StoreCopied):
             restarting = (NodeCondition.RESTARTING,) if self._health.is_restarting else ()
             reason = str(error) or type(error).__name__
-            await self._cluster.notices.send((*restarting, NodeCondition.FAILED), reason)
+            await self._cluster.status.send_notice((*restarting, NodeCondition.FAILED), reason)
 
     async def _note_start(self, log: LogStore, now_ms: int) -> None:
         """Record the start before the recovery, which needs the most memory. A node that keeps
@@ -140,7 +140,7 @@ class Recovery:
         log.notes.note_start(now_ms)
         log.notes.commit()
         if self._cluster is not None and self._health.is_restarting:
-            await self._cluster.notices.send((NodeCondition.RESTARTING,), "")
+            await self._cluster.status.send_notice((NodeCondition.RESTARTING,), "")
 
     async def _recover(self, log: LogStore) -> dict[int, RecoveredShard]:
         """The replicas of this node: those that the log names, or new ones in an empty

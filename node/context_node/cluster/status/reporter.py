@@ -1,13 +1,19 @@
-"""The status that a node reports: its replicas, their progress and their named policies."""
+"""The status that a node reports: its replicas, their progress and their named policies.
 
+A node that ends before it takes part in the cluster sends no reports. It sends a notice with the
+reason why it does not serve; without that, the others could only say that it is unreachable.
+"""
+
+import asyncio
 from collections.abc import Callable
 
 from context_node.cluster import rpc
 from context_node.cluster.connections import MemberConnections
 from context_node.cluster.endpoint import Endpoint
 from context_node.cluster.join import ClusterBootstrap
-from context_node.cluster.members import Members
-from context_node.cluster.rpc import Follower, NodeHealth, NodeStatus, ReplicaStatus
+from context_node.cluster.members import Members, recorded_nodes
+from context_node.cluster.reports import ReceivedReport, Reports
+from context_node.cluster.rpc import Follower, NodeHealth, NodeStatus, ReplicaStatus, Report
 from context_node.contexts.shard.policies import Policy
 from context_node.health.cluster_view import ArchiveView, NodePolicies, SelfView
 from context_node.health.conditions import Readiness
@@ -17,13 +23,14 @@ from context_node.replication.shards import host_node
 
 
 class StatusReporter:
-    """Handles the calls for this node's status."""
+    """Handles the calls for this node's status, and the notices of all nodes."""
 
     def __init__(
         self,
         store: ReplicaStore,
         members: Members,
         connections: MemberConnections,
+        reports: Reports,
         endpoint: Endpoint,
         bootstrap: ClusterBootstrap,
         version: str,
@@ -38,6 +45,7 @@ class StatusReporter:
         self._store = store
         self._members = members
         self._connections = connections
+        self._reports = reports
         self._endpoint = endpoint
         self._bootstrap = bootstrap
         self._version = version
@@ -48,6 +56,7 @@ class StatusReporter:
         self._unreachable_s = unreachable_s
         endpoint.serve(rpc.describe, self._describe)
         endpoint.serve(rpc.describe_other, self._describe_other)
+        endpoint.serve(rpc.notice, self._take_notice)
         endpoint.serve(rpc.policies, self._policies)
 
     def describe(self) -> NodeStatus:
@@ -96,6 +105,27 @@ class StatusReporter:
             reason=reason,
             version=self._version,
             archive=self._archive_health(),
+        )
+
+    async def send_notice(self, conditions: tuple[str, ...], reason: str) -> None:
+        """Tell all known members, at any time while the log is open. Takes at most
+        `ASK_ONCE_S`, and ignores members that do not respond."""
+        if (log := self._store.log) is None:
+            return
+        identity, nodes = log.notes.identity, recorded_nodes(log.notes.nodes)
+        me = next((node for node in nodes if node.store == identity.store_uuid), None)
+        if me is None or me.removed:
+            return
+        self._members.become(me.number, identity.cluster_id)
+        others = [node.peer for node in nodes if node is not me and not node.removed]
+        request = rpc.notice.encode(me.number, conditions, reason)
+        await self._connections.ask_once(identity.store_uuid, others, request)
+
+    async def _take_notice(self, number: int, conditions: tuple[str, ...], reason: str) -> None:
+        """Keep the notice of another node until its next report."""
+        now = asyncio.get_running_loop().time()
+        self._reports.received[number] = ReceivedReport(
+            Report((), conditions=conditions), now, reason=reason
         )
 
     async def _describe(self) -> NodeStatus:
