@@ -27,10 +27,10 @@ from typing import Any
 
 import msgspec
 
-from context_node.contexts.api.loads import RowBatch
 from context_node.contexts.shard.changes import LoadedBatch
 from context_node.contexts.shard.context import encode_record, read_record
 from context_node.contexts.shard.index_terms import index_terms
+from context_node.contexts.shard.loads import RowBatch
 from context_node.contexts.window.preambles import NO_PREAMBLE
 from context_node.replication.shards import shard_for
 from context_node.storage.state.mapping import context_row, machine_record

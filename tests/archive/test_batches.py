@@ -38,11 +38,11 @@ def test_h6_a_message_for_a_context_just_found_idle_is_in_the_next_batch(
         backlog.add(name, ())
 
     def add(batch: Batch, _replica: object, context: Any, _limits: object, _held: int) -> None:
-        batch.marks.append(context.id)
+        batch.positions.append(context.id)
         # Runs when the batch yields to other tasks.
         asyncio.get_running_loop().call_soon(lambda: backlog.add("idle", [b"new"]))
 
     monkeypatch.setattr(Batch, "add", add)
     batch = asyncio.run(next_batch(replica, list(backlog), limits, {}, backlog.drop))
-    assert batch.marks == ["behind"]
+    assert batch.positions == ["behind"]
     assert "idle" in list(backlog) and backlog.messages == 1

@@ -172,7 +172,7 @@ async def test_a_backup_that_failed_or_was_killed_is_continued(
 
     async def stop_late(query: Query) -> None:
         want = query.wants[0] if isinstance(query, RowsQuery) else None
-        if want and want.ordinal == 5 and want.cursor and want.cursor.seq > 25:
+        if want and want.ordinal == 5 and want.remainder and want.remainder.seq > 25:
             stopped.set()
             await may_fail.wait()
             raise BackupFailed("the node is gone")

@@ -10,7 +10,7 @@ from context_node.backup.destination import Destination
 from context_node.backup.manifest import Manifest
 from context_node.backup.objects import read_rows
 from context_node.backup.offline.survivors import open_survivors
-from context_node.backup.reader import read_parts
+from context_node.backup.reader import read_batches
 from context_node.backup.resharding import plan_restore, restore_id
 from context_node.backup.sources import Origin
 from context_node.cli.backup.offline import FileSource
@@ -23,7 +23,7 @@ from support.nodes.stored_files import attach, content, digest, readable, stored
 
 
 async def digests_in(destination: Destination, manifest: Manifest) -> set[bytes]:
-    parts = read_parts(destination, manifest.shards[0])
+    parts = read_batches(destination, manifest.shards[0])
     return {chunk[0] async for part in parts for chunk in part.chunks}
 
 

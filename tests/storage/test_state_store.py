@@ -223,7 +223,7 @@ def test_a_deleted_context_disappears_at_once_and_its_rows_in_steps(store: State
     for index in range(3, 6 + 2 * SWEEP_COST):
         store.flush(changes(index))
     assert store._database.execute("SELECT count(*) FROM search_docsize").get == count
-    for table in ("message_ids", "rewrites", "graves"):
+    for table in ("message_ids", "rewrites", "pending_deletions"):
         assert store._database.execute(f"SELECT count(*) FROM {table}").get == 0
     assert len(store.messages(1, [(0, 1 << 31)])) == 0
     assert len(store.messages(2, [(0, 1 << 31)])) == count

@@ -1,9 +1,9 @@
 """Decides when the shards that this node leads are copied to the archive.
 
-A batch is committed in Postgres, then its marks go through the shard's own log (`NoteArchived`). A
-new leader therefore continues right after the confirmed messages. Rows that an old leader wrote
-beyond them are left unchanged. A problem of the archive delays copies, never writes; a problem of
-one shard delays only that shard.
+A batch is committed in Postgres, then its archive positions go through the shard's own log
+(`NoteArchived`). A new leader therefore continues right after the confirmed messages. Rows that an
+old leader wrote beyond them are left unchanged. A problem of the archive delays copies, never
+writes; a problem of one shard delays only that shard.
 """
 
 import asyncio

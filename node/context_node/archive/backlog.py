@@ -87,7 +87,7 @@ class Backlog:
         )
 
     def copied(self, replica: Replica, context: Context | None, context_id: str, size: int) -> None:
-        """Count `size` bytes of a context as archived, after its mark was applied. If more is
+        """Count `size` bytes of a context as archived, after its position was applied. If more is
         pending, the context goes to the end of the queue, so that a long history delays no other.
         """
         _, _, before = self._waiting.get(context_id, (0, 0, 0))

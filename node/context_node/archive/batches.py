@@ -1,7 +1,7 @@
-"""Batches for the archive: the next messages of a shard's contexts, and the marks to record once
-Postgres has committed them.
+"""Batches for the archive: the next messages of a shard's contexts, and the archive positions to
+record once Postgres has committed them.
 
-A context's messages are in order of seq and begin right after those that the archive has. Marks
+A context's messages are in order of seq and begin right after those that the archive has. Positions
 cover, and trim, only messages of this batch or of earlier ones (H6).
 """
 
@@ -69,18 +69,18 @@ class BatchLimits:
 
 @dataclass(slots=True)
 class Batch:
-    """Rows for the archive, and the marks to record once they are committed."""
+    """Rows for the archive, and the positions to record once they are committed."""
 
     messages: list[ArchivedMessage] = field(default_factory=list)
     contexts: list[ArchivedContext] = field(default_factory=list)
     files: list[ContextFiles] = field(default_factory=list)
     """Of those contexts that have ever had one."""
-    marks: list[Archived] = field(default_factory=list)
+    positions: list[Archived] = field(default_factory=list)
     sizes: dict[str, int] = field(default_factory=dict)
     """Bytes of messages, by context."""
     bytes: int = 0
     trimmed: int = 0
-    """Number of messages that the marks trim."""
+    """Number of messages that the positions trim."""
 
     def is_full(self, limits: BatchLimits) -> bool:
         """Whether the batch takes no more messages."""
@@ -113,7 +113,9 @@ class Batch:
         self.bytes += len(row.preamble or b"") + sum(row_bytes(one.members) for one in patched)
         if meta.rows.file_changes:
             self.files.append(context_files(context))
-        self.marks.append(Archived(context.id, meta.incarnation, copied, meta.revision, trim_to))
+        self.positions.append(
+            Archived(context.id, meta.incarnation, copied, meta.revision, trim_to)
+        )
 
     def _take(
         self, replica: Replica, context: Context, held: int, last: int, bytes_max: int

@@ -219,7 +219,7 @@ class Copier:
             if context_id not in led.lost or context_id == asked
         ]
         batch = await next_batch(replica, waiting, self._limits, led.again, led.forget)
-        if not batch.marks:
+        if not batch.positions:
             return TurnResult()
         files = FileCopier(self._archive, self._bucket, replica, led.term, batch.files, led.files)
         if not await files.add():
@@ -231,23 +231,25 @@ class Copier:
             return TurnResult(has_written=True, has_more=True)
         await files.finish()
         # Only after the commit, because messages that are recorded as archived can be trimmed (H6).
-        accepted(await replica.propose(NoteArchived(self._now_ms(), tuple(batch.marks))))
+        accepted(await replica.propose(NoteArchived(self._now_ms(), tuple(batch.positions))))
         self.counters.batches += 1
         self.counters.messages += len(batch.messages)
         self.counters.bytes += batch.bytes
         self.counters.trimmed += batch.trimmed
-        for mark in batch.marks:
-            if mark.context_id in led.lost:
-                del led.lost[mark.context_id]
+        for position in batch.positions:
+            if position.context_id in led.lost:
+                del led.lost[position.context_id]
                 logger.info(
                     "the archive has the messages of %s again",
-                    mark.context_id,
+                    position.context_id,
                     extra={"event": "archive_messages_found"},
                 )
-            context = replica.context(mark.context_id)
-            led.backlog.copied(replica, context, mark.context_id, batch.sizes[mark.context_id])
-            if mark.context_id in led.again:
-                self._continue_again(replica, led, context, mark)
+            context = replica.context(position.context_id)
+            led.backlog.copied(
+                replica, context, position.context_id, batch.sizes[position.context_id]
+            )
+            if position.context_id in led.again:
+                self._continue_again(replica, led, context, position)
         return TurnResult(has_written=True, has_more=batch.is_full(self._limits))
 
     def _note_missing(
@@ -286,15 +288,15 @@ class Copier:
             led.missed_ms = self._now_ms()
 
     def _continue_again(
-        self, replica: Replica, led: LedShard, context: Context | None, mark: Archived
+        self, replica: Replica, led: LedShard, context: Context | None, position: Archived
     ) -> None:
-        if context is None or mark.seq >= archived_upto(
+        if context is None or position.seq >= archived_upto(
             context.meta, replica.machine.archive_epoch
         ):
-            del led.again[mark.context_id]
+            del led.again[position.context_id]
         else:
-            led.again[mark.context_id] = mark.seq
-            led.backlog.add(mark.context_id, ())
+            led.again[position.context_id] = position.seq
+            led.backlog.add(position.context_id, ())
 
     async def _erase(self, replica: Replica, led: LedShard) -> bool:
         """Erase purged contexts. Returns whether there were any."""

@@ -266,7 +266,7 @@ class Postgres:
 
     async def _put_messages(self, connection: Any, messages: Sequence[ArchivedMessage]) -> bool:
         """Insert messages that are not there. Returns whether some were. These must be equal: an
-        older leader wrote them and did not record its mark."""
+        older leader wrote them and did not record its position."""
         columns = message_columns(messages)
         done = await connection.execute(sql.PUT_MESSAGES.format(schema=self._schema), *columns)
         if done == f"INSERT 0 {len(messages)}":

@@ -178,9 +178,9 @@ class ArchiveReader:
         content = b"".join([data for (data,) in rows])
         return content if sha256(content).digest() == digest else None
 
-    async def mark(self, context_id: str, incarnation: int) -> int | None:
+    async def position(self, context_id: str, incarnation: int) -> int | None:
         """The last archived seq of a context now; None if it is not there."""
-        found = await self._value(sql.MARK, context_id, incarnation)
+        found = await self._value(sql.POSITION, context_id, incarnation)
         return None if found is None else int(found)
 
     async def stray(self, prefix: str = "") -> AsyncGenerator[Stray, None]:

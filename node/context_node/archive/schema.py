@@ -418,7 +418,7 @@ RECORD: Final = "SELECT node_data FROM {schema}.contexts WHERE context_id = $1 A
 PREAMBLE: Final = """
     SELECT node_preamble FROM {schema}.contexts WHERE context_id = $1 AND incarnation = $2
 """
-MARK: Final = """
+POSITION: Final = """
     SELECT archived_seq FROM {schema}.contexts WHERE context_id = $1 AND incarnation = $2
 """
 SEQS_AFTER: Final = """

@@ -38,13 +38,13 @@ def usable(given: str) -> str:
         raise ArchiveError(
             "login", f"the URI of the archive does not begin with postgresql://; {HOW}"
         )
-    before, mark, query = uri.partition("?")
+    before, separator, query = uri.partition("?")
     kept = [
         (name, value)
         for name, value in parse_qsl(query, keep_blank_values=True)
         if name not in NOT_ASKED
     ]
-    return before + (mark + urlencode(kept) if kept else "")
+    return before + (separator + urlencode(kept) if kept else "")
 
 
 @contextmanager

@@ -6,7 +6,7 @@
     manifest = await find_backup(destination, name=None)
     await check_backup(destination, manifest)
     for shard in manifest.shards:
-        async for part in read_parts(destination, shard): ...
+        async for batch in read_batches(destination, shard): ...
 
 A backup is a manifest and the objects that it names. Objects never change, and later backups name
 them again. docs/design/backups.md has the reasons.

@@ -29,7 +29,7 @@ from context_node.backup.manifest import (
 from context_node.backup.objects import OBJECT_BYTES, Uploads, encode_policies
 from context_node.backup.parts import Policies
 from context_node.backup.shard_copy import ShardCopy
-from context_node.backup.sources import Origin, ShardReader, Source
+from context_node.backup.sources import BackupInput, Origin, ShardReader
 from context_node.backup.verification import absent_objects, noted_damage
 from context_node.replication.shards import SYSTEM_SHARD
 
@@ -65,7 +65,7 @@ class Progress(NamedTuple):
 
 
 class Creation:
-    """One backup of `origin`, whose rows `source` has.
+    """One backup of `origin`, whose rows `backup_input` has.
 
     - `name`: None names it by its id.
     - `is_full`: send everything, also what an earlier backup has.
@@ -76,7 +76,7 @@ class Creation:
     def __init__(
         self,
         destination: Destination,
-        source: Source,
+        backup_input: BackupInput,
         origin: Origin,
         *,
         name: str | None = None,
@@ -100,12 +100,12 @@ class Creation:
         )
         self._began_s = time.monotonic()
         self._destination = destination
-        self._source = source
+        self._input = backup_input
         self._is_full = is_full
         self._on_progress = on_progress
         self._on_notice = on_notice
         self._uploads = Uploads(destination, backup_id, object_bytes)
-        self._readers = [ShardReader(source, shard) for shard in range(origin.shards)]
+        self._readers = [ShardReader(backup_input, shard) for shard in range(origin.shards)]
         self._copies: dict[int, ShardCopy] = {}
         self._progress_bytes = 0
 
@@ -211,7 +211,7 @@ class Creation:
     async def _copy_policies(self) -> StoredObject:
         """After the contexts, so that none of them knows a newer policy."""
         copies = [copy.policies for _, copy in sorted(self._copies.items())]
-        system = await ShardReader(self._source, SYSTEM_SHARD).state()
+        system = await ShardReader(self._input, SYSTEM_SHARD).state()
         data = encode_policies(Policies(system.policies, copies))
         known = self._manifest.policies
         if known is not None and await self._destination.get(known.path) == data:

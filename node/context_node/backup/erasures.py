@@ -16,7 +16,7 @@ import msgspec
 
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupDamaged
-from context_node.backup.sources import Origin, ShardReader, Source
+from context_node.backup.sources import BackupInput, Origin, ShardReader
 from context_node.contexts.shard.audit import AuditEvent, subject_hash
 from context_node.contexts.shard.context import ContextMeta
 from context_node.contexts.shard.erasures import erased_seqs
@@ -76,11 +76,11 @@ class KnownErasures:
 
 
 async def shard_erasures(
-    source: Source, shard: int, known: NumberedEvent | None = None
+    backup_input: BackupInput, shard: int, known: NumberedEvent | None = None
 ) -> AsyncIterator[NumberedEvent]:
     """The records of a shard after `known`. All, if the shard does not have that one: it may have
     come from a volume snapshot."""
-    reader = ShardReader(source, shard)
+    reader = ShardReader(backup_input, shard)
     events = await reader.erasures(known.number if known else 1)
     if known is not None and events[:1] != [known]:
         known, events = None, await reader.erasures(1)
@@ -92,7 +92,10 @@ async def shard_erasures(
 
 
 async def save_erasures(
-    destination: Destination, source: Source, origin: Origin, on_notice: Callable[[str], None]
+    destination: Destination,
+    backup_input: BackupInput,
+    origin: Origin,
+    on_notice: Callable[[str], None],
 ) -> int:
     """Add the cluster's new records to the destination. Returns their number. `on_notice` gets
     sentences for the user. Raises `BackupError`."""
@@ -115,7 +118,7 @@ async def save_erasures(
             await destination.delete(replaced)
 
     for shard in range(origin.shards):
-        async for one in shard_erasures(source, shard, index.positions.get(shard)):
+        async for one in shard_erasures(backup_input, shard, index.positions.get(shard)):
             known = index.positions.get(shard)
             if (lost := one.number - (known.number if known else 0) - 1) > 0:
                 on_notice(f"Shard {shard} has dropped {lost:,} records of erasures, unsaved.")

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from context_node.backup.manifest import Layer, RowsObject
-from context_node.backup.objects import LayerWriter, Uploads, read_marks, read_rows
-from context_node.backup.reader import merged_parts
+from context_node.backup.objects import LayerWriter, Uploads, read_cursors, read_rows
+from context_node.backup.reader import merged_batches
 
 LAYERS_MAX: Final = 12
 """A reader has an object of each layer in memory."""
@@ -25,9 +25,9 @@ async def without_contexts(
         position = bisect_left(ascending, one.first)
         if position == len(ascending) or ascending[position] > one.last:
             return False
-        # Only the first context of an object can have its mark in an earlier one.
+        # Only the first context of an object can have its cursor in an earlier one.
         return one.first in gone or any(
-            mark.ordinal in gone for mark in await read_marks(uploads.destination, one)
+            cursor.ordinal in gone for cursor in await read_cursors(uploads.destination, one)
         )
 
     kept = []
@@ -38,9 +38,9 @@ async def without_contexts(
                 await writer.flush()
                 writer.layer.append(one)
             elif one.first < one.last:
-                for part in await read_rows(uploads.destination, one):
-                    if part.ordinal not in gone:
-                        await writer.add(part)
+                for batch in await read_rows(uploads.destination, one):
+                    if batch.ordinal not in gone:
+                        await writer.add(batch)
         await writer.flush()
         if writer.layer:
             kept.append(writer.layer)
@@ -61,7 +61,7 @@ async def with_few_layers(uploads: Uploads, layers: Sequence[Layer]) -> list[Lay
         (at for at in range(LAYERS_MAX) if sizes[at] <= sum(sizes[at + 1 :])), LAYERS_MAX - 1
     )
     writer = LayerWriter(uploads)
-    async for part in merged_parts(uploads.destination, kept[start:]):
-        await writer.add(part)
+    async for batch in merged_batches(uploads.destination, kept[start:]):
+        await writer.add(batch)
     await writer.flush()
     return [*kept[:start], writer.layer]

@@ -27,12 +27,12 @@ class StoredObject(msgspec.Struct, frozen=True):
 
 
 class RowsObject(StoredObject, frozen=True):
-    """An object with parts of contexts. It begins with their marks."""
+    """An object with batches of contexts. It begins with their cursors."""
 
-    marks_bytes: int
-    marks_sha256: str
+    cursors_bytes: int
+    cursors_sha256: str
     first: int
-    """The ordinal of its first part."""
+    """The ordinal of its first batch."""
     last: int
 
 
@@ -53,7 +53,7 @@ class ShardBackup(msgspec.Struct, frozen=True):
     clock_ms: int = 0
     """No time in its rows is later."""
     archive_id: str = ""
-    """The archive that the marks in its records refer to; empty without one."""
+    """The archive that the positions in its records refer to; empty without one."""
     void: list[int] = []
     """Only in an unfinished backup: ordinals of contexts whose rows are not valid."""
 

@@ -1,7 +1,7 @@
 """Writes and reads the objects of a backup. Every read checks a hash from the manifest.
 
-An object with rows is two Zstandard frames of MessagePack: the marks of its contexts, then its
-parts. The next backup reads only the first. The object with the policies is one such frame.
+An object with rows is two Zstandard frames of MessagePack: the cursors of its contexts, then its
+batches. The next backup reads only the first. The object with the policies is one such frame.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ import zstandard
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupDamaged
 from context_node.backup.manifest import Layer, RowsObject, StoredObject
-from context_node.backup.parts import Mark, Part, Policies
+from context_node.backup.parts import BackupBatch, BackupCursor, Policies
 
 OBJECT_BYTES: Final = 2 << 20
 """An object ends with the context that brings it to this size, before compression. At twice the
@@ -26,9 +26,9 @@ OBJECTS: Final = "objects"
 """The folder that has a folder of objects for each backup that wrote some."""
 
 _encode = msgspec.msgpack.Encoder().encode
-_marks = msgspec.msgpack.Decoder(list[Mark])
-_encoded_parts = msgspec.msgpack.Decoder(list[msgspec.Raw])
-_part = msgspec.msgpack.Decoder(Part)
+_cursors = msgspec.msgpack.Decoder(list[BackupCursor])
+_encoded_batches = msgspec.msgpack.Decoder(list[msgspec.Raw])
+_batch = msgspec.msgpack.Decoder(BackupBatch)
 
 
 class Uploads:
@@ -51,47 +51,49 @@ class Uploads:
 
 
 class LayerWriter:
-    """Collects parts, by ascending ordinal, into the objects of a layer."""
+    """Collects batches, by ascending ordinal, into the objects of a layer."""
 
     def __init__(self, uploads: Uploads, written: Sequence[RowsObject] = ()) -> None:
         self.layer: Layer = list(written)
         """The objects that are written."""
         self.cut: list[int] = []
-        """The ordinal of the context that they may have only in part, if there is one."""
+        """The ordinal of the context that they may have only partly, if there is one."""
         self._uploads = uploads
-        self._marks: list[Mark] = []
-        self._parts: list[msgspec.Raw] = []
+        self._cursors: list[BackupCursor] = []
+        self._batches: list[msgspec.Raw] = []
         self._bytes = self._first = self._last = 0
 
-    async def add(self, part: Part, *, is_last: bool = False) -> None:
-        """Add a part, and take its mark away. `is_last`: it is known to end its context."""
+    async def add(self, batch: BackupBatch, *, is_last: bool = False) -> None:
+        """Add a batch, and take its cursor away. `is_last`: it is known to end its context."""
         size = self._uploads.object_bytes
-        if part.header is not None and self._bytes >= size:
+        if batch.header is not None and self._bytes >= size:
             await self.flush()
-        if part.mark is not None:
-            self._marks.append(part.mark)
-            part.mark = None
-        if not self._parts:
-            self._first = part.ordinal
-        self._last = part.ordinal
-        encoded = _encode(part)
-        self._parts.append(msgspec.Raw(encoded))
+        if batch.cursor is not None:
+            self._cursors.append(batch.cursor)
+            batch.cursor = None
+        if not self._batches:
+            self._first = batch.ordinal
+        self._last = batch.ordinal
+        encoded = _encode(batch)
+        self._batches.append(msgspec.Raw(encoded))
         self._bytes += len(encoded)
         if self._bytes >= (size if is_last else 2 * size):
             await self.flush(is_whole=is_last)
 
     async def flush(self, *, is_whole: bool = True) -> None:
-        """Write the collected parts. `is_whole`: the last one ends its context."""
-        if not self._parts:
+        """Write the collected batches. `is_whole`: the last one ends its context."""
+        if not self._batches:
             return
-        marks = _compress(_encode(self._marks))
-        parts = await asyncio.to_thread(_compress, _encode(self._parts))
-        one = await self._uploads.put(marks + parts)
-        digest = sha256(marks).hexdigest()
+        cursors = _compress(_encode(self._cursors))
+        batches = await asyncio.to_thread(_compress, _encode(self._batches))
+        one = await self._uploads.put(cursors + batches)
+        digest = sha256(cursors).hexdigest()
         self.layer.append(
-            RowsObject(one.path, one.bytes, one.sha256, len(marks), digest, self._first, self._last)
+            RowsObject(
+                one.path, one.bytes, one.sha256, len(cursors), digest, self._first, self._last
+            )
         )
-        self._marks, self._parts, self._bytes = [], [], 0
+        self._cursors, self._batches, self._bytes = [], [], 0
         self.cut = [] if is_whole else [self._last]
 
 
@@ -100,18 +102,18 @@ async def read_object(destination: Destination, one: StoredObject) -> bytes:
     return await _checked(destination, one.path, None, one.sha256)
 
 
-async def read_marks(destination: Destination, one: RowsObject) -> list[Mark]:
-    """The marks of the contexts whose header is in an object. Raises `BackupDamaged`."""
-    data = await _checked(destination, one.path, one.marks_bytes, one.marks_sha256)
-    return _marks.decode(zstandard.decompress(data))
+async def read_cursors(destination: Destination, one: RowsObject) -> list[BackupCursor]:
+    """The cursors of the contexts whose header is in an object. Raises `BackupDamaged`."""
+    data = await _checked(destination, one.path, one.cursors_bytes, one.cursors_sha256)
+    return _cursors.decode(zstandard.decompress(data))
 
 
-async def read_rows(destination: Destination, one: RowsObject) -> Iterator[Part]:
-    """The parts in an object, decoded one by one. Raises `BackupDamaged`."""
+async def read_rows(destination: Destination, one: RowsObject) -> Iterator[BackupBatch]:
+    """The batches in an object, decoded one by one. Raises `BackupDamaged`."""
     data = memoryview(await read_object(destination, one))
-    marks = _marks.decode(zstandard.decompress(data[: one.marks_bytes]))
-    parts = _encoded_parts.decode(zstandard.decompress(data[one.marks_bytes :]))
-    return _with_marks(parts, iter(marks))
+    cursors = _cursors.decode(zstandard.decompress(data[: one.cursors_bytes]))
+    batches = _encoded_batches.decode(zstandard.decompress(data[one.cursors_bytes :]))
+    return _with_cursors(batches, iter(cursors))
 
 
 def encode_policies(policies: Policies) -> bytes:
@@ -138,9 +140,11 @@ async def _checked(destination: Destination, path: str, size: int | None, digest
     raise BackupDamaged(f"{path} does not match its hash.")
 
 
-def _with_marks(parts: list[msgspec.Raw], marks: Iterator[Mark]) -> Iterator[Part]:
-    for encoded in parts:
-        part = _part.decode(encoded)
-        if part.header is not None:
-            part.mark = next(marks)
-        yield part
+def _with_cursors(
+    batches: list[msgspec.Raw], cursors: Iterator[BackupCursor]
+) -> Iterator[BackupBatch]:
+    for encoded in batches:
+        batch = _batch.decode(encoded)
+        if batch.header is not None:
+            batch.cursor = next(cursors)
+        yield batch

@@ -15,7 +15,7 @@ import apsw
 import msgspec
 
 from context_node.backup.errors import BackupRefused
-from context_node.backup.parts import Header, Mark, Part
+from context_node.backup.parts import BackupBatch, BackupCursor, Header
 from context_node.contexts.api.patched_metadata import PatchedRow, row_bytes
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.context import ContextMeta, read_meta
@@ -44,10 +44,10 @@ _ROW_BYTES: Final = 64
 Number = Annotated[int, msgspec.Meta(ge=0, le=SEQ_MASK >> 1)]
 
 
-class Cursor(msgspec.Struct, array_like=True):
+class Remainder(msgspec.Struct, array_like=True):
     """The rows of a context that are still to be read: those after these positions, up to `end`."""
 
-    end: Mark
+    end: BackupCursor
     seq: int
     version: int
     ids_after_seq: int
@@ -61,9 +61,9 @@ class Want(msgspec.Struct, frozen=True, array_like=True):
     """A context to read."""
 
     ordinal: Number
-    known: Mark | None = None
+    known: BackupCursor | None = None
     """What the backup has of it already."""
-    cursor: Cursor | None = None
+    remainder: Remainder | None = None
     """From the page before."""
 
 
@@ -86,7 +86,7 @@ class RowsQuery(msgspec.Struct, frozen=True, tag="rows"):
 
 class ArchivedQuery(msgspec.Struct, frozen=True, tag="archived"):
     """Asks for the first of the trimmed messages [first, last] of a context, as a list of
-    `PackedMessage`. It is empty if the source has no archive, and None if the context is gone."""
+    `PackedMessage`. It is empty if the input has no archive, and None if the context is gone."""
 
     ordinal: Number
     first: Number
@@ -111,10 +111,10 @@ class ErasuresQuery(msgspec.Struct, frozen=True, tag="erasures"):
 Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery | FileQuery | ErasuresQuery
 
 PageRequest = tuple[Number, Query, Annotated[int, msgspec.Meta(ge=0)] | None]
-"""The arguments of `Source.ask`, as a node receives them."""
+"""The arguments of `BackupInput.ask`, as a node receives them."""
 
 Listing = list[tuple[int, bytes]]
-"""(ordinal, `Mark.digest`), ascending. Empty after the last context."""
+"""(ordinal, `BackupCursor.digest`), ascending. Empty after the last context."""
 
 
 class ShardState(msgspec.Struct, frozen=True):
@@ -132,11 +132,11 @@ class ShardState(msgspec.Struct, frozen=True):
 class RowsResponse(msgspec.Struct, frozen=True, array_like=True):
     """The next rows of a context."""
 
-    part: Part | None
+    batch: BackupBatch | None
     """None if the context is gone."""
     is_continuation: bool = False
-    """Of a first part: whether it adds to the known mark. If not, the known rows are void."""
-    cursor: Cursor | None = None
+    """Of a first batch: whether it adds to the known cursor. If not, the known rows are void."""
+    remainder: Remainder | None = None
     """If more rows follow. Only the last response of a page has one."""
 
 
@@ -236,21 +236,21 @@ class _Page:
             return RowsResponse(None)
         row = ContextRow(*rows[0])
         meta = read_meta(row.record)
-        part, cursor, known = Part(ordinal), want.cursor, want.known
-        if cursor is None:
+        batch, remainder, known = BackupBatch(ordinal), want.remainder, want.known
+        if remainder is None:
             if known is not None and not self._continues(row, meta, known):
                 known = None
-            part.mark, part.header = self._mark(row, meta), self._header(row, meta, known)
-            part.patched = self._patched(ordinal, meta, known)
+            batch.cursor, batch.header = self._cursor(row, meta), self._header(row, meta, known)
+            batch.patched = self._patched(ordinal, meta, known)
             if known is None:
-                cursor = Cursor(part.mark, 0, -1, 0, 0)
+                remainder = Remainder(batch.cursor, 0, -1, 0, 0)
             else:
                 seq = known.sealed_seq
-                cursor = Cursor(part.mark, seq, known.version, seq, known.key_number)
-        is_done = self._fill(part, cursor, meta.archive.trimmed_seq)
-        return RowsResponse(part, known is not None, None if is_done else cursor)
+                remainder = Remainder(batch.cursor, seq, known.version, seq, known.key_number)
+        is_done = self._fill(batch, remainder, meta.archive.trimmed_seq)
+        return RowsResponse(batch, known is not None, None if is_done else remainder)
 
-    def _continues(self, row: ContextRow, meta: ContextMeta, known: Mark) -> bool:
+    def _continues(self, row: ContextRow, meta: ContextMeta, known: BackupCursor) -> bool:
         """Whether the context has grown from the known state. It has not after an erasure, and
         may not have if its directory came from a volume snapshot."""
         anchor, checksum = self._anchor(row, meta, known.sealed_seq, known.version)
@@ -272,9 +272,9 @@ class _Page:
         identity = row.id, row.created_at, meta.incarnation, meta.history.erasures
         return _digest((*identity, rewrite)), checksum or b""
 
-    def _mark(self, row: ContextRow, meta: ContextMeta) -> Mark:
+    def _cursor(self, row: ContextRow, meta: ContextMeta) -> BackupCursor:
         anchor, checksum = self._anchor(row, meta, meta.sealed_seq, meta.version)
-        return Mark(
+        return BackupCursor(
             row.ordinal,
             _digest(tuple(row)),
             anchor,
@@ -287,7 +287,7 @@ class _Page:
             patched_revision=meta.rows.patched_revision,
         )
 
-    def _header(self, row: ContextRow, meta: ContextMeta, known: Mark | None) -> Header:
+    def _header(self, row: ContextRow, meta: ContextMeta, known: BackupCursor | None) -> Header:
         header, ordinal = Header(row), row.ordinal
         if meta.rows.preamble_revision != (0 if known is None else known.preamble_revision):
             statement = "SELECT record FROM preambles WHERE ordinal=?"
@@ -302,7 +302,9 @@ class _Page:
         self._room -= len(_encode(header))
         return header
 
-    def _patched(self, ordinal: int, meta: ContextMeta, known: Mark | None) -> list[PatchedRow]:
+    def _patched(
+        self, ordinal: int, meta: ContextMeta, known: BackupCursor | None
+    ) -> list[PatchedRow]:
         """All in the first page, because a later one would find them changed."""
         after = 0 if known is None else known.patched_revision
         if meta.rows.patched_revision == after:
@@ -311,27 +313,33 @@ class _Page:
         self._room -= sum(row_bytes(row.members) for row in rows)
         return rows
 
-    def _fill(self, part: Part, cursor: Cursor, trimmed_seq: int) -> bool:
-        """Add rows to the part, and advance the cursor. Returns whether it is at the end."""
-        ordinal, end = part.ordinal, cursor.end
-        if cursor.seq < end.sealed_seq:
-            span = rowid(ordinal, cursor.seq), rowid(ordinal, end.sealed_seq)
-            part.messages = self._take(_MESSAGES, span)
-            last = part.messages[-1][0] if self._is_cut(part.messages) else end.sealed_seq
-            if len(part.messages) < last - cursor.seq:
-                part.missing = list(_gaps(part, cursor.seq, last, trimmed_seq))
-            cursor.seq = last
-        if self._room > 0 and cursor.version < end.version:
-            part.rewrites = self._take(_REWRITES, (ordinal, cursor.version, end.version))
-            cursor.version = part.rewrites[-1][0] if self._is_cut(part.rewrites) else end.version
-        if self._room > 0 and cursor.id is not None and cursor.ids_after_seq < end.sealed_seq:
-            values = (ordinal, cursor.id, cursor.ids_after_seq, end.sealed_seq)
-            part.message_ids = self._take(_IDS, values)
-            cursor.id = part.message_ids[-1][0] if self._is_cut(part.message_ids) else None
-        if self._room > 0 and cursor.key is not None and cursor.keys_after_number < end.key_number:
-            values = (ordinal, cursor.key, cursor.keys_after_number, end.key_number)
-            part.keys = self._take(_KEYS, values)
-            cursor.key = part.keys[-1][0] if self._is_cut(part.keys) else None
+    def _fill(self, batch: BackupBatch, remainder: Remainder, trimmed_seq: int) -> bool:
+        """Add rows to the batch, and advance the remainder. Returns whether it is at the end."""
+        ordinal, end = batch.ordinal, remainder.end
+        if remainder.seq < end.sealed_seq:
+            span = rowid(ordinal, remainder.seq), rowid(ordinal, end.sealed_seq)
+            batch.messages = self._take(_MESSAGES, span)
+            last = batch.messages[-1][0] if self._is_cut(batch.messages) else end.sealed_seq
+            if len(batch.messages) < last - remainder.seq:
+                batch.missing = list(_gaps(batch, remainder.seq, last, trimmed_seq))
+            remainder.seq = last
+        if self._room > 0 and remainder.version < end.version:
+            batch.rewrites = self._take(_REWRITES, (ordinal, remainder.version, end.version))
+            remainder.version = (
+                batch.rewrites[-1][0] if self._is_cut(batch.rewrites) else end.version
+            )
+        if self._room > 0 and remainder.id is not None and remainder.ids_after_seq < end.sealed_seq:
+            values = (ordinal, remainder.id, remainder.ids_after_seq, end.sealed_seq)
+            batch.message_ids = self._take(_IDS, values)
+            remainder.id = batch.message_ids[-1][0] if self._is_cut(batch.message_ids) else None
+        if (
+            self._room > 0
+            and remainder.key is not None
+            and remainder.keys_after_number < end.key_number
+        ):
+            values = (ordinal, remainder.key, remainder.keys_after_number, end.key_number)
+            batch.keys = self._take(_KEYS, values)
+            remainder.key = batch.keys[-1][0] if self._is_cut(batch.keys) else None
         return self._room > 0
 
     def _take(self, statement: str, values: tuple[Any, ...]) -> list[Any]:
@@ -350,13 +358,13 @@ class _Page:
         return bool(rows) and self._room <= 0
 
 
-def _gaps(part: Part, after: int, last: int, trimmed_seq: int) -> Iterator[tuple[int, int]]:
-    """The seqs in (after, last] that the part lacks. They must be trimmed."""
-    for seq in [*(seq for seq, _ in part.messages), last + 1]:
+def _gaps(batch: BackupBatch, after: int, last: int, trimmed_seq: int) -> Iterator[tuple[int, int]]:
+    """The seqs in (after, last] that the batch lacks. They must be trimmed."""
+    for seq in [*(seq for seq, _ in batch.messages), last + 1]:
         if seq > after + 1:
             if seq - 1 > trimmed_seq:
                 raise BackupRefused(
-                    f"Message {seq - 1} of context number {part.ordinal} is missing."
+                    f"Message {seq - 1} of context number {batch.ordinal} is missing."
                 )
             yield after + 1, seq - 1
         after = seq

@@ -1,8 +1,8 @@
 """The rows of a context in a backup: those of its state database, as they are packed there.
 
-A context is a sequence of parts. The first has its `Header`: all that can change. The other rows
-are only added or replaced, so a later backup has a new header and the rows behind the `Mark` of the
-earlier one. After an erasure it has the whole context again.
+A context is a sequence of batches. The first has its `Header`: all that can change. The other rows
+are only added or replaced, so a later backup has a new header and the rows behind the
+`BackupCursor` of the earlier one. After an erasure it has the whole context again.
 
 A test lists the tables and columns that a backup has, and compares them with the schema.
 """
@@ -26,7 +26,7 @@ PackedKey = tuple[bytes, int, int, bytes, bytes]
 """(hash of an idempotency key, number, at, digest, result)."""
 
 
-class Mark(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class BackupCursor(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """How much of a context a backup has."""
 
     ordinal: int
@@ -57,25 +57,26 @@ class Header(msgspec.Struct, array_like=True, gc=False):
     """All its files, with their digests."""
 
 
-class Part(msgspec.Struct, array_like=True, gc=False):
+class BackupBatch(msgspec.Struct, array_like=True, gc=False):
     """Rows of one context."""
 
     ordinal: int
     """Of the context in the shard that was backed up."""
     header: Header | None = None
-    """Only in the first part."""
+    """Only in the first batch."""
     messages: list[PackedMessage] = []
-    """Ascending, also from part to part."""
+    """Ascending, also from batch to batch."""
     message_ids: list[PackedId] = []
     keys: list[PackedKey] = []
     """A later row replaces an earlier one with the same hash."""
     rewrites: list[RewriteRow] = []
     missing: list[Range] = []
     """Seqs (inclusive) of messages that only the archive has. Empty in an online backup."""
-    mark: Mark | None = None
+    cursor: BackupCursor | None = None
     """Comes with `header`."""
     patched: list[PatchedRow] = []
-    """All that changed since the mark before. A later row replaces an earlier one with its seq."""
+    """All that changed since the cursor before. A later row replaces an earlier one with its
+    seq."""
     chunks: list[tuple[bytes, int, bytes]] = []
     """(digest, number, data) of its files, those of one file in order. Each context has its own
     copy, so that its removal from a backup concerns no other."""

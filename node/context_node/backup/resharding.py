@@ -17,8 +17,8 @@ from context_node.backup.destination import Destination
 from context_node.backup.erasures import KnownErasures
 from context_node.backup.errors import BackupRefused
 from context_node.backup.manifest import Manifest
-from context_node.backup.parts import Part
-from context_node.backup.reader import read_parts, read_policies
+from context_node.backup.parts import BackupBatch
+from context_node.backup.reader import read_batches, read_policies
 from context_node.contexts.shard.commands import PolicyRecord
 from context_node.contexts.shard.context import read_meta
 from context_node.contexts.shard.loads import ContextEnd, LoadPart, RowBatch
@@ -69,13 +69,13 @@ class RestorePlan:
         """The rows of all contexts, each batch with its new shard."""
         for old in self.manifest.shards:
             shard, end, batch = 0, None, None
-            async for part in read_parts(self.destination, old):
+            async for rows in read_batches(self.destination, old):
                 if batch is not None:
-                    yield shard, batch if part.header is None else replace(batch, end=end)
-                if (header := part.header) is not None:
+                    yield shard, batch if rows.header is None else replace(batch, end=end)
+                if (header := rows.header) is not None:
                     row, shard = header.context, shard_for(header.context.id, self.shards)
                     end = ContextEnd(row.id, row.record, header.preamble or b"", header.files)
-                batch = _batch(part)
+                batch = _batch(rows)
                 self.read_messages += len(batch.messages)
             if batch is not None:
                 yield shard, replace(batch, end=end)
@@ -103,12 +103,12 @@ async def plan_restore(
     plan = RestorePlan(destination, manifest, shards, await _newest_policies(destination, manifest))
     messages = 0
     for old in manifest.shards:
-        async for part in read_parts(destination, old):
-            if part.missing:
+        async for rows in read_batches(destination, old):
+            if rows.missing:
                 raise BackupRefused(f"Backup {manifest.name} lacks messages that were archived.")
-            if part.header is None:
+            if rows.header is None:
                 continue
-            row = part.header.context
+            row = rows.header.context
             meta = read_meta(row.record)
             if known is not None:
                 for seq in known.of(row.id, meta, manifest.cluster_id, manifest.started_at_ms):
@@ -147,13 +147,13 @@ class _Outbox:
         return part
 
 
-def _batch(part: Part) -> RowBatch:
+def _batch(rows: BackupBatch) -> RowBatch:
     return RowBatch(
-        first_seq=part.messages[0][0] if part.messages else 0,
-        messages=[packed for _, packed in part.messages],
-        ids=part.message_ids,
-        keys=part.keys,
-        rewrites=[*part.rewrites],
-        patched=part.patched,
-        chunks=part.chunks,
+        first_seq=rows.messages[0][0] if rows.messages else 0,
+        messages=[packed for _, packed in rows.messages],
+        ids=rows.message_ids,
+        keys=rows.keys,
+        rewrites=[*rows.rewrites],
+        patched=rows.patched,
+        chunks=rows.chunks,
     )

@@ -10,8 +10,8 @@ from context_node.backup.layers import with_few_layers, without_contexts
 from context_node.backup.manifest import ShardBackup
 from context_node.backup.objects import LayerWriter, Uploads
 from context_node.backup.pages import FILE_PAGE_BYTES, WANTS_MAX, Listing, RowsResponse, Want
-from context_node.backup.parts import Mark, Part
-from context_node.backup.reader import merged_marks
+from context_node.backup.parts import BackupBatch, BackupCursor
+from context_node.backup.reader import merged_cursors
 from context_node.backup.sources import ShardReader
 from context_node.contexts.shard.file_state import HeldFile, split_chunks
 from context_node.storage.state.rows import PolicyRow
@@ -33,7 +33,7 @@ class ShardCopy:
         self.share = 0.0
         """How much is done, in [0, 1]."""
         self.missing = 0
-        """The number of trimmed messages that the source could not provide."""
+        """The number of trimmed messages that the input could not provide."""
         self.policies: list[PolicyRow] = []
         """Its copies of the named policies, after `run`."""
         self._reader = reader
@@ -75,7 +75,7 @@ class ShardCopy:
         start = await self._reader.state()
         # Later contexts are left out. So no id is there twice.
         below, after = start.next_ordinal, 0
-        known = _KnownMarks(merged_marks(uploads.destination, self._base.layers), self._gone)
+        known = _KnownCursors(merged_cursors(uploads.destination, self._base.layers), self._gone)
         while listing := await self._reader.listing(after, below):
             await self._copy(listing, [await known.take(ordinal) for ordinal, _ in listing], below)
             after = listing[-1][0]
@@ -90,10 +90,12 @@ class ShardCopy:
         self.policies, self.share = end.policies, 1.0
         return end.erased_messages == start.erased_messages
 
-    async def _copy(self, listing: Listing, marks: list[Mark | None], below: int) -> None:
-        """Copy those of the listed contexts that differ from their marks."""
+    async def _copy(self, listing: Listing, cursors: list[BackupCursor | None], below: int) -> None:
+        """Copy those of the listed contexts that differ from their cursors."""
         digests = dict(listing)
-        pending = deque(Want(ordinal, mark) for ordinal, mark in zip(digests, marks, strict=True))
+        pending = deque(
+            Want(ordinal, cursor) for ordinal, cursor in zip(digests, cursors, strict=True)
+        )
         changed = deque(
             want
             for want in pending
@@ -115,37 +117,39 @@ class ShardCopy:
             self._count(unchanged.known)
         self.share = listing[-1][0] / below
 
-    async def _copy_context(self, want: Want, response: RowsResponse) -> Mark | None:
-        """Write all parts of a context, from its first response. Returns None if it is gone."""
+    async def _copy_context(self, want: Want, response: RowsResponse) -> BackupCursor | None:
+        """Write all batches of a context, from its first response. Returns None if it is gone."""
         ordinal, known = want.ordinal, want.known
         for _ in range(RESTARTS_MAX):
-            mark = None if response.part is None else response.part.mark
-            if mark is not None and known is not None and mark.digest == known.digest:
-                return mark
+            cursor = None if response.batch is None else response.batch.cursor
+            if cursor is not None and known is not None and cursor.digest == known.digest:
+                return cursor
             if known is not None and not response.is_continuation:
                 self._gone.append(ordinal)
-                self._replaced += [] if mark is None else [ordinal]
+                self._replaced += [] if cursor is None else [ordinal]
                 known = None
-            if mark is None or await self._write(response, known):
-                return mark
+            if cursor is None or await self._write(response, known):
+                return cursor
             self._restarts += 1
             await self._discard(ordinal)
             (response,) = await self._reader.rows([Want(ordinal)])
         raise BackupFailed("A context keeps losing files; try again.")
 
-    async def _write(self, response: RowsResponse, known: Mark | None) -> bool:
-        """Write this part, the following ones, and the files that came after `known`. Returns
+    async def _write(self, response: RowsResponse, known: BackupCursor | None) -> bool:
+        """Write this batch, the following ones, and the files that came after `known`. Returns
         False if their rows are gone."""
-        header = None if response.part is None else response.part.header
+        header = None if response.batch is None else response.batch.header
         after = 0 if known is None else known.sealed_seq
         files = [one for one in (header.files if header else ()) if one[1].seqs[0] > after]
-        while (part := response.part) is not None:
-            if part.missing and not await self._add_archived(part):
+        while (batch := response.batch) is not None:
+            if batch.missing and not await self._add_archived(batch):
                 return False
-            await self._writer.add(part, is_last=response.cursor is None and not files)
-            if response.cursor is None:
-                return await self._add_files(part.ordinal, files)
-            (response,) = await self._reader.rows([Want(part.ordinal, cursor=response.cursor)])
+            await self._writer.add(batch, is_last=response.remainder is None and not files)
+            if response.remainder is None:
+                return await self._add_files(batch.ordinal, files)
+            (response,) = await self._reader.rows(
+                [Want(batch.ordinal, remainder=response.remainder)]
+            )
         return False
 
     async def _add_files(self, ordinal: int, files: list[tuple[bytes, HeldFile]]) -> bool:
@@ -160,60 +164,62 @@ class ShardCopy:
                 is_end = start + FILE_PAGE_BYTES >= file.size_bytes
                 if is_end and hashed.digest() != digest:
                     raise BackupFailed(f"The file {digest.hex()} does not match its hash.")
-                part = Part(ordinal, chunks=split_chunks(digest, start, data))
-                await self._writer.add(part, is_last=is_end and digest == files[-1][0])
+                batch = BackupBatch(ordinal, chunks=split_chunks(digest, start, data))
+                await self._writer.add(batch, is_last=is_end and digest == files[-1][0])
         return True
 
-    async def _add_archived(self, part: Part) -> bool:
-        """Write the messages of a part, with those from the archive in between. Its other rows
+    async def _add_archived(self, batch: BackupBatch) -> bool:
+        """Write the messages of a batch, with those from the archive in between. Its other rows
         remain in it. Returns False if the context is gone."""
-        hot, gaps, part.messages, part.missing = deque(part.messages), part.missing, [], []
+        hot, gaps, batch.messages, batch.missing = deque(batch.messages), batch.missing, [], []
         for first, last in gaps:
             while hot and hot[0][0] < first:
-                part.messages.append(hot.popleft())
+                batch.messages.append(hot.popleft())
             while first <= last:
-                found = await self._reader.archived(part.ordinal, first, last)
+                found = await self._reader.archived(batch.ordinal, first, last)
                 if found is None:
                     return False
                 if not found:
-                    part.missing.append((first, last))
+                    batch.missing.append((first, last))
                     self.missing += last - first + 1
                     break
-                rows = [*part.messages, *found]
-                await self._writer.add(Part(part.ordinal, part.header, rows, mark=part.mark))
-                part.header, part.mark, part.messages = None, None, []
+                rows = [*batch.messages, *found]
+                await self._writer.add(
+                    BackupBatch(batch.ordinal, batch.header, rows, cursor=batch.cursor)
+                )
+                batch.header, batch.cursor, batch.messages = None, None, []
                 first = found[-1][0] + 1
-        part.messages += hot
+        batch.messages += hot
         return True
 
     async def _discard(self, ordinal: int) -> None:
-        """Remove the parts of the newest context from the new layer."""
+        """Remove the batches of the newest context from the new layer."""
         await self._writer.flush(is_whole=False)
         layers = await without_contexts(self._uploads, [self._writer.layer], [ordinal])
         self._writer = LayerWriter(self._uploads, layers[0] if layers else [])
 
-    def _count(self, mark: Mark | None) -> None:
-        if mark is not None:
+    def _count(self, cursor: BackupCursor | None) -> None:
+        if cursor is not None:
             self.contexts += 1
-            self.messages += mark.messages
+            self.messages += cursor.messages
 
 
-class _KnownMarks:
-    """The marks of a base, by ascending ordinal. It adds those that are passed over to `gone`."""
+class _KnownCursors:
+    """The cursors of a base, by ascending ordinal. It adds those that are passed over to `gone`."""
 
-    def __init__(self, marks: AsyncIterator[Mark], gone: list[int]) -> None:
-        self._marks = marks
+    def __init__(self, cursors: AsyncIterator[BackupCursor], gone: list[int]) -> None:
+        self._cursors = cursors
         self._gone = gone
-        self._next: Mark | None = None
+        self._next: BackupCursor | None = None
 
-    async def take(self, ordinal: int | None) -> Mark | None:
-        """The mark of a context, if there is one. None passes over all that are left."""
-        while (mark := self._next or await anext(self._marks, None)) is not None:
-            if ordinal is not None and mark.ordinal > ordinal:
-                self._next = mark
+    async def take(self, ordinal: int | None) -> BackupCursor | None:
+        """The cursor of a context, if there is one. None passes over all that are left."""
+        while (cursor := self._next or await anext(self._cursors, None)) is not None:
+            if ordinal is not None and cursor.ordinal > ordinal:
+                self._next = cursor
                 return None
             self._next = None
-            if mark.ordinal == ordinal:
-                return mark
-            self._gone.append(mark.ordinal)
+            if cursor.ordinal == ordinal:
+                return cursor
+            self._gone.append(cursor.ordinal)
         return None

@@ -33,7 +33,7 @@ class Origin(msgspec.Struct, frozen=True):
     versions: Versions = Versions()
 
 
-class Source(Protocol):
+class BackupInput(Protocol):
     """The state databases of a cluster."""
 
     async def ask(self, shard: int, query: Query, index_min: int | None) -> bytes:
@@ -43,11 +43,11 @@ class Source(Protocol):
 
 
 class ShardReader:
-    """Asks a source about one shard; `pages` describes the queries. Any replica may respond, but
+    """Asks an input about one shard; `pages` describes the queries. Any replica may respond, but
     no response is older than the one before. Methods raise `BackupError`."""
 
-    def __init__(self, source: Source, shard: int) -> None:
-        self._source = source
+    def __init__(self, backup_input: BackupInput, shard: int) -> None:
+        self._input = backup_input
         self._shard = shard
         self._index: int | None = None
 
@@ -72,6 +72,6 @@ class ShardReader:
         return await self._ask(ErasuresQuery(first), tuple[int, list[NumberedEvent]])
 
     async def _ask(self, query: Query, kind: type[tuple[int, Result]]) -> Result:
-        response = await self._source.ask(self._shard, query, self._index)
+        response = await self._input.ask(self._shard, query, self._index)
         self._index, result = msgspec.msgpack.decode(response, type=kind)
         return result

@@ -14,9 +14,7 @@ HISTORY = "context_node.service.base.history"
 STORING = "context_node.storage.state.mapping"
 
 _WRITE = "            await self._archive.write(replica.shard, led.term, batch.messages, batch.contexts)\n"
-_NOTE = (
-    "        accepted(await replica.propose(NoteArchived(self._now_ms(), tuple(batch.marks))))\n"
-)
+_NOTE = "        accepted(await replica.propose(NoteArchived(self._now_ms(), tuple(batch.positions))))\n"
 _ERASE = "            await self._archive.erase(replica.shard, led.term, purged)\n"
 _ERASED = "            accepted(await replica.propose(NoteArchived(self._now_ms(), erased=tuple(purged))))\n"
 

@@ -22,12 +22,12 @@ COPIED_COLUMNS: Final = {
 DERIVED_TABLES: Final = (
     "meta",
     "audit",
-    "graves",
+    "pending_deletions",
     *("search", "search_config", "search_data", "search_docsize", "search_idx", "search_state"),
     "totals",
     "listings",
     "file_objects",
-    "file_graves",
+    "pending_file_deletions",
 )
 """These belong to the cluster, or follow from the contexts. `backup/erasures.py` keeps the erasures
 of `audit` beside the backups."""

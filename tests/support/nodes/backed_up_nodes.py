@@ -12,7 +12,7 @@ from context_node.backup.creation import Creation
 from context_node.backup.destination import Destination
 from context_node.backup.manifest import Manifest
 from context_node.backup.pages import Query
-from context_node.backup.reader import read_parts
+from context_node.backup.reader import read_batches
 from context_node.contexts.shard.context import read_meta
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.storage.state.packing import unpack
@@ -71,10 +71,10 @@ AllRows = dict[tuple[int, int], Rows]
 
 
 async def backup_rows(destination: Destination, manifest: Manifest) -> AllRows:
-    """The rows of a backup. Checks the order that `read_parts` promises."""
+    """The rows of a backup. Checks the order that `read_batches` promises."""
     found: AllRows = {}
     for number, shard in enumerate(manifest.shards):
-        async for part in read_parts(destination, shard):
+        async for part in read_batches(destination, shard):
             key = number, part.ordinal
             if part.header is not None:
                 assert not found or key > next(reversed(found))
@@ -94,7 +94,7 @@ async def backup_texts(destination: Destination, manifest: Manifest) -> bytes:
     """All that a backup has of its contexts, with the messages decompressed."""
     texts = []
     for shard in manifest.shards:
-        async for part in read_parts(destination, shard):
+        async for part in read_batches(destination, shard):
             texts += [repr(part).encode(), *(unpack(packed)[0] for _, packed in part.messages)]
     return b"".join(texts)
 

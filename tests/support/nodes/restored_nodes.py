@@ -97,7 +97,7 @@ async def random_step(service: Service, seed: int) -> Any:
 
 
 def comparable(value: Any) -> Any:
-    """A result without what belongs to one cluster: incarnation and archive mark."""
+    """A result without what belongs to one cluster: incarnation and archive position."""
     if hasattr(value, "incarnation"):
         return replace(value, incarnation="", archived_seq=0)
     if hasattr(value, "view"):

@@ -39,7 +39,7 @@ class Replay:
         for index, term, kind, data, _ in entries:
             self._index, self._term = index, term
             command = decode_command(data) if kind == EntryKind.NORMAL and data else None
-            # Marks of the archive would only trim messages.
+            # Archive positions would only trim messages.
             if command is not None and not isinstance(command, NoteArchived):
                 if isinstance(command, PreparedCommand) and command.context_id in rebuilt:
                     command = _for_any_window(command)

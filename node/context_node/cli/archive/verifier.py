@@ -140,7 +140,7 @@ class Verifier:
             return
         await asyncio.sleep(AGAIN_S)
         for row in self._suspects:
-            if await self._archive.mark(row.id, row.incarnation) is None:
+            if await self._archive.position(row.id, row.incarnation) is None:
                 continue
             found = await find_context(self._client, row.id)
             if found is None or int(found["incarnation"]) != row.incarnation:
@@ -165,12 +165,16 @@ class Verifier:
         if late:
             self.report.late_messages += late
             self._found(LATE, context_id, f"{late:,} messages, from {upto + 1} on")
-        mark = None if row is None else row.archived_seq
-        if upto > (mark or 0):
+        position = None if row is None else row.archived_seq
+        if upto > (position or 0):
             # These messages may have been archived after the archive's contexts were listed.
-            mark = await self._archive.mark(context_id, incarnation)
-        if upto > (mark or 0):
-            state = "the context has no row" if mark is None else f"the context's row has {mark}"
+            position = await self._archive.position(context_id, incarnation)
+        if upto > (position or 0):
+            state = (
+                "the context has no row"
+                if position is None
+                else f"the context's row has {position}"
+            )
             self._found("missing", context_id, f"{upto:,} messages were confirmed, but {state}")
         try:
             result = await compare_messages(

@@ -13,7 +13,7 @@ from context_node.backup.erasures import save_erasures
 from context_node.backup.errors import BackupError, BackupFailed, BackupRefused
 from context_node.backup.manifest import Manifest
 from context_node.backup.pages import Query
-from context_node.backup.sources import Origin, Source
+from context_node.backup.sources import BackupInput, Origin
 from context_node.cli.remote.client import open_client, reason
 from context_node.cli.remote.progress import ProgressBar
 from context_node.health.cluster_view import bytes_text
@@ -103,7 +103,7 @@ async def back_up_cluster(
 
 async def create_backup(
     destination: Destination,
-    source: Source,
+    source: BackupInput,
     origin: Origin,
     *,
     name: str | None,

@@ -109,7 +109,7 @@ class Maintenance:
 
     async def _sweep_files(self) -> None:
         """Delete unused contents of files. Ends with the first shard that has some."""
-        due = [one for one in self._engine.replicas.values() if one.store.has_file_graves]
+        due = [one for one in self._engine.replicas.values() if one.store.has_files_to_sweep]
         due = [one for one in due if one.is_healthy and not one.storing.locked()]
         for replica in due:
             written = 0

@@ -61,7 +61,7 @@ class Backups:
 
     @read(On.SHARD_REPLICA)
     async def backup_page(self, shard: int, query: pages.Query, index_min: int | None) -> bytes:
-        """`Source.ask`. Raises `Unavailable`, `ArchiveUnavailable`, and `Unprocessable` if the
+        """`BackupInput.ask`. Raises `Unavailable`, `ArchiveUnavailable`, and `Unprocessable` if the
         query does not fit the data."""
         replica = self.shards.replica(shard)
         if index_min is None or replica.stored_index < index_min:

@@ -1,8 +1,8 @@
 """The files in a state database: contents in chunks, and the contexts that hold them.
 
 `file_holders` has a row for each file of each context. A content is in `file_chunks`, or in the
-object storage under the name in `file_objects`. `file_graves` has digests that may have lost their
-last holder: removing a content takes long, so a worker does it later (`sweep`).
+object storage under the name in `file_objects`. `pending_file_deletions` has digests that may have
+lost their last holder: removing a content takes long, so a worker does it later (`sweep`).
 
 Invariant: a file with a holder has all its chunks, or an object.
 """
@@ -20,7 +20,7 @@ from context_node.storage.state.tables import read_applied
 HELD: Final = "SELECT digest, record FROM file_holders WHERE ordinal=? ORDER BY digest"
 CHUNK: Final = "SELECT data FROM file_chunks WHERE digest=? AND number=?"
 OBJECT: Final = "SELECT name FROM file_objects WHERE digest=?"
-HAS_GRAVES: Final = "SELECT EXISTS(SELECT 1 FROM file_graves)"
+HAS_PENDING_DELETIONS: Final = "SELECT EXISTS(SELECT 1 FROM pending_file_deletions)"
 
 _DELETE_OBJECT: Final = "DELETE FROM file_objects WHERE digest=? RETURNING name"
 _DELETE_CHUNKS: Final = (
@@ -86,10 +86,14 @@ def write(connection: apsw.Connection, changes: FileChanges, purged: Sequence[in
         replaced += [str(old) for (old,) in connection.execute(_DELETE_OBJECT, (digest,))]
         if name is not None:
             connection.execute("INSERT INTO file_objects VALUES(?,?)", (digest, name))
-    many("INSERT OR IGNORE INTO file_graves VALUES(?)", [(one,) for one in changes.released])
+    many(
+        "INSERT OR IGNORE INTO pending_file_deletions VALUES(?)",
+        [(one,) for one in changes.released],
+    )
     ordinals = [(ordinal,) for ordinal in purged]
     many(
-        "INSERT OR IGNORE INTO file_graves SELECT digest FROM file_holders WHERE ordinal=?",
+        "INSERT OR IGNORE INTO pending_file_deletions"
+        " SELECT digest FROM file_holders WHERE ordinal=?",
         ordinals,
     )
     many("DELETE FROM file_holders WHERE ordinal=?", ordinals)
@@ -102,8 +106,10 @@ def sweep(connection: apsw.Connection, rows_max: int) -> Swept:
     machine = machine_record(read_applied(connection).machine)
     uploaded = {digest for upload in machine.uploads.values() for digest in upload.chunks}
     execute, left, objects = connection.execute, rows_max, []
-    graves = execute("SELECT digest FROM file_graves LIMIT ?", (rows_max + len(uploaded),))
-    for (digest,) in graves.fetchall():
+    pending = execute(
+        "SELECT digest FROM pending_file_deletions LIMIT ?", (rows_max + len(uploaded),)
+    )
+    for (digest,) in pending.fetchall():
         if digest in uploaded:
             continue
         is_held = execute("SELECT 1 FROM file_holders WHERE digest=? LIMIT 1", (digest,)).get
@@ -113,7 +119,7 @@ def sweep(connection: apsw.Connection, rows_max: int) -> Swept:
             execute(_DELETE_CHUNKS, (digest, left))
             left -= connection.changes()
         if left > 0:
-            execute("DELETE FROM file_graves WHERE digest=?", (digest,))
+            execute("DELETE FROM pending_file_deletions WHERE digest=?", (digest,))
             left -= 1
         if left <= 0:
             return Swept(True, objects)

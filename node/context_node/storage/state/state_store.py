@@ -144,7 +144,7 @@ class StateStore:
             self._applied = self._initialize()
             self.shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
             """As of the last flush."""
-            self.has_file_graves = bool(self._execute(files.HAS_GRAVES).get)
+            self.has_files_to_sweep = bool(self._execute(files.HAS_PENDING_DELETIONS).get)
             """Whether `sweep_files` may have work."""
             self.is_index_due = (
                 options.has_index and not self._execute(search_index.IS_COMPLETE).get
@@ -278,7 +278,7 @@ class StateStore:
                 replaced = []
                 if changes.files or changes.purged:
                     replaced = files.write(self._database, changes.files, changes.purged)
-                has_file_graves = bool(self._execute(files.HAS_GRAVES).get)
+                has_files_to_sweep = bool(self._execute(files.HAS_PENDING_DELETIONS).get)
                 sql.sweep(self._database, SWEEP_ROWS_PER_FLUSH)
                 shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
         except (
@@ -290,7 +290,7 @@ class StateStore:
         ) as error:
             raise self._fail("flush", error) from error
         self._applied, self.shard_totals = flush.applied, shard_totals
-        self.has_file_graves = has_file_graves
+        self.has_files_to_sweep = has_files_to_sweep
         self.dropped_objects += replaced
         self.totals.add(growth)
         self._pages = pages_written(self._database)
@@ -329,7 +329,7 @@ class StateStore:
             connection.pragma("secure_delete", True)
             before = pages_written(connection)
             with self._transaction(connection):
-                self.has_file_graves, objects = files.sweep(connection, rows_max)
+                self.has_files_to_sweep, objects = files.sweep(connection, rows_max)
             self.dropped_objects += objects
             return (pages_written(connection) - before) * WAL_FRAME_BYTES
 
@@ -351,7 +351,7 @@ class StateStore:
         room for a new search index. Try again then.
         """
         self._check_usable()
-        if self.has_file_graves:
+        if self.has_files_to_sweep:
             self.sweep_files(_VACUUM_CHUNKS)
         written = self._pages
         with self._worker_connection("vacuum") as connection:
@@ -372,7 +372,7 @@ class StateStore:
             complete = self._mark.checkpoint(connection, truncate=True)
         if complete:
             self._wal_start = written
-        return complete and not has_deleted_words and not self.has_file_graves
+        return complete and not has_deleted_words and not self.has_files_to_sweep
 
     def scrub(self, first: int, count: int) -> int | None:
         """Check pages [first, first + count) of the file, counted from 0. Returns the number of all
@@ -555,7 +555,7 @@ class StateStore:
 def _writes(flush: StateChanges) -> Iterator[tuple[str, Sequence[Any]]]:
     """The statements of a flush in their order, each with its rows."""
     changes = flush.changes
-    for statement in (sql.DELETE_CONTEXT, sql.DELETE_PREAMBLE, sql.ADD_GRAVE):
+    for statement in (sql.DELETE_CONTEXT, sql.DELETE_PREAMBLE, sql.ADD_PENDING_DELETION):
         yield statement, [(ordinal,) for ordinal in changes.purged]
     yield sql.PUT_CONTEXT, flush.contexts
     for ordinal, ranges in changes.trimmed.items():

@@ -1,13 +1,13 @@
 """Tables of a state database, and the statements that write them.
 
 Messages are clustered by context in one rowid table, so that a window is one range read. Keys and
-message ids are found by their hash, under the ordinal of the context (`packing`). `graves` has the
-ordinals of deleted contexts that still have rows: deleting a long history takes several
-transactions, and ordinals are never reused. `preambles` has the instructions and tools of contexts,
-because the row in `contexts` is written at each append. `totals` has one row with the sums over
-`contexts`. `listings` is the index of lists, with an entry for each term of each context. Triggers
-update both at every write of the rows, so they need no scan after a start. `files.py` describes the
-tables of files, and `search_index.py` those of the search.
+message ids are found by their hash, under the ordinal of the context (`packing`).
+`pending_deletions` has the ordinals of deleted contexts that still have rows: deleting a long
+history takes several transactions, and ordinals are never reused. `preambles` has the instructions
+and tools of contexts, because the row in `contexts` is written at each append. `totals` has one row
+with the sums over `contexts`. `listings` is the index of lists, with an entry for each term of each
+context. Triggers update both at every write of the rows, so they need no scan after a start.
+`files.py` describes the tables of files, and `search_index.py` those of the search.
 """
 
 from typing import Any, Final
@@ -79,7 +79,7 @@ CREATE TABLE audit(
 CREATE TABLE patched_metadata(
     ordinal INTEGER NOT NULL, seq INTEGER NOT NULL, revision INTEGER NOT NULL,
     members BLOB NOT NULL, PRIMARY KEY(ordinal, seq)) WITHOUT ROWID;
-CREATE TABLE graves(ordinal INTEGER PRIMARY KEY);
+CREATE TABLE pending_deletions(ordinal INTEGER PRIMARY KEY);
 CREATE TABLE file_holders(
     ordinal INTEGER NOT NULL, digest BLOB NOT NULL, record BLOB NOT NULL,
     PRIMARY KEY(ordinal, digest)) WITHOUT ROWID;
@@ -87,7 +87,7 @@ CREATE INDEX file_holders_by_digest ON file_holders(digest);
 CREATE TABLE file_chunks(
     digest BLOB NOT NULL, number INTEGER NOT NULL, data BLOB NOT NULL, UNIQUE(digest, number));
 CREATE TABLE file_objects(digest BLOB PRIMARY KEY, name TEXT NOT NULL) WITHOUT ROWID;
-CREATE TABLE file_graves(digest BLOB PRIMARY KEY) WITHOUT ROWID;
+CREATE TABLE pending_file_deletions(digest BLOB PRIMARY KEY) WITHOUT ROWID;
 {search_index.SCHEMA}"""
 
 CONTEXT_COLUMNS: Final = ", ".join(ContextRow._fields)
@@ -101,7 +101,7 @@ SHARD_TOTALS: Final = (
 PUT_META: Final = "INSERT OR REPLACE INTO meta VALUES(?,?)"
 DELETE_CONTEXT: Final = "DELETE FROM contexts WHERE ordinal=?"
 DELETE_PREAMBLE: Final = "DELETE FROM preambles WHERE ordinal=?"
-ADD_GRAVE: Final = "INSERT OR IGNORE INTO graves(ordinal) VALUES(?)"
+ADD_PENDING_DELETION: Final = "INSERT OR IGNORE INTO pending_deletions(ordinal) VALUES(?)"
 PUT_CONTEXT: Final = (
     f"INSERT INTO contexts({CONTEXT_COLUMNS}) VALUES({','.join('?' * len(ContextRow._fields))})"
     " ON CONFLICT(ordinal)"
@@ -130,8 +130,8 @@ PATCHED: Final = (
 PUT_PATCHED: Final = "INSERT OR REPLACE INTO patched_metadata VALUES(?,?,?,?)"
 PUT_POLICY: Final = "INSERT OR REPLACE INTO policies VALUES(?,?,?,?)"
 
-FIRST_GRAVE: Final = "SELECT ordinal FROM graves ORDER BY ordinal LIMIT 1"
-DELETE_GRAVE: Final = "DELETE FROM graves WHERE ordinal=?"
+FIRST_PENDING_DELETION: Final = "SELECT ordinal FROM pending_deletions ORDER BY ordinal LIMIT 1"
+DELETE_PENDING_DELETION: Final = "DELETE FROM pending_deletions WHERE ordinal=?"
 SWEEPS: Final = (
     (
         "DELETE FROM messages WHERE row_id IN (SELECT row_id FROM messages WHERE row_id BETWEEN"
@@ -156,7 +156,7 @@ SWEEPS: Final = (
 )
 """Each deletes at most `limit` rows of a context."""
 
-_GONE: Final = "(SELECT ordinal FROM graves)"
+_GONE: Final = "(SELECT ordinal FROM pending_deletions)"
 _HELD: Final = "(SELECT digest FROM file_holders)"
 DIGESTED: Final = (
     "SELECT * FROM contexts ORDER BY ordinal",
@@ -202,7 +202,7 @@ def read_applied(connection: apsw.Connection) -> Applied:
 def sweep(connection: apsw.Connection, rows_max: int) -> bool:
     """Delete at most `rows_max` rows of deleted contexts. Returns whether any are left."""
     left = rows_max
-    while (ordinal := connection.execute(FIRST_GRAVE).get) is not None:
+    while (ordinal := connection.execute(FIRST_PENDING_DELETION).get) is not None:
         for statement in SWEEPS:
             connection.execute(statement, {"ordinal": ordinal, "limit": left})
             left -= connection.changes()
@@ -213,7 +213,7 @@ def sweep(connection: apsw.Connection, rows_max: int) -> bool:
         left -= cost * search_index.sweep(connection, first, last, -(-left // cost))
         if left <= 0:
             return True
-        connection.execute(DELETE_GRAVE, (ordinal,))
+        connection.execute(DELETE_PENDING_DELETION, (ordinal,))
         left -= 1
         if left <= 0:
             return True
