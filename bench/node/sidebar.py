@@ -33,9 +33,8 @@ from context_node.contexts.shard.index_terms import index_terms
 from context_node.contexts.shard.loads import RowBatch
 from context_node.contexts.window.preambles import NO_PREAMBLE
 from context_node.replication.shards import shard_for
-from context_node.storage.state.mapping import context_row, machine_record
 from context_node.storage.state.packing import pack
-from context_node.storage.state.rows import StateChanges
+from context_node.storage.state.rows import StateChanges, context_row, machine_record
 from context_node.storage.state.state_store import StateOptions, StateStore
 from processes import node_server
 

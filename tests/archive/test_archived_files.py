@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.archive import files
+from context_node.archive import copier
 from context_node.contexts.api.requests import Fork
 from context_node.replication.shards import shard_for
 from support.archive.archive_calls import query
@@ -32,7 +32,7 @@ async def command(dsn: str, url: str, *words: str) -> tuple[int, str]:
 def test_files_are_archived_restored_verified_and_erased(
     tmp_path: Path, dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(files, "TURN_BYTES", 1)
+    monkeypatch.setattr(copier, "TURN_BYTES", 1)
     run(archive_and_restore(tmp_path, dsn))
 
 

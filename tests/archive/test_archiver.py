@@ -9,7 +9,7 @@ import pytest
 
 from context_node.archive import archiver as archiving
 from context_node.archive.archiver import BATCHES_AT_ONCE, Archiver
-from context_node.archive.backlog import Backlog
+from context_node.archive.batches import Backlog
 from context_node.archive.copier import LedShard, TurnResult
 from context_node.archive.errors import ArchiveError
 from context_node.archive.rows import ArchivedContext, ArchivedMessage

@@ -6,8 +6,7 @@ from typing import Any
 
 import pytest
 
-from context_node.archive.backlog import Backlog
-from context_node.archive.batches import Batch, BatchLimits, next_batch
+from context_node.archive.batches import Backlog, Batch, BatchLimits, next_batch
 
 
 def meta(last_seq: int, archived_seq: int) -> SimpleNamespace:

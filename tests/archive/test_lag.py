@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from context_node.archive.backlog import Backlog
+from context_node.archive.batches import Backlog
 from context_node.cluster.status.overview import combined_archive
 from context_node.health.cluster_view import ArchiveView
 from support.archive.archive_calls import QUICK, append, history, metric

@@ -7,9 +7,9 @@ import asyncpg
 import pytest
 
 from context_node.archive import schema
+from context_node.archive.connections import uri_errors
 from context_node.archive.errors import ArchiveError, archive_errors
 from context_node.archive.postgres import Postgres, PostgresOptions
-from context_node.archive.uris import uri_errors
 from support.archive.archive_rows import (
     CLUSTER,
     archive,

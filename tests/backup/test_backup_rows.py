@@ -13,14 +13,14 @@ from context_node.backup import creation, layers, pages
 from context_node.backup.catalog import list_entries
 from context_node.backup.creation import Creation
 from context_node.backup.errors import BackupFailed
+from context_node.backup.layers import read_policies
 from context_node.backup.pages import ArchivedQuery, Query, RowsQuery
-from context_node.backup.reader import read_policies
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.requests import Append, Fork, PutContext, PutPolicy
 from context_node.contexts.shard.cluster_state import ClusterState
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.storage.state.mapping import MachineRecord
 from context_node.storage.state.packing import unpack
+from context_node.storage.state.rows import MachineRecord
 from context_node.storage.state.tables import SCHEMA
 from support.archive.postgres import postgres_server
 from support.disks.backed_up_tables import COPIED_COLUMNS, DERIVED_TABLES

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from context_node.backup.destination import Destination
-from context_node.backup.manifest import Manifest
+from context_node.backup.format import Manifest
 from context_node.backup.resharding import plan_restore, restore_id
 from context_node.contexts.api.errors import Unavailable, Unprocessable
 from context_node.contexts.api.requests import (

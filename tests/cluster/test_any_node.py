@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 from context_node.contexts.api.requests import PolicyChoice, PutContext, PutPolicy
-from context_node.replication.read_index import Reader
+from context_node.replication.pending import Reader
 from context_node.replication.shards import shard_for
 from support.disks.stored_text import files_with
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from context_node._native import sync_file
-from context_node.cluster import leader_transfer
+from context_node.cluster import moves
 from context_node.contexts.api.errors import OutcomeUnknown, Unavailable
 from context_node.contexts.api.requests import Append
 from context_node.raft import MessageKind, peek_message
 from context_node.replication.leadership import Loss
-from context_node.replication.proposals import Proposal
+from context_node.replication.pending import Proposal
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
@@ -144,7 +144,7 @@ def test_p4_pending_writes_succeed_when_their_node_stops(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Enough time on a slow machine.
-    monkeypatch.setattr(leader_transfer, "HAND_OVER_S", 60.0)
+    monkeypatch.setattr(moves, "HAND_OVER_S", 60.0)
 
     async def check() -> None:
         cluster = await TestCluster(tmp_path, shards=1).start(3)
@@ -252,15 +252,13 @@ def test_p4_a_lost_transfer_is_tried_again(tmp_path: Path, reason: str) -> None:
     run(check())
 
 
-@pytest.mark.parametrize(
-    ("target", "attempts"), [("dead", 1), ("deaf", leader_transfer.TRANSFER_ASKS)]
-)
+@pytest.mark.parametrize(("target", "attempts"), [("dead", 1), ("deaf", moves.TRANSFER_ASKS)])
 def test_p4_a_shard_takes_writes_while_transfers_of_its_leadership_fail(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, target: str, attempts: int
 ) -> None:
     """Raft refuses writes during a transfer, so a failing one must not be repeated without end."""
     if target == "dead":
-        monkeypatch.setattr(leader_transfer, "TRANSFER_TIMEOUT_S", 3.0)
+        monkeypatch.setattr(moves, "TRANSFER_TIMEOUT_S", 3.0)
 
     async def check() -> None:
         cluster = await TestCluster(tmp_path, shards=1).start(3)
@@ -320,7 +318,7 @@ def test_a_transfer_times_out_without_ticks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node with a full disk does not tick, so Raft never aborts the transfer."""
-    monkeypatch.setattr(leader_transfer, "TRANSFER_TIMEOUT_S", 1.0)
+    monkeypatch.setattr(moves, "TRANSFER_TIMEOUT_S", 1.0)
 
     async def check() -> None:
         cluster = await TestCluster(tmp_path, shards=1).start(3)

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from context_node.cluster import leader_transfer
+from context_node.cluster import moves
+from context_node.cluster.heartbeat import Pauses
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.requests import Append
 from context_node.raft import Role
 from context_node.replication.leadership import Leaderships, Loss
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.replication.stalls import Pauses
 from support.nodes.clusters import TestCluster, until
 from support.nodes.running_nodes import NodeLife, message, run
 
@@ -114,7 +114,7 @@ def has_line(caplog: pytest.LogCaptureFixture, pattern: str) -> bool:
 def test_a_stopping_node_logs_the_leaderships_that_it_hands_over(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(leader_transfer, "HAND_OVER_S", 60.0)
+    monkeypatch.setattr(moves, "HAND_OVER_S", 60.0)
 
     async def check() -> None:
         cluster = await TestCluster(tmp_path, shards=1).start(3)

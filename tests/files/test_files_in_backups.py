@@ -7,12 +7,11 @@ from msgspec.structs import replace
 
 from context_node.backup.creation import Creation
 from context_node.backup.destination import Destination
-from context_node.backup.manifest import Manifest
-from context_node.backup.objects import read_rows
+from context_node.backup.format import Manifest
+from context_node.backup.layers import read_batches, read_rows
 from context_node.backup.offline.survivors import open_survivors
-from context_node.backup.reader import read_batches
+from context_node.backup.pages import Origin
 from context_node.backup.resharding import plan_restore, restore_id
-from context_node.backup.sources import Origin
 from context_node.cli.backup.offline import FileSource
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.api.requests import Fork

@@ -1,7 +1,6 @@
 """A disk is low well before it is full, and full before nothing can be written any more."""
 
-from context_node.replication.disk_space import LOW_BYTES_MAX, DiskSpace
-from context_node.storage.disk import Space
+from context_node.storage.disk import LOW_BYTES_MAX, DiskSpace, Space
 
 GIB = 1 << 30
 

@@ -4,7 +4,7 @@ turns."""
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from context_node.replication.maintenance.flush_schedule import FlushSchedule
+from context_node.replication.maintenance.schedules import FlushSchedule
 
 AGE_S, ROUND_S = 5.0, 0.1
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.replication import log_writer
+from context_node.replication import engine
 from context_node.server.options import NodeOptions
 from support.nodes.running_nodes import NodeLife, append, run
 
@@ -20,7 +20,7 @@ def test_each_batch_takes_one_deferrable_command(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Only quiet turns close a batch, however slow the machine is.
-    monkeypatch.setattr(log_writer, "GATHER_S", math.inf)
+    monkeypatch.setattr(engine, "GATHER_S", math.inf)
 
     async def check() -> None:
         node = await NodeLife(NodeOptions(data_dir=tmp_path, shards=4)).start()

@@ -292,7 +292,7 @@ FAILING_LOG = """
 import sys
 from pathlib import Path
 from context_node.cli import main
-from context_node.storage.worker import Worker
+from context_node.storage.disk import Worker
 
 sync = Worker.sync
 

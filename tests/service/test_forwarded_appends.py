@@ -12,7 +12,7 @@ import pytest
 from context_node.contexts.api.errors import ContextNotFound, OutcomeUnknown
 from context_node.contexts.api.requests import Append, NewMessage, PutContext
 from context_node.contexts.api.results import CommandResult
-from context_node.replication.proposals import outcome_unknown
+from context_node.replication.pending import outcome_unknown
 from context_node.replication.shards import shard_for
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.running_nodes import SHARDS, NodeLife, append, history, message_texts, run

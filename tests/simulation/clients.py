@@ -24,7 +24,7 @@ from context_node.contexts.api.requests import (
     PutPolicy,
     ReadWindow,
 )
-from context_node.replication.proposals import OUTLIVE_ELECTIONS
+from context_node.replication.pending import OUTLIVE_ELECTIONS
 from context_node.replication.shards import shard_for
 from context_node.service.service import Service
 from simulation.growing import GrowingMessages

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from context_node.cluster.conf_change import BLANK_KEPT_S
+from context_node.cluster.moves import BLANK_KEPT_S
 from context_node.raft import Role
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD, host_node

@@ -29,7 +29,7 @@ from context_node.contexts.shard.commands import NEWEST, NewerRevision
 from context_node.replication.replica import Replica
 from context_node.server.node import Node
 from context_node.server.options import NodeOptions
-from context_node.storage.worker import Outcome, Worker
+from context_node.storage.disk import Outcome, Worker
 from simulation.archive import SimulatedArchive, SimulatedPostgres
 from simulation.loop import OWNER, Process, SimulatedLoop
 from simulation.network import Network, SimulatedTransport

@@ -8,9 +8,8 @@ from context_node._native import sync_file
 from context_node.raft import HardState
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageCorrupt, StorageFailed, StoreInUse
-from context_node.storage.log.batch_format import BatchDamaged, pack_batch, unpack_batch
 from context_node.storage.log.log_store import LogStore
-from context_node.storage.log.records import LogIdentity
+from context_node.storage.log.records import BatchDamaged, LogIdentity, pack_batch, unpack_batch
 from context_node.storage.sqlite import connect
 from support.disks.log_model import CODEC, IDENTITY, record, recovered_view
 

@@ -13,10 +13,15 @@ from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.context import IdRow, KeyRow
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageCorrupt, StorageFailed
-from context_node.storage.state.packing import name_hash, unpack
+from context_node.storage.state.packing import unpack
 from context_node.storage.state.rows import NOTHING_APPLIED, Applied, StateChanges
 from context_node.storage.state.search_index import SWEEP_COST
-from context_node.storage.state.state_store import SWEEP_ROWS_PER_FLUSH, StateOptions, StateStore
+from context_node.storage.state.state_store import (
+    SWEEP_ROWS_PER_FLUSH,
+    StateOptions,
+    StateStore,
+    name_hash,
+)
 from support.disks.state_changes import (
     RESULT,
     SHARD,

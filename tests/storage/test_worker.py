@@ -8,11 +8,10 @@ import pytest
 
 from context_node import _native
 from context_node.replication.engine import Engine
-from context_node.storage.disk import REAL_DISK, DiskAccess
+from context_node.storage.disk import REAL_DISK, DiskAccess, Outcome, Worker
 from context_node.storage.errors import StoreInUse
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.sqlite import DatabaseOptions, open_database, wal_file
-from context_node.storage.worker import Outcome, Worker
 from support.disks.log_model import CODEC, IDENTITY
 from support.disks.power_cut_vfs import PowerCutDisk
 

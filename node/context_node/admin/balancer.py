@@ -11,8 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Protocol
 
-from context_node.health import repair
-from context_node.health.cluster_view import ClusterView, ShardView, cluster_info
+from context_node.health.cluster_view import ClusterView, ShardView, cluster_info, with_repairs
 from context_node.placement.model import (
     AddLearner,
     PlacementPlan,
@@ -96,7 +95,8 @@ async def turn(
 
     `report` gets a sentence for each step. With `only_needed`, replicas move only in
     `shards_in_need`, and not for balance. A refused step is logged, and the next turn plans again.
-    Nodes that are unreachable for `repair_after_s` are replaced (`health/repair.py`); 0: never.
+    Nodes that are unreachable for `repair_after_s` are replaced (`health/cluster_view.py`); 0:
+    never.
     """
     try:
         view = await admin.get_cluster()
@@ -105,7 +105,7 @@ async def turn(
             "cannot read the state of the cluster: %s", error, extra={"event": "balancer_failed"}
         )
         return None
-    view = repair.with_repairs(view, repair_after_s)
+    view = with_repairs(view, repair_after_s)
     planned = plan(cluster_info(view), moves_max)
     if only_needed:
         moving = shards_in_need(view)

@@ -12,8 +12,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from context_node.archive.backlog import Backlog
-from context_node.archive.batches import BatchLimits
+from context_node.archive.batches import Backlog, BatchLimits
 from context_node.archive.copier import ArchiveCounters, ArchiveWriter, Copier, LedShard, TurnResult
 from context_node.archive.errors import ArchiveError
 from context_node.backoff import Backoff

@@ -15,7 +15,7 @@ import asyncpg  # type: ignore[import-untyped]
 import msgspec
 
 from context_node.archive import schema as sql
-from context_node.archive.connections import Connector, open_pool
+from context_node.archive.connections import Connector, open_pool, uri_errors
 from context_node.archive.errors import ArchiveError, Fenced, MessagesMissing, archive_errors
 from context_node.archive.rows import (
     ArchivedContext,
@@ -30,7 +30,6 @@ from context_node.archive.rows import (
     patched_columns,
     with_digest,
 )
-from context_node.archive.uris import uri_errors
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.storage.state.audit import NumberedEvent
 

@@ -14,11 +14,10 @@ import asyncpg  # type: ignore[import-untyped]
 import msgspec
 
 from context_node.archive import schema as sql
-from context_node.archive.connections import Connector, open_pool
+from context_node.archive.connections import Connector, open_pool, uri_errors
 from context_node.archive.errors import ArchiveError, archive_errors
 from context_node.archive.postgres import PostgresOptions
 from context_node.archive.rows import message_data, verified
-from context_node.archive.uris import uri_errors
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.shard.audit import AuditEvent
 from context_node.contexts.shard.commands import PolicyRecord

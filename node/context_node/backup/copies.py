@@ -30,7 +30,8 @@ from context_node.contexts.shard.loads import ContextEnd, RowBatch
 from context_node.contexts.window.extents import Extent, extents_upto
 from context_node.contexts.window.items import FileRef, info_decoder
 from context_node.contexts.window.window import Totals
-from context_node.storage.state.packing import name_hash, pack
+from context_node.storage.state.packing import pack
+from context_node.storage.state.state_store import name_hash
 
 
 class CopiedMessage(NamedTuple):

@@ -16,7 +16,7 @@ import msgspec
 
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupDamaged
-from context_node.backup.sources import BackupInput, Origin, ShardReader
+from context_node.backup.pages import BackupInput, Origin, ShardReader
 from context_node.contexts.shard.audit import AuditEvent, subject_hash
 from context_node.contexts.shard.context import ContextMeta
 from context_node.contexts.shard.erasures import erased_seqs

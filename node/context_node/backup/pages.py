@@ -4,27 +4,28 @@
 
 Each page is one short read transaction. A context that needs several is still that of one moment:
 its header is read with the first page, and later ones have only rows that were final by then.
+
+The pages come from a `BackupInput`: the nodes of a cluster, or their data directories.
 """
 
 from collections.abc import Iterator
 from contextlib import closing
 from hashlib import blake2b
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Protocol, TypeVar
 
 import apsw
 import msgspec
 
 from context_node.backup.errors import BackupRefused
-from context_node.backup.parts import BackupBatch, BackupCursor, Header
+from context_node.backup.format import BackupBatch, BackupCursor, Header, PackedMessage, Versions
 from context_node.contexts.api.patched_metadata import PatchedRow, row_bytes
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.context import ContextMeta, read_meta
 from context_node.contexts.shard.file_state import CHUNK_BYTES
-from context_node.storage.state.audit import oldest_first, read_events
+from context_node.storage.state.audit import NumberedEvent, oldest_first, read_events
 from context_node.storage.state.files import HELD, decode_held
-from context_node.storage.state.mapping import machine_record
 from context_node.storage.state.packing import CHECKSUM_BYTES
-from context_node.storage.state.rows import ContextRow, PolicyRow
+from context_node.storage.state.rows import ContextRow, PolicyRow, machine_record
 from context_node.storage.state.tables import CONTEXTS, PATCHED, read_applied
 
 PAGE_BYTES: Final = 32 << 10
@@ -42,6 +43,33 @@ _ROW_BYTES: Final = 64
 """What a row counts besides its large value."""
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=SEQ_MASK >> 1)]
+
+Listing = list[tuple[int, bytes]]
+"""(ordinal, `BackupCursor.digest`), ascending. Empty after the last context."""
+
+_encode = msgspec.msgpack.Encoder().encode
+
+_MESSAGES: Final = (
+    "SELECT row_id & 4294967295, packed FROM messages WHERE row_id>? AND row_id<=? ORDER BY row_id"
+)
+_REWRITES: Final = (
+    "SELECT version, record FROM rewrites WHERE ordinal=? AND version>? AND version<=?"
+    " ORDER BY version"
+)
+_IDS: Final = (
+    "SELECT id, seq, version, estimate, digest FROM message_ids WHERE ordinal=? AND id>? AND seq>?"
+    " AND seq<=? ORDER BY id"
+)
+_KEYS: Final = (
+    "SELECT key, number, at, digest, result FROM keys WHERE ordinal=? AND key>? AND number>? AND"
+    " number<=? ORDER BY key"
+)
+_ANCHOR: Final = (
+    f"SELECT (SELECT substr(packed, -{CHECKSUM_BYTES}) FROM messages WHERE row_id=?),"
+    " (SELECT record FROM rewrites WHERE ordinal=? AND version<=? ORDER BY version DESC LIMIT 1)"
+)
+
+Result = TypeVar("Result")
 
 
 class Remainder(msgspec.Struct, array_like=True):
@@ -113,9 +141,6 @@ Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery | FileQuery | Erasure
 PageRequest = tuple[Number, Query, Annotated[int, msgspec.Meta(ge=0)] | None]
 """The arguments of `BackupInput.ask`, as a node receives them."""
 
-Listing = list[tuple[int, bytes]]
-"""(ordinal, `BackupCursor.digest`), ascending. Empty after the last context."""
-
 
 class ShardState(msgspec.Struct, frozen=True):
     """What a state database has besides its contexts."""
@@ -165,53 +190,6 @@ def read_page(connection: apsw.Connection, query: Query) -> bytes:
 def encode_response(applied_index: int, result: object) -> bytes:
     """A result with the index of the newest entry that it knows of, as MessagePack."""
     return _encode((applied_index, result))
-
-
-_encode = msgspec.msgpack.Encoder().encode
-
-_MESSAGES: Final = (
-    "SELECT row_id & 4294967295, packed FROM messages WHERE row_id>? AND row_id<=? ORDER BY row_id"
-)
-_REWRITES: Final = (
-    "SELECT version, record FROM rewrites WHERE ordinal=? AND version>? AND version<=?"
-    " ORDER BY version"
-)
-_IDS: Final = (
-    "SELECT id, seq, version, estimate, digest FROM message_ids WHERE ordinal=? AND id>? AND seq>?"
-    " AND seq<=? ORDER BY id"
-)
-_KEYS: Final = (
-    "SELECT key, number, at, digest, result FROM keys WHERE ordinal=? AND key>? AND number>? AND"
-    " number<=? ORDER BY key"
-)
-_ANCHOR: Final = (
-    f"SELECT (SELECT substr(packed, -{CHECKSUM_BYTES}) FROM messages WHERE row_id=?),"
-    " (SELECT record FROM rewrites WHERE ordinal=? AND version<=? ORDER BY version DESC LIMIT 1)"
-)
-
-
-def _state(connection: apsw.Connection) -> ShardState:
-    applied = read_applied(connection)
-    machine = machine_record(applied.machine)
-    rows = connection.execute(f"SELECT {', '.join(PolicyRow._fields)} FROM policies ORDER BY name")
-    return ShardState(
-        applied.index,
-        machine.next_ordinal,
-        applied.clock_ms,
-        machine.archive_id,
-        [PolicyRow(*row) for row in rows],
-        machine.erased_messages,
-    )
-
-
-def _listing(connection: apsw.Connection, query: ListQuery) -> Listing:
-    statement = CONTEXTS + " WHERE ordinal>? AND ordinal<? ORDER BY ordinal LIMIT ?"
-    rows = connection.execute(statement, (query.after, query.below, LISTED_MAX))
-    return [(row[0], _digest(row)) for row in rows]
-
-
-def _digest(values: tuple[Any, ...]) -> bytes:
-    return blake2b(_encode(values), digest_size=8).digest()
 
 
 class _Page:
@@ -356,6 +334,83 @@ class _Page:
 
     def _is_cut(self, rows: list[Any]) -> bool:
         return bool(rows) and self._room <= 0
+
+
+class Origin(msgspec.Struct, frozen=True):
+    """The cluster that is backed up. `now_ms` is its time, in Unix milliseconds."""
+
+    cluster_id: str
+    shards: int
+    now_ms: int
+    versions: Versions = Versions()
+
+
+class BackupInput(Protocol):
+    """The state databases of a cluster."""
+
+    async def ask(self, shard: int, query: Query, index_min: int | None) -> bytes:
+        """`read_page` of a database that has applied entry `index_min`; with None, all
+        entries that were acknowledged before the call. Raises `BackupError`."""
+        ...
+
+
+class ShardReader:
+    """Asks an input about one shard; the query types describe the results. Any replica may
+    respond, but no response is older than the one before. Methods raise `BackupError`."""
+
+    def __init__(self, backup_input: BackupInput, shard: int) -> None:
+        self._input = backup_input
+        self._shard = shard
+        self._index: int | None = None
+
+    async def state(self) -> ShardState:
+        """The first call sees all writes that were acknowledged before it."""
+        return await self._ask(StateQuery(), tuple[int, ShardState])
+
+    async def listing(self, after: int, below: int) -> Listing:
+        return await self._ask(ListQuery(after, below), tuple[int, Listing])
+
+    async def rows(self, wants: list[Want]) -> list[RowsResponse]:
+        return await self._ask(RowsQuery(wants), tuple[int, list[RowsResponse]])
+
+    async def archived(self, ordinal: int, first: int, last: int) -> list[PackedMessage] | None:
+        query = ArchivedQuery(ordinal, first, last)
+        return await self._ask(query, tuple[int, list[PackedMessage] | None])
+
+    async def file(self, ordinal: int, digest: bytes, start: int) -> bytes | None:
+        return await self._ask(FileQuery(ordinal, digest, start), tuple[int, bytes | None])
+
+    async def erasures(self, first: int) -> list[NumberedEvent]:
+        return await self._ask(ErasuresQuery(first), tuple[int, list[NumberedEvent]])
+
+    async def _ask(self, query: Query, kind: type[tuple[int, Result]]) -> Result:
+        response = await self._input.ask(self._shard, query, self._index)
+        self._index, result = msgspec.msgpack.decode(response, type=kind)
+        return result
+
+
+def _state(connection: apsw.Connection) -> ShardState:
+    applied = read_applied(connection)
+    machine = machine_record(applied.machine)
+    rows = connection.execute(f"SELECT {', '.join(PolicyRow._fields)} FROM policies ORDER BY name")
+    return ShardState(
+        applied.index,
+        machine.next_ordinal,
+        applied.clock_ms,
+        machine.archive_id,
+        [PolicyRow(*row) for row in rows],
+        machine.erased_messages,
+    )
+
+
+def _listing(connection: apsw.Connection, query: ListQuery) -> Listing:
+    statement = CONTEXTS + " WHERE ordinal>? AND ordinal<? ORDER BY ordinal LIMIT ?"
+    rows = connection.execute(statement, (query.after, query.below, LISTED_MAX))
+    return [(row[0], _digest(row)) for row in rows]
+
+
+def _digest(values: tuple[Any, ...]) -> bytes:
+    return blake2b(_encode(values), digest_size=8).digest()
 
 
 def _gaps(batch: BackupBatch, after: int, last: int, trimmed_seq: int) -> Iterator[tuple[int, int]]:

@@ -11,11 +11,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from context_node.backup import catalog
-from context_node.backup.catalog import REQUESTS_MAX, Entry, list_entries
+from context_node.backup.catalog import REQUESTS_MAX, Entry, Survey, list_entries, survey
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupRefused
-from context_node.backup.objects import OBJECTS
-from context_node.backup.verification import Survey, survey
+from context_node.backup.layers import OBJECTS
 
 SUPERSEDED_MS: Final = 60_000
 """An unfinished backup is removed after this time without a sign of life, if a later one of its

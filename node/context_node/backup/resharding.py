@@ -16,9 +16,8 @@ from msgspec.structs import replace
 from context_node.backup.destination import Destination
 from context_node.backup.erasures import KnownErasures
 from context_node.backup.errors import BackupRefused
-from context_node.backup.manifest import Manifest
-from context_node.backup.parts import BackupBatch
-from context_node.backup.reader import read_batches, read_policies
+from context_node.backup.format import BackupBatch, Manifest
+from context_node.backup.layers import read_batches, read_policies
 from context_node.contexts.shard.commands import PolicyRecord
 from context_node.contexts.shard.context import read_meta
 from context_node.contexts.shard.loads import ContextEnd, LoadPart, RowBatch

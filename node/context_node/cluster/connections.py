@@ -1,7 +1,7 @@
 """The connections of this node to the other members of its cluster.
 
-Only one-way messages of members are delivered (P11). `raft_messages`, `reports` and `endpoint`
-give them and the requests their meaning.
+Only one-way messages of members are delivered (P11). `heartbeat`, `reports` and `endpoint` give
+them and the requests their meaning.
 """
 
 import asyncio

@@ -17,9 +17,9 @@ from context_node.health.cluster_view import ShardComparison
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
 from context_node.replication.shards import host_node
+from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
 from context_node.storage.state.rows import StateDigest
-from context_node.storage.worker import Worker
 
 logger = logging.getLogger("contextstore.cluster")
 

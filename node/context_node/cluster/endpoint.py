@@ -16,7 +16,7 @@ from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import RemoteCall
 from context_node.config.settings import ClusterOptions
 from context_node.contexts.api.errors import ApiError, Overloaded, Unavailable, drop_tracebacks
-from context_node.replication.proposals import outcome_unknown
+from context_node.replication.pending import outcome_unknown
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import NotShardLeader

@@ -1,26 +1,105 @@
-"""The two periodic loops of a node in a cluster: ticks for its Raft groups, and reports to the
-other nodes."""
+"""Keeps the Raft groups of a cluster running: their ticks, their messages, and signs of life.
+
+A node has two periodic loops: ticks for its Raft groups, and reports to the other nodes.
+
+`RaftMessages` carries the messages of the groups between the engines of two nodes. A quiesced group
+sends nothing, so nodes send each other liveness messages. When a node becomes silent, the groups
+that it led are woken to elect another leader.
+"""
 
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
+
+import msgspec
 
 from context_node.cluster.connections import MemberConnections
 from context_node.cluster.members import Members
 from context_node.cluster.membership import Membership
-from context_node.cluster.raft_messages import RaftMessages
 from context_node.cluster.reports import Reports
-from context_node.cluster.rpc import BEAT, ReportedShard
+from context_node.cluster.rpc import AWAKE, BEAT, QUIESCE, RAFT, ReportedShard
 from context_node.cluster.status.members_watch import MembersWatch
-from context_node.replication.quiescence import watchers
+from context_node.raft import MessageKind, peek_message
+from context_node.replication.engine import ShardMessage
+from context_node.replication.quiescence import QuiesceNotice, Watch, watchers
 from context_node.replication.replica_store import ReplicaStore
-from context_node.replication.stalls import Pauses
+from context_node.transport.handshake import PeerIdentity
 
 logger = logging.getLogger("contextstore.cluster")
 
 REPEAT_ROUNDS = 4
 """Rounds after which an unchanged report is sent again."""
+
+BULK_BYTES = 16 * 1024
+"""Size from which an append message yields to all other messages."""
+
+_raft_messages = msgspec.msgpack.Decoder(list[ShardMessage])
+_quiesced = msgspec.msgpack.Decoder(tuple[QuiesceNotice, ...])
+_shards = msgspec.msgpack.Decoder(tuple[int, ...])
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class RaftMessages:
+    """Sends the messages of this node's engine, and passes it those of other nodes."""
+
+    def __init__(self, store: ReplicaStore, connections: MemberConnections) -> None:
+        self._store = store
+        self._connections = connections
+        self._watch = Watch(connections.options.election_ticks)
+        # Reports are no sign of life: a node whose disk is full still sends them, but the groups
+        # that it led need a new leader.
+        for kind in (RAFT, QUIESCE, AWAKE, BEAT):
+            connections.on_message(kind, partial(self._receive, kind))
+        connections.on_change(self._on_connection)
+
+    def send(self, node: int, messages: list[ShardMessage]) -> None:
+        """Send Raft messages to a node. Large append messages yield to the others, so that they do
+        not delay heartbeats."""
+        small: list[ShardMessage] = []
+        large: list[ShardMessage] = []
+        for each in messages:
+            is_large = len(each[1]) >= BULK_BYTES and peek_message(each[1])[0] == MessageKind.APPEND
+            (large if is_large else small).append(each)
+        is_sent = not small or self._connections.send(node, RAFT, _encode(small))
+        for each in large:
+            is_sent &= self._connections.send(node, RAFT, _encode([each]), bulk=True)
+        if not is_sent:
+            self._lost(node)
+
+    def send_quiesce_notices(self, node: int, notices: Iterable[QuiesceNotice]) -> None:
+        """Announce to a node the groups that stop ticking."""
+        self._connections.send(node, QUIESCE, _encode(tuple(notices)))
+
+    def tick(self) -> None:
+        """Count one tick, and wake the groups led by nodes that have become silent."""
+        silent = self._watch.tick()
+        if self._store.engine is not None:
+            for node in silent:
+                self._store.engine.wake_led_by(node)
+
+    def _receive(self, kind: bytes, peer: PeerIdentity, body: bytes) -> None:
+        self._watch.heard(peer.node)
+        if (engine := self._store.engine) is None:
+            return
+        if kind == RAFT:
+            engine.receive(peer.node, _raft_messages.decode(body))
+        elif kind == QUIESCE:
+            if awake := engine.quiesce(_quiesced.decode(body)):
+                self._connections.send(peer.node, AWAKE, _encode(tuple(awake)))
+        elif kind == AWAKE:
+            engine.wake(_shards.decode(body))
+
+    def _on_connection(self, node: int, is_connected: bool) -> None:
+        if not is_connected:
+            self._watch.lost(node)
+            self._lost(node)
+
+    def _lost(self, node: int) -> None:
+        if self._store.engine is not None:
+            self._store.engine.lost(node)
+            self._store.engine.wake_led_by(node)
 
 
 class Heartbeat:
@@ -113,3 +192,26 @@ class Heartbeat:
                     tuple(sorted(replica.members.members)),
                     self._watch.count_reachable(replica),
                 )
+
+
+class Pauses:
+    """Counts stalls of this process: Raft ticks that were late by more than half of `election_s`,
+    the election timeout in seconds. Causes are too little CPU, swapping, or a stopped process.
+    After a stall of a whole election timeout, the node loses its leaderships."""
+
+    def __init__(self, election_s: float) -> None:
+        self._election_s = election_s
+        self.count = 0
+
+    def note(self, late_s: float) -> None:
+        """A tick came `late_s` seconds after it was due."""
+        if 2 * late_s <= self._election_s:
+            return
+        self.count += 1
+        logger.warning(
+            "this node stood still for %.1f s; other nodes elect new leaders after %.1f s. Give it"
+            " more CPU or raise election_ticks",
+            late_s,
+            self._election_s,
+            extra={"event": "node_paused"},
+        )

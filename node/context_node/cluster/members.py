@@ -3,13 +3,17 @@
 A node with a replica of the system group reads both there. Other nodes keep the newest list that a
 member reported, which may be out of date. Only a peer address can be newer than the log: each
 member announces its own.
+
+Clients get the members as the shard map, and send each request straight to the leader of its shard.
+The map is a hint: any node handles any request. Docs: `docs/api/node.md`.
 """
 
 import logging
+from functools import lru_cache
+from hashlib import blake2b
 
 import msgspec
 
-from context_node.cluster.shard_map import public_id
 from context_node.contexts.shard.cluster_state import ClusterState, NodeRecord
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
@@ -222,3 +226,30 @@ class Members:
         if log.notes.level != (level := self.level()):
             engine.with_log(lambda log: log.notes.note_level(level))
         return has_changed
+
+
+class MappedNode(msgspec.Struct, frozen=True):
+    """A node that clients may call."""
+
+    name: str
+    id: str
+    """The header `X-Context-Node-Id` of its responses. No node of another cluster has it."""
+    url: str
+    """Its setting `client_url`."""
+    shards: tuple[int, ...]
+    """The shards that it leads."""
+
+
+class ShardMap(msgspec.Struct, frozen=True):
+    """The leaders of all shards, as far as one node knows."""
+
+    shards: int
+    """Number of shards."""
+    nodes: tuple[MappedNode, ...]
+    """This node and those to which it is connected. Empty on a node without a cluster."""
+
+
+@lru_cache(maxsize=1024)
+def public_id(store: str) -> str:
+    """A node's id for clients. It is a hash, because peers identify themselves by their store."""
+    return blake2b(store.encode(), digest_size=8).hexdigest()

@@ -1,19 +1,23 @@
-"""The periodic reports of nodes: the shards that each leads, and its conditions.
+"""The reports of nodes: the shards that each leads, its conditions, and the use of API keys.
 
-They are how a node finds the leader of a shard of which it has no replica.
+The periodic reports are how a node finds the leader of a shard of which it has no replica.
+
+Separate reports say how much API keys have used of their rates (`admission/rates.py`). If such a
+report is lost, it is not sent again: its requests then count only on their own node.
 """
 
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterable
+from contextvars import Context
 from dataclasses import dataclass
 
 import msgspec
 
+from context_node.admission.rates import KeyRates, KeyReport
 from context_node.cluster.connections import MemberConnections
-from context_node.cluster.members import Members
-from context_node.cluster.rpc import REPORT, Report, ReportedShard
-from context_node.cluster.shard_map import MappedNode, ShardMap, public_id
+from context_node.cluster.members import MappedNode, Members, ShardMap, public_id
+from context_node.cluster.rpc import KEYS, REPORT, Report, ReportedShard
 from context_node.health.conditions import NodeCondition
 from context_node.replication.quiescence import led_by
 from context_node.replication.replica_store import ReplicaStore
@@ -22,6 +26,11 @@ from context_node.transport.handshake import PeerIdentity
 
 _reports = msgspec.msgpack.Decoder(Report)
 _encode = msgspec.msgpack.Encoder().encode
+
+KEY_REPORT_DELAY_S = 0.02
+"""Time for which requests are collected for one report."""
+
+_key_reports = msgspec.msgpack.Decoder(dict[str, KeyReport])
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,3 +192,26 @@ class Reports:
         if is_connected:
             self._sent_report = b""
             self.report_due.set()
+
+
+def share_rates(
+    rates: KeyRates, members: Members, connections: MemberConnections, clock: Callable[[], float]
+) -> None:
+    """Exchange the reports of `rates` from now on. `clock` is that of its requests."""
+    loop = asyncio.get_running_loop()
+
+    def send() -> None:
+        body = msgspec.msgpack.encode(rates.take_reports())
+        for member in members.others():
+            connections.send(member.number, KEYS, body)
+
+    def send_soon() -> None:
+        loop.call_later(
+            KEY_REPORT_DELAY_S, send, context=Context()
+        )  # It must not keep a request alive.
+
+    def receive(_peer: PeerIdentity, body: bytes) -> None:
+        rates.receive(_key_reports.decode(body), clock())
+
+    rates.on_unsent(send_soon)
+    connections.on_message(KEYS, receive)

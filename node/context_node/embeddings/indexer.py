@@ -32,8 +32,8 @@ from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import shard_for
+from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
-from context_node.storage.worker import Worker
 
 logger = logging.getLogger("contextstore.embeddings")
 

@@ -12,7 +12,7 @@ from prometheus_client import CollectorRegistry
 from context_node.admission.scheduler import Admission
 from context_node.admission.storage_limits import StorageLimits
 from context_node.cluster.admin import ClusterAdmin
-from context_node.cluster.status.standalone import StandaloneStatus
+from context_node.cluster.status.reporter import StandaloneStatus
 from context_node.config.settings import HttpLimits
 from context_node.http import openapi
 from context_node.http.auth import Access, Hosts, KeyVerifier

@@ -89,10 +89,10 @@ from context_node.raft.errors import (
     RaftError,
     ReplicaPanicked,
 )
-from context_node.raft.members import ConfState
 from context_node.raft.values import (
     CommittedEntry,
     ConfChange,
+    ConfState,
     HardState,
     IncomingSnapshot,
     LoggedEntry,

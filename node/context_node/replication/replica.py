@@ -53,12 +53,16 @@ from context_node.replication.command_needs import (
     may_have_erased_text,
     needs_stored_rows,
 )
-from context_node.replication.held_messages import HeldMessages, SnapshotAnnouncements
-from context_node.replication.proposals import Proposal, Proposals
-from context_node.replication.read_index import PendingReads
+from context_node.replication.pending import (
+    HeldMessages,
+    PendingReads,
+    Proposal,
+    Proposals,
+    SnapshotAnnouncements,
+)
 from context_node.replication.shards import NOT_LED, SYSTEM_SHARD, NotShardLeader, host_node
 from context_node.storage.errors import StorageCorrupt, StorageError
-from context_node.storage.state.mapping import state_changes
+from context_node.storage.state.rows import state_changes
 from context_node.storage.state.state_store import StateStore
 
 DISK_FULL = (

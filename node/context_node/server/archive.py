@@ -5,9 +5,9 @@ import random
 from collections.abc import Callable
 from dataclasses import replace
 
-from context_node.archive import uris
 from context_node.archive.archiver import Archiver
 from context_node.archive.cold import ColdReads
+from context_node.archive.connections import read_file, unchecked_hosts
 from context_node.archive.postgres import Postgres, PostgresOptions
 from context_node.config.settings import ArchiverOptions
 from context_node.server.memory import cache_shares
@@ -58,8 +58,8 @@ def _postgres_options(archive: ArchiverOptions) -> Callable[[], PostgresOptions]
 
     def read() -> PostgresOptions:
         path = archive.postgres_file
-        dsn = uris.read_file(path) if path is not None else archive.postgres or ""
-        for host in uris.unchecked_hosts(dsn):
+        dsn = read_file(path) if path is not None else archive.postgres or ""
+        for host in unchecked_hosts(dsn):
             if host not in warned:
                 warned.add(host)
                 logger.warning(

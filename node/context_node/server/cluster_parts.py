@@ -4,16 +4,13 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from context_node.cluster.admin import ClusterAdmin
-from context_node.cluster.conf_change import ConfChanges
 from context_node.cluster.connections import MemberConnections
 from context_node.cluster.consistency_check import ConsistencyChecks
 from context_node.cluster.endpoint import Endpoint
-from context_node.cluster.heartbeat import Heartbeat
-from context_node.cluster.join import ClusterBootstrap
-from context_node.cluster.leader_transfer import LeaderTransfers
+from context_node.cluster.heartbeat import Heartbeat, RaftMessages
 from context_node.cluster.members import Members
-from context_node.cluster.membership import Membership
-from context_node.cluster.raft_messages import RaftMessages
+from context_node.cluster.membership import ClusterBootstrap, Membership
+from context_node.cluster.moves import ConfChanges, LeaderTransfers
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import NodeHealth
 from context_node.cluster.snapshot_transfer import SnapshotTransfers
@@ -23,7 +20,7 @@ from context_node.health.cluster_view import ArchiveView
 from context_node.health.conditions import NodeCondition, Readiness
 from context_node.replication.replica_store import ReplicaStore
 from context_node.server.options import NodeOptions
-from context_node.storage.worker import Worker
+from context_node.storage.disk import Worker
 from context_node.transport.mesh import Transport
 
 Spawn = Callable[[Coroutine[Any, Any, None], str], None]

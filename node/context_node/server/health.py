@@ -1,6 +1,6 @@
 """The conditions of this node: it measures them, and logs those of the whole cluster.
 
-Also keeps new data off a full disk, see `replication/disk_space.py`.
+Also keeps new data off a full disk, see `storage/disk.py`.
 """
 
 import asyncio
@@ -14,8 +14,7 @@ from context_node.health.conditions import NodeCondition
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
 from context_node.replication.shards import host_node
-from context_node.security.tls import Credentials
-from context_node.security.validity import Validity
+from context_node.security.tls import Credentials, Validity
 from context_node.storage.disk import DiskAccess
 
 logger = logging.getLogger("contextstore.node")

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 from context_node.admission.scheduler import Admission
 from context_node.cluster.consistency_check import note_comparison
-from context_node.cluster.key_reports import share_rates
 from context_node.cluster.membership import StoreRemoved
-from context_node.cluster.status.standalone import StandaloneStatus
+from context_node.cluster.reports import share_rates
+from context_node.cluster.status.reporter import StandaloneStatus
 from context_node.compactors.leases import Leases
 from context_node.compactors.scheduler import Scheduler
 from context_node.contexts.api.errors import ApiError
@@ -38,10 +38,10 @@ from context_node.service.service import NodeState, Service, ServiceParts
 from context_node.service.streams.subscriptions import notify_subscriptions
 from context_node.service.windows.window_reads import WindowCache
 from context_node.storage.data_directory import DataDirectory
+from context_node.storage.disk import Worker
 from context_node.storage.log.log_file import LogOptions
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.state.state_store import StateOptions
-from context_node.storage.worker import Worker
 from context_node.transport.mesh import Transport
 
 if TYPE_CHECKING:

@@ -7,9 +7,8 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from context_node.cluster.join import StoreCopied
 from context_node.cluster.members import recorded_nodes
-from context_node.cluster.membership import StoreRemoved
+from context_node.cluster.membership import StoreCopied, StoreRemoved
 from context_node.health.conditions import NodeCondition
 from context_node.replication.engine import Engine
 from context_node.replication.replica_store import ReplicaStore

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from context_node.backup.destination import Destination
-from context_node.cluster.shard_map import ShardMap
+from context_node.cluster.members import ShardMap
 from context_node.compactors.leases import Leases
 from context_node.contexts.shard.commands import Defaults, Rules
 from context_node.health.conditions import Readiness
@@ -42,7 +42,7 @@ from context_node.service.transfer.forks import Forks
 from context_node.service.transfer.loads import Loads
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.window_reads import WindowCache, WindowReads
-from context_node.storage.worker import Worker
+from context_node.storage.disk import Worker
 
 if TYPE_CHECKING:
     from context_node.embeddings.embeddings import Embeddings

@@ -14,17 +14,14 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from context_node.contexts.apply.machine import Machine
-from context_node.storage import commit_mark
 from context_node.storage.disk import DiskAccess
 from context_node.storage.errors import StorageCorrupt, StorageFailed
-from context_node.storage.log import identity_file
-from context_node.storage.log.identity_file import MemberIdentity, read_identity
 from context_node.storage.log.log_file import LogOptions
 from context_node.storage.log.log_store import LogStore
+from context_node.storage.log.metadata import IDENTITY_SUFFIX, MemberIdentity, read_identity
 from context_node.storage.log.records import RAFT_RECORDS, LogIdentity, RecoveredShard
-from context_node.storage.sqlite import CACHE_BYTES_MIN
-from context_node.storage.state.mapping import to_applied
-from context_node.storage.state.rows import StateChanges
+from context_node.storage.sqlite import CACHE_BYTES_MIN, MARK_SUFFIX
+from context_node.storage.state.rows import StateChanges, to_applied
 from context_node.storage.state.snapshots import remove_database
 from context_node.storage.state.state_store import StateOptions, StateStore
 
@@ -149,7 +146,7 @@ class DataDirectory:
         """Remove all state files except the databases in `named`, a list of paths."""
         kept = {os.path.basename(path) for path in named}
         for name in self.disk.names_in(self._state_dir):
-            if re.sub(f"(-wal|-journal|{commit_mark.SUFFIX})$", "", name) not in kept:
+            if re.sub(f"(-wal|-journal|{MARK_SUFFIX})$", "", name) not in kept:
                 self.disk.remove(os.path.join(self._state_dir, name))
 
     def clear(self) -> None:
@@ -161,7 +158,7 @@ class DataDirectory:
         disk.sync_directory(self._state_dir)
         self.end_quarantine()
         # These first: without the log, they would say that it is corrupt.
-        for suffix in (identity_file.SUFFIX, commit_mark.SUFFIX, "-journal", "-wal", ""):
+        for suffix in (IDENTITY_SUFFIX, MARK_SUFFIX, "-journal", "-wal", ""):
             if disk.exists(self.log_path + suffix):
                 disk.remove(self.log_path + suffix)
                 disk.sync_directory(folder)
@@ -184,7 +181,7 @@ class DataDirectory:
         unlock = disk.lock(self.log_path)
         try:
             # The database first: without its WAL and its mark it would look whole.
-            for suffix in ("", "-wal", "-journal", commit_mark.SUFFIX):
+            for suffix in ("", "-wal", "-journal", MARK_SUFFIX):
                 old, new = self.log_path + suffix, self._corrupt_log_path + suffix
                 if disk.exists(old):
                     if disk.exists(new):

@@ -1,22 +1,64 @@
-"""The file system calls that the storage makes itself. SQLite makes its own."""
+"""The disk of a node: its file system calls, the threads that wait for it, its space and its speed.
 
+`DiskAccess` has the calls that the storage makes itself. SQLite makes its own.
+
+A `Worker` has one thread for jobs such as checkpoints and vacuums, and one for syncs. Jobs run one
+at a time, in order. Outcomes arrive on the event loop that submitted the job. A queue with one
+wake-up each way costs a third of `run_in_executor`. The thread for syncs is native: there are a
+thousand syncs a second, and a Python thread would need the interpreter lock at each wake-up.
+
+`DiskSpace` says when the free space of the data directory is low or full. New writes end at a
+reserve, before the disk is really full. The reserve is for the work that goes on without them:
+checkpoints, the vacuum after a deletion, and the next start.
+
+`DiskWatch` detects a slow disk, which makes a node a bad leader: all writes of its shards wait for
+that disk. It only measures, with times from its callers.
+"""
+
+import asyncio
 import fcntl
 import logging
 import os
 import stat
+import threading
 import zlib
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from queue import SimpleQueue
+from typing import Any, Final
 
 import apsw
+
+from context_node._native import FileSync
 
 logger = logging.getLogger("contextstore.node")
 
 _REWRITE_CHUNK_BYTES: Final = 1 << 20
 _DATA_NAMES: Final = ("log.db", "state", "ticket.", ".space-probe", "lost+found")
 """Prefixes of the names in a data directory. `lost+found` belongs to the file system."""
+
+Outcome = Callable[[Any, BaseException | None], None]
+
+LOW_SHARE = 0.15
+"""Free share of a disk below which space is low."""
+
+LOW_BYTES_MAX = 16 << 30
+"""Free space that is never low. On a large disk a small share is enough for weeks."""
+
+RESERVE_SHARE_MAX = 0.05
+"""Maximum share of a disk that is reserved, so that small volumes can be used."""
+
+SPACE_AGAIN = 1.25
+"""Multiple of the reserve that must be free before a full disk takes writes again. Otherwise it
+would be full again after a few of them."""
+
+MEAN_WEIGHT = 0.2
+"""Weight of the newest COMMIT in the running mean. About ten COMMITs dominate it."""
+
+SLOW_DISK_HELD_S = 10.0
+"""Time for which a disk still counts as slow, so that leaderships do not move back and forth."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,6 +250,150 @@ def with_checksum(content: bytes) -> bytes:
 def without_checksum(stored: bytes) -> bytes | None:
     """The inverse of `with_checksum`; None if the bytes are damaged."""
     return stored[:-4] if with_checksum(stored[:-4]) == stored else None
+
+
+class Worker:
+    """A named daemon thread for jobs, and a second thread that the first `sync` starts. Call it
+    only from the thread of the event loop."""
+
+    is_closed = False
+    """Whether `close` was called. No more jobs are accepted then."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, name: str) -> None:
+        self._loop = loop
+        self._jobs: SimpleQueue[tuple[Callable[[], Any], Outcome] | None] = SimpleQueue()
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread.start()
+        self._syncs: FileSync | None = None
+        self._sync_outcomes: deque[Outcome] = deque()
+
+    def submit(self, job: Callable[[], Any], outcome: Outcome) -> None:
+        """Run `job` in the thread, then `outcome(result, error)` on the event loop. Raises
+        `RuntimeError` after `close`."""
+        if self.is_closed:
+            raise RuntimeError("this worker was closed")
+        self._jobs.put((job, outcome))
+
+    def sync(self, file: int, outcome: Outcome) -> None:
+        """Sync an open SQLite file (`sqlite.wal_file`), then call `outcome(None, error)` on the
+        event loop. The file must stay open until then, or until `close` has returned. Raises
+        `RuntimeError` after `close`, and `OSError` if the system provides no thread or socket."""
+        if self.is_closed:
+            raise RuntimeError("this worker was closed")
+        if self._syncs is None:
+            syncs = FileSync()
+            self._loop.add_reader(syncs.fileno(), self._synced)
+            self._syncs = syncs
+        self._syncs.submit(file)
+        self._sync_outcomes.append(outcome)
+
+    def _synced(self) -> None:
+        assert self._syncs is not None
+        outcomes = [(self._sync_outcomes.popleft(), error) for error in self._syncs.take()]
+        for outcome, error in outcomes:
+            try:
+                outcome(None, error)
+            except Exception as raised:
+                self._loop.call_exception_handler(
+                    {"message": "the callback of a sync failed", "exception": raised}
+                )
+
+    async def run(self, job: Callable[[], Any]) -> Any:
+        """Run `job` in the thread and return its result, or raise its error."""
+        done: asyncio.Future[Any] = self._loop.create_future()
+
+        def settle(result: Any, error: BaseException | None) -> None:
+            if done.cancelled():
+                return
+            if error is None:
+                done.set_result(result)
+            else:
+                done.set_exception(error)
+
+        self.submit(job, settle)
+        return await done
+
+    def close(self) -> None:
+        """Finish the queued jobs and end the threads. Outcomes of jobs may still arrive afterwards,
+        those of syncs do not. May be repeated."""
+        self.is_closed = True
+        self._jobs.put(None)
+        self._thread.join()
+        if self._syncs is not None:
+            if not self._loop.is_closed():
+                self._loop.remove_reader(self._syncs.fileno())
+            self._syncs.close()
+            self._syncs = None
+
+    def _run(self) -> None:
+        while (entry := self._jobs.get()) is not None:
+            job, outcome = entry
+            result: Any = None
+            error: BaseException | None = None
+            try:
+                result = job()
+            except BaseException as raised:
+                error = raised
+            try:
+                self._loop.call_soon_threadsafe(outcome, result, error)
+            except RuntimeError:
+                # The loop is closed, so the outcome has no recipient.
+                return
+
+
+class DiskSpace:
+    """`reserve_bytes`: free space below which the disk counts as full; 0: only when a write
+    fails."""
+
+    def __init__(self, reserve_bytes: int) -> None:
+        self.found: Space | None = None
+        """The newest measurement; None if the file system reports none."""
+        self.is_low = False
+        """Also true while the disk is full."""
+        self.is_full = False
+        self._reserve_bytes = reserve_bytes
+
+    def take(self, found: Space | None) -> None:
+        """Take a new measurement."""
+        self.found = found
+        if found is None:
+            self.is_low = self.is_full = False
+            return
+        reserve = min(self._reserve_bytes, RESERVE_SHARE_MAX * found.size_bytes)
+        self.is_full = found.free_bytes < reserve * (SPACE_AGAIN if self.is_full else 1)
+        low = min(LOW_SHARE * found.size_bytes, LOW_BYTES_MAX)
+        self.is_low = self.is_full or found.free_bytes < low
+
+
+class DiskWatch:
+    """The running mean of the log's COMMIT times. `limit_s`: mean in seconds above which the disk
+    is slow; 0 disables the check. `now` is the time of a monotonic clock, in seconds."""
+
+    def __init__(self, limit_s: float) -> None:
+        self.mean_s = 0.0
+        self._limit_s = limit_s
+        self._began: float | None = None
+        self._slow_until = -1.0
+
+    def begin(self, now: float) -> None:
+        """A COMMIT has begun."""
+        self._began = now
+
+    def end(self, now: float) -> None:
+        """The COMMIT has ended."""
+        if self._began is None:
+            return
+        self.mean_s += MEAN_WEIGHT * (now - self._began - self.mean_s)
+        self._began = None
+        if self._limit_s and self.mean_s > self._limit_s:
+            self._slow_until = now + SLOW_DISK_HELD_S
+
+    def is_slow(self, now: float) -> bool:
+        """Whether the disk is slow, or was in the last `SLOW_DISK_HELD_S`. A single COMMIT of ten
+        times the limit is enough."""
+        if self._began is not None and self._limit_s and now - self._began > 10 * self._limit_s:
+            self._slow_until = now + SLOW_DISK_HELD_S
+        return now < self._slow_until
 
 
 def _sync(path: str, flags: int) -> None:

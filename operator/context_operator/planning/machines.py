@@ -1,14 +1,13 @@
 """Decides what to do about lost machines, and about machines with too many pods.
 
-The replicas of a lost node are copied to live nodes if those can take them (`health/repair.py`).
-Otherwise its pod starts again with an empty volume, but only when a free machine was found: until
-then the old volume is the best chance of a full set of replicas.
+The replicas of a lost node are copied to live nodes if those can take them
+(`health/cluster_view.py`). Otherwise its pod starts again with an empty volume, but only when a
+free machine was found: until then the old volume is the best chance of a full set of replicas.
 """
 
 from collections import Counter
 
-from context_node.health.cluster_view import ClusterView, ShardView
-from context_node.health.repair import lost_nodes, repaired_nodes
+from context_node.health.cluster_view import ClusterView, ShardView, lost_nodes, repaired_nodes
 from context_node.placement.machines import TOLERANT_VOTERS_MIN, can_spread
 from context_operator.planning.observed import (
     Desired,

@@ -11,7 +11,7 @@ ARCHIVE_MARKS = "context_node.contexts.apply.archive_positions"
 CHANGES = "context_node.contexts.shard.changes"
 CONTEXT = "context_node.contexts.shard.context"
 HISTORY = "context_node.service.base.history"
-STORING = "context_node.storage.state.mapping"
+STORING = "context_node.storage.state.rows"
 
 _WRITE = "            await self._archive.write(replica.shard, led.term, batch.messages, batch.contexts)\n"
 _NOTE = "        accepted(await replica.propose(NoteArchived(self._now_ms(), tuple(batch.positions))))\n"

@@ -5,10 +5,10 @@ from support.contexts.planted import Mutant
 ENGINE = "context_node.replication.engine"
 REPLICA_STORE = "context_node.replication.replica_store"
 MAINTENANCE = "context_node.replication.maintenance.loop"
-TRUNCATION = "context_node.replication.maintenance.log_truncation"
+TRUNCATION = "context_node.replication.maintenance.schedules"
 LOG = "context_node.storage.log.log_store"
-LOG_WRITER = "context_node.replication.log_writer"
-PENDING = "context_node.replication.held_messages"
+LOG_WRITER = "context_node.replication.engine"
+PENDING = "context_node.replication.pending"
 LOG_FILE = "context_node.storage.log.log_file"
 REPLICA = "context_node.replication.replica"
 

@@ -3,8 +3,8 @@
 from support.contexts.planted import Mutant
 
 REPLICA = "context_node.replication.replica"
-PROPOSALS = "context_node.replication.proposals"
-READ_INDEX = "context_node.replication.read_index"
+PROPOSALS = "context_node.replication.pending"
+READ_INDEX = "context_node.replication.pending"
 ENGINE = "context_node.replication.engine"
 ENDPOINT = "context_node.cluster.endpoint"
 COMMAND_NEEDS = "context_node.replication.command_needs"

@@ -18,8 +18,8 @@ from context_node.health.cluster_view import (
     ReplicaView,
     ShardView,
     cluster_info,
+    with_repairs,
 )
-from context_node.health.repair import with_repairs
 from context_node.placement.model import AddLearner, Promote, Remove, Step, TransferLeader
 from context_node.placement.planner import plan as plan_placement
 from context_operator.planning import steps

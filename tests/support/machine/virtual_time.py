@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from context_node._native import sync_file
-from context_node.storage.worker import Outcome, Worker
+from context_node.storage.disk import Outcome, Worker
 
 
 class VirtualTimeLoop(asyncio.SelectorEventLoop):

@@ -10,9 +10,9 @@ from obstore.store import MemoryStore
 
 from context_node.backup.creation import Creation
 from context_node.backup.destination import Destination
-from context_node.backup.manifest import Manifest
+from context_node.backup.format import Manifest
+from context_node.backup.layers import read_batches
 from context_node.backup.pages import Query
-from context_node.backup.reader import read_batches
 from context_node.contexts.shard.context import read_meta
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.storage.state.packing import unpack

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from context_node.backup.creation import Creation
 from context_node.backup.destination import Destination, open_destination
-from context_node.backup.manifest import Manifest
+from context_node.backup.format import Manifest
 from context_node.backup.pages import Query
 from context_node.backup.resharding import PART_BYTES, plan_restore, restore_id
 from context_node.contexts.api.errors import ApiError

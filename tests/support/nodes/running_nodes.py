@@ -26,8 +26,8 @@ from context_node.replication.replica import Replica
 from context_node.server.node import Node
 from context_node.server.options import NodeOptions
 from context_node.service.service import Service
+from context_node.storage.disk import Worker
 from context_node.storage.sqlite import abandon
-from context_node.storage.worker import Worker
 
 DEADLINE_S = 120.0
 

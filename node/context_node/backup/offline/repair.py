@@ -4,11 +4,16 @@ Lost messages come from the archive if it has them. A context that still lacks a
 again as by a restore from an archive: with a placeholder for each lost message, so that all seqs
 stay, and without its past windows and idempotency keys. So is a context with a lost file, which
 would fail every read: a note takes the place of the part that had it.
+
+`Replay` applies commands to a state database outside a node.
+
+The files of a recovered state database are read from its chunks or from the object storage.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import closing, suppress
 from functools import partial
+from hashlib import sha256
 from typing import Any
 
 import apsw
@@ -16,34 +21,54 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.backup.copies import ContextCopy, CopiedMessage, as_loaded, new_window
-from context_node.backup.offline.replay import Replay
+from context_node.backup.destination import Destination
+from context_node.backup.errors import BackupRefused
+from context_node.backup.pages import FILE_PAGE_BYTES, FileQuery, encode_response
 from context_node.backup.row_checks import message_id
 from context_node.contexts.api.patched_metadata import PatchedRow
-from context_node.contexts.api.results import ErrorResult
-from context_node.contexts.shard.changes import SEQ_MASK, rowid
-from context_node.contexts.shard.commands import FinishLoad, Rules, StoredMessage
+from context_node.contexts.api.results import CommandResult, ErrorResult
+from context_node.contexts.shard.changes import SEQ_MASK, Changes, rowid
+from context_node.contexts.shard.commands import (
+    Command,
+    FinishLoad,
+    NoteArchived,
+    PreparedCommand,
+    Rules,
+    StoredMessage,
+    decode_command,
+)
 from context_node.contexts.shard.context import (
+    Context,
     ContextMeta,
     IdRow,
     read_meta,
     read_record,
 )
 from context_node.contexts.shard.erasures import all_redacted, redacted
-from context_node.contexts.shard.file_state import Upload
+from context_node.contexts.shard.file_state import CHUNK_BYTES, Upload, chunk_count
 from context_node.contexts.shard.loads import Completion, LoadPart, LoadRows
 from context_node.contexts.window.extents import Extent, Unchanged, held_ranges
 from context_node.contexts.window.items import Info, info_decoder, info_encoder, timestamp
 from context_node.contexts.window.preambles import NO_PREAMBLE, encode_preamble
 from context_node.messages.file_stubs import find_stubs
 from context_node.messages.parts import TEXT, PartInfo, encode_json
+from context_node.raft import EntryKind, LoggedEntry
+from context_node.replication.command_needs import found_for, load_context, needs_stored_rows
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageCorrupt
 from context_node.storage.sqlite import connect
 from context_node.storage.state import tables
-from context_node.storage.state.mapping import machine_record
+from context_node.storage.state.files import CHUNK, OBJECT, decode_held
 from context_node.storage.state.packing import pack
-from context_node.storage.state.rows import ContextRow, StateChanges
+from context_node.storage.state.rows import (
+    ContextRow,
+    StateChanges,
+    machine_record,
+    read_machine,
+    state_changes,
+)
 from context_node.storage.state.state_store import StateStore
+from context_node.storage.state.tables import read_applied
 
 ReadArchive = Callable[[str, int, int, int], Awaitable[list[StoredMessage]]]
 """(id, incarnation, first, last): those of the messages [first, last] that the archive has."""
@@ -55,6 +80,64 @@ LOST_TOKENS = 10
 PAGE_MESSAGES = 100
 
 _LOADED_TABLES = ("rewrites", "message_ids", "keys", "patched_metadata")
+
+FLUSH_BYTES = 8 << 20
+CONTEXTS_MAX = 1_000
+"""Maximum number of contexts in memory."""
+
+NO_BUCKET = (
+    "Files of this cluster are in object storage. Set CONTEXTSTORE_FILES_URL and its credentials"
+    " as for the nodes."
+)
+
+
+class Replay:
+    """The state machine of a database. All methods raise `StorageError`."""
+
+    def __init__(self, store: StateStore) -> None:
+        self.machine = read_machine(store.applied(), store.policies())
+        self._store = store
+        self._index, self._term = store.applied().index, store.applied().term
+
+    def run(self, entries: Iterable[LoggedEntry], *, rebuilt: Collection[str] = ()) -> None:
+        """Apply the entries that follow the database's state, and store their effects.
+        `rebuilt` are the ids of contexts that have another window than at that time.
+        Raises `msgspec.DecodeError` for a command of a newer version."""
+        for index, term, kind, data, _ in entries:
+            self._index, self._term = index, term
+            command = decode_command(data) if kind == EntryKind.NORMAL and data else None
+            # Archive positions would only trim messages.
+            if command is not None and not isinstance(command, NoteArchived):
+                if isinstance(command, PreparedCommand) and command.context_id in rebuilt:
+                    command = _for_any_window(command)
+                self.apply(index, command)
+        self.flush()
+
+    def apply(self, index: int, command: Command) -> CommandResult:
+        """Apply a command as that of entry `index`."""
+        machine = self.machine
+        if reads_rows := needs_stored_rows(command, machine):
+            self.flush()
+        found = found_for(command, machine, self._context, self._store)
+        result, _ = machine.apply(index, command, found)
+        is_full = (
+            machine.changes.pending_bytes > FLUSH_BYTES or len(machine.contexts) > CONTEXTS_MAX
+        )
+        if is_full or reads_rows:
+            self.flush()
+        return result
+
+    def flush(self) -> None:
+        """Store all changes."""
+        conf_state = self._store.applied().conf_state
+        self._store.flush(state_changes(self.machine, self._index, self._term, conf_state))
+        self.machine.changes = Changes()
+        self.machine.contexts.clear()
+
+    def _context(self, context_id: str) -> Context | None:
+        return self.machine.contexts.get(context_id) or load_context(
+            context_id, self.machine, self._store, lambda at: partial(self._store.messages, at)
+        )
 
 
 class Repair:
@@ -204,7 +287,7 @@ class Repair:
             self.rebuilt.append(row.id)
             window = new_window(_without(window.extents, gone), meta.version)
             meta.newest.revision = None
-        # `files.find_lost` looks at the contents of its files later.
+        # `find_lost` looks at the contents of its files later.
         end = as_loaded(copy.end(row.id, meta, window, encode_preamble(preamble)), 0)
         completion = Completion(end, tuple(patched.values()), is_rebuilt=bool(gone))
         result = apply(FinishLoad(row.id, 0, Rules(), "repair", parts, completion))
@@ -216,6 +299,30 @@ class Repair:
             if (name := message_id(message.body)) is not None:
                 return self._old.message_ids(row.ordinal, [name]).get(name)
         return None
+
+
+async def read_file_page(
+    connection: apsw.Connection, bucket: Destination | None, query: FileQuery
+) -> bytes:
+    """The encoded response to a query. Raises `BackupError`."""
+    statement = "SELECT record FROM file_holders WHERE ordinal=? AND digest=?"
+    size = decode_held(connection.execute(statement, (query.ordinal, query.digest)).get).size_bytes
+    stop = min(size, query.start + FILE_PAGE_BYTES)
+    data = await _read_content(connection, bucket, query.digest, query.start, stop)
+    return encode_response(read_applied(connection).index, data)
+
+
+async def find_lost(connection: apsw.Connection, bucket: Destination | None) -> set[bytes]:
+    """The digests of the files whose content is damaged or missing. Raises `BackupError`."""
+    lost = set()
+    held: list[Any] = connection.execute(
+        "SELECT digest, record FROM file_holders GROUP BY digest"
+    ).fetchall()
+    for digest, record in held:
+        content = await _read_content(connection, bucket, digest, 0, decode_held(record).size_bytes)
+        if content is None or sha256(content).digest() != digest:
+            lost.add(digest)
+    return lost
 
 
 def _copy_load(source: apsw.Connection, target: apsw.Connection, ordinal: int) -> bool:
@@ -300,3 +407,25 @@ def _loss(context_id: str, lost: set[int], meta: ContextMeta, result: object) ->
         f"{context_id} has lost {len(lost):,} of the messages {min(lost)} to {max(lost)} ({why}),"
         f" {others}."
     )
+
+
+def _for_any_window(command: PreparedCommand) -> PreparedCommand:
+    """The command without the versions in its basis. In a rebuilt context these would make every
+    command stale, also those that the cluster has acknowledged."""
+    if command.basis is None:
+        return command
+    return replace(command, basis=replace(command.basis, epoch=None, version=None))
+
+
+async def _read_content(
+    connection: apsw.Connection, bucket: Destination | None, digest: bytes, start: int, stop: int
+) -> bytes | None:
+    numbers = range(start // CHUNK_BYTES, chunk_count(stop))
+    chunks = [connection.execute(CHUNK, (digest, number)).get for number in numbers]
+    if all(chunks):
+        return b"".join(chunks)
+    if (name := connection.execute(OBJECT, (digest,)).get) is None:
+        return None
+    if bucket is None:
+        raise BackupRefused(NO_BUCKET)
+    return await bucket.get(name, stop, start)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from context_node.archive import uris
+from context_node.archive.connections import read_file
 from context_node.archive.errors import ArchiveError
 from context_node.archive.postgres import PostgresOptions
 from context_node.archive.reader import ArchivedContextRow, ArchiveReader
@@ -59,7 +59,7 @@ def archive_uri(file: Path | None) -> str:
             )
         return given
     try:
-        return uris.read_file(file)
+        return read_file(file)
     except ArchiveError as error:
         raise CannotStart(f"{error}.") from error
 

@@ -8,12 +8,11 @@ from typing import Any
 
 import click
 
-from context_node.backup.catalog import Entry, find_backup
+from context_node.backup.catalog import Entry, check_backup, find_backup, survey
 from context_node.backup.destination import open_destination
 from context_node.backup.erasures import save_erasures
 from context_node.backup.errors import BackupDamaged
 from context_node.backup.pruning import Retention, prune
-from context_node.backup.verification import check_backup, survey
 from context_node.cli.archive.commands import archive_options, no_erasures_option
 from context_node.cli.backup.creation import NodeSource, back_up_cluster, node_errors
 from context_node.cli.backup.offline import back_up_directories

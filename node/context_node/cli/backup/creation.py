@@ -11,9 +11,8 @@ from context_node.backup.creation import Creation, NameTaken, Progress
 from context_node.backup.destination import Destination, open_destination
 from context_node.backup.erasures import save_erasures
 from context_node.backup.errors import BackupError, BackupFailed, BackupRefused
-from context_node.backup.manifest import Manifest
-from context_node.backup.pages import Query
-from context_node.backup.sources import BackupInput, Origin
+from context_node.backup.format import Manifest
+from context_node.backup.pages import BackupInput, Origin, Query
 from context_node.cli.remote.client import open_client, reason
 from context_node.cli.remote.progress import ProgressBar
 from context_node.health.cluster_view import bytes_text

@@ -16,11 +16,10 @@ from context_node.archive.reader import ArchiveReader
 from context_node.backup import pages
 from context_node.backup.destination import Destination, open_destination
 from context_node.backup.errors import BackupFailed, BackupRefused
-from context_node.backup.manifest import Manifest
-from context_node.backup.offline.files import read_file_page
-from context_node.backup.offline.repair import ReadArchive
+from context_node.backup.format import Manifest
+from context_node.backup.offline.repair import ReadArchive, read_file_page
 from context_node.backup.offline.survivors import Survivors, open_survivors
-from context_node.backup.sources import Origin
+from context_node.backup.pages import Origin
 from context_node.cli.archive.jobs import URI, open_archive
 from context_node.cli.backup.creation import create_backup
 from context_node.cli.remote.progress import ProgressBar

@@ -12,13 +12,12 @@ from pathlib import Path
 import click
 import msgspec
 
-from context_node.backup.catalog import find_backup
+from context_node.backup.catalog import check_backup, find_backup
 from context_node.backup.destination import Destination, open_destination
 from context_node.backup.erasures import KnownErasures
 from context_node.backup.errors import BackupDamaged, BackupRefused
-from context_node.backup.manifest import Manifest
+from context_node.backup.format import Manifest
 from context_node.backup.resharding import RestorePlan, backup_id_in, plan_restore, restore_id
-from context_node.backup.verification import check_backup
 from context_node.cli.backup import erasures
 from context_node.cli.backup.creation import MSGPACK, node_errors
 from context_node.cli.backup.results import contents, exit_codes, print_result, summary

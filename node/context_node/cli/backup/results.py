@@ -8,7 +8,7 @@ import click
 import msgspec
 
 from context_node.backup.errors import BackupFailed, BackupRefused
-from context_node.backup.manifest import Manifest
+from context_node.backup.format import Manifest
 from context_node.contexts.window.items import timestamp
 from context_node.health.cluster_view import bytes_text
 from context_node.server.exits import CannotStart, WorkFailed

@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator
 from datetime import timedelta
 from typing import NamedTuple
 
-from context_node.cluster.conf_change import CAUGHT_UP_ENTRIES
 from context_node.cluster.connections import MemberConnections
 from context_node.cluster.members import Members
+from context_node.cluster.moves import CAUGHT_UP_ENTRIES
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import ReportedShard
 from context_node.contexts.shard.cluster_state import NodeRecord

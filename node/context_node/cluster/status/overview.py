@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
-from context_node.cluster.conf_change import CAUGHT_UP_ENTRIES
+from context_node.cluster.moves import CAUGHT_UP_ENTRIES
 from context_node.cluster.rpc import Follower, NodeStatus, ReplicaStatus
 from context_node.cluster.status.members_watch import MemberAbsence
 from context_node.contexts.shard.cluster_state import NodeRecord

@@ -3,8 +3,7 @@
 import msgspec
 from aiohttp import web
 
-from context_node.backup.pages import PageRequest
-from context_node.backup.sources import Origin
+from context_node.backup.pages import Origin, PageRequest
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.shard.cluster_state import BackupRecord
 from context_node.http.calls import Call

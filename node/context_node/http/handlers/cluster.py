@@ -7,7 +7,7 @@ that a replaced administrator cannot undo the changes of its successor.
 import msgspec
 
 from context_node.cluster.admin import ClusterAdmin
-from context_node.cluster.shard_map import ShardMap
+from context_node.cluster.members import ShardMap
 from context_node.contexts.api.errors import InvalidRequest, Unprocessable
 from context_node.health.cluster_view import ClusterView, SelfView, ShardComparison
 from context_node.http.calls import Call

@@ -16,18 +16,19 @@ from context_node.config.settings import MaintenanceLimits
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.shard.file_state import CHUNK_BYTES
 from context_node.replication.engine import Engine
-from context_node.replication.maintenance.checkpoint_schedule import CheckpointSchedule, wal_limit
 from context_node.replication.maintenance.context_cache import ContextCache
-from context_node.replication.maintenance.flush_schedule import FlushSchedule
-from context_node.replication.maintenance.log_truncation import (
+from context_node.replication.maintenance.schedules import (
+    CheckpointSchedule,
+    FlushSchedule,
     truncate_log,
     truncation_index,
+    wal_limit,
     would_shrink,
 )
 from context_node.replication.maintenance.vacuum import Vacuum
 from context_node.replication.replica import Replica
+from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
-from context_node.storage.worker import Worker
 
 MARK_SYNC_S = 0.5
 """Minimum time between two syncs of the log's commit mark. After a power cut, damage to later

@@ -13,9 +13,9 @@ from functools import partial
 from context_node.config.settings import ScrubOptions
 from context_node.replication.engine import Engine
 from context_node.replication.replica import Replica
+from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageCorrupt, StorageError
 from context_node.storage.sqlite import PAGE_BYTES
-from context_node.storage.worker import Worker
 
 FIRST_AFTER_S = 30.0
 """Time from a start to the first scrub."""

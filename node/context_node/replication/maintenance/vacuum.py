@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable
 
 from context_node.replication.engine import Engine
 from context_node.replication.replica import Replica
+from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
-from context_node.storage.worker import Worker
 
 STEP_S = 0.01
 """Time budget of one step. At least one shard is always processed."""

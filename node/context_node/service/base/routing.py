@@ -27,10 +27,9 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, get_typ
 
 from context_node.admission.scheduler import Admission, Caller, next_caller
 from context_node.cluster.endpoint import Endpoint
-from context_node.cluster.members import Members
+from context_node.cluster.members import Members, ShardMap
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import RemoteCall
-from context_node.cluster.shard_map import ShardMap
 from context_node.contexts.api.errors import Unavailable
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory

@@ -13,7 +13,7 @@ from typing import TypeVar
 from context_node.backup import pages
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupRefused
-from context_node.backup.sources import Origin
+from context_node.backup.pages import Origin
 from context_node.contexts.api.errors import Unavailable, Unprocessable, accepted
 from context_node.contexts.shard.cluster_state import BackupRecord, NoteBackup
 from context_node.replication.replica import Replica
@@ -22,9 +22,9 @@ from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.base.history import ROWS_PER_READ, HistoryReader
 from context_node.service.base.routing import On, OperationRouter, read, write
 from context_node.service.files.contents import read_content
+from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
 from context_node.storage.state.packing import pack
-from context_node.storage.worker import Worker
 
 PAUSE_FACTOR = 2.0
 """The pause after a page, as a multiple of the time that the page took."""

@@ -38,8 +38,9 @@ from context_node.contexts.window.items import info_decoder
 from context_node.contexts.window.preambles import Preamble
 from context_node.replication.replica import Replica
 from context_node.replication.shards import shard_for
-from context_node.storage.state.mapping import decode_result
-from context_node.storage.state.packing import NAME_BYTES, name_hash, unpack
+from context_node.storage.state.packing import unpack
+from context_node.storage.state.rows import decode_result
+from context_node.storage.state.state_store import NAME_BYTES, name_hash
 
 MESSAGE_BYTES_MAX = 64 << 20
 """Maximum size of a message after decompression."""

@@ -2,19 +2,27 @@
 run ended.
 
 A change is visible here at once and durable with the next commit, of the log or here.
+
+`log.db-identity` is a second copy of what makes a node a member of its cluster. With it, a node
+whose log is corrupt returns as the same member, without replicas.
 """
 
+import os
 from dataclasses import replace
+from typing import Any
 
 import apsw
+import msgspec
 
-from context_node.storage.log.identity_file import MemberIdentity, write_identity
+from context_node.storage.disk import DiskAccess, with_checksum, without_checksum
+from context_node.storage.errors import StorageFailed
 from context_node.storage.log.log_file import LogFile, LogOptions
-from context_node.storage.log.records import LogIdentity
-from context_node.storage.log.recovery import first_commit
+from context_node.storage.log.records import FORMAT_VERSION, SCHEMA, LogIdentity
 
 STARTS_MAX = 16
 """Number of starts that are remembered."""
+
+IDENTITY_SUFFIX = "-identity"
 
 
 class LogNotes:
@@ -38,7 +46,7 @@ class LogNotes:
         )
 
     def _read(self, database: apsw.Connection, path: str, identity_if_new: LogIdentity) -> None:
-        self.boot, self.identity, self.was_clean = first_commit(database, path, identity_if_new)
+        self.boot, self.identity, self.was_clean = _first_commit(database, path, identity_if_new)
         notes = dict(
             database.execute(
                 "SELECT key, value FROM meta WHERE key "
@@ -113,3 +121,68 @@ class LogNotes:
     def _note(self, key: str, value: int | str | bytes) -> None:
         self.file.check_usable()
         self.file.bind("INSERT OR REPLACE INTO meta VALUES(?, ?)", (key, value))
+
+
+class MemberIdentity(msgspec.Struct, frozen=True):
+    """The fields are those of `LogNotes`."""
+
+    identity: LogIdentity
+    shards: int
+    nodes: bytes
+
+
+def read_identity(log_path: str, disk: DiskAccess) -> MemberIdentity | None:
+    """The copy; None if it is missing or damaged. Raises `OSError`."""
+    path = log_path + IDENTITY_SUFFIX
+    content = without_checksum(disk.read_at(path, 0, size)) if (size := disk.size(path)) else None
+    return msgspec.msgpack.decode(content, type=MemberIdentity) if content else None
+
+
+def write_identity(log_path: str, disk: DiskAccess, member: MemberIdentity) -> None:
+    """Replace the copy atomically and durably, if it differs. Raises `OSError`."""
+    if read_identity(log_path, disk) == member:
+        return
+    partial = f"{log_path}{IDENTITY_SUFFIX}.partial"
+    if disk.exists(partial):
+        disk.remove(partial)
+    disk.write_at(partial, 0, with_checksum(msgspec.msgpack.encode(member)))
+    disk.sync_file(partial)
+    disk.rename(partial, log_path + IDENTITY_SUFFIX)
+    disk.sync_directory(os.path.dirname(log_path) or ".")
+
+
+def _first_commit(
+    database: apsw.Connection, path: str, identity_if_new: LogIdentity
+) -> tuple[int, LogIdentity, bool]:
+    """Create missing tables and count this start. Once synced, this commit makes recovered data
+    durable (P9).
+
+    Returns the number of this start, from 1; the identity of the log; and whether it is new or was
+    closed with no bytes of purged contexts in any file. Raises `StorageFailed` for an unknown
+    format.
+    """
+    database.execute("BEGIN IMMEDIATE")
+    if database.execute("SELECT count(*) FROM sqlite_schema WHERE name='meta'").get == 0:
+        database.execute(SCHEMA)
+        new = {
+            "format": FORMAT_VERSION,
+            "store_uuid": identity_if_new.store_uuid,
+            "cluster_id": identity_if_new.cluster_id,
+            "created_ms": identity_if_new.created_ms,
+            "boot": 0,
+            "scrubbed": 1,
+        }
+        database.executemany("INSERT INTO meta VALUES(?,?)", new.items())
+    database.execute("UPDATE meta SET value=value+1 WHERE key='boot'")
+    meta: dict[str, Any] = {
+        str(key): value for key, value in database.execute("SELECT key, value FROM meta")
+    }
+    if meta.get("format") != FORMAT_VERSION:
+        raise StorageFailed(
+            path, "open", f"log format {meta.get('format')} is not {FORMAT_VERSION}"
+        )
+    # How this run will end is not known yet.
+    database.execute("DELETE FROM meta WHERE key='scrubbed'")
+    database.execute("COMMIT")
+    identity = LogIdentity(meta["store_uuid"], meta["cluster_id"], meta["created_ms"])
+    return meta["boot"], identity, "scrubbed" in meta

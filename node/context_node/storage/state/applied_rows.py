@@ -8,7 +8,7 @@ from context_node.contexts.api.results import CommandResult
 from context_node.contexts.shard.changes import Changes, rowid
 from context_node.contexts.shard.context import BodyInfoRow
 from context_node.contexts.window.ranges import Range
-from context_node.storage.state.mapping import decode_result
+from context_node.storage.state.rows import decode_result
 from context_node.storage.state.state_store import StateStore
 
 

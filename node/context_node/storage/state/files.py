@@ -14,7 +14,7 @@ import apsw
 import msgspec
 
 from context_node.contexts.shard.file_state import FileChanges, HeldFile
-from context_node.storage.state.mapping import machine_record
+from context_node.storage.state.rows import machine_record
 from context_node.storage.state.tables import read_applied
 
 HELD: Final = "SELECT digest, record FROM file_holders WHERE ordinal=? ORDER BY digest"

@@ -1,18 +1,25 @@
-"""Finds the stored contexts of a list, by the index `listings` wherever that reads less.
+"""Lists the stored contexts of a shard, and counts those under an id prefix.
 
-The index has the contexts of each term by last message. So a page in that order reads only its own
-entries, however many contexts the shard or the term has. With several terms the query follows the
-rarest, and looks up the others.
+A list uses the index `listings` wherever that reads less. The index has the contexts of each term
+by last message. So a page in that order reads only its own entries, however many contexts the shard
+or the term has. With several terms the query follows the rarest, and looks up the others.
 
 Invariant: a page begins strictly after `after`, so that no context is repeated, and none is skipped
 unless it moved. SQLite compares text as UTF-8 bytes. That is the order of code points, as in
 Python.
+
+The contexts, messages and bytes under a prefix are counted without a scan for each question. The
+first question about a prefix sums its rows. After that, each flush adds its growth. The sums are
+only in memory, so they cannot differ from the rows after a crash or a snapshot.
 """
 
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
+from context_node.contexts.api.views import Totals
 from context_node.contexts.shard.context import STATUSES
 from context_node.contexts.shard.index_terms import EVERY, indexed_prefixes, prefix_term
 from context_node.contexts.shard.list_filter import ListFilter, Position
@@ -36,6 +43,22 @@ _HAS_TERM: Final = (
     " AND other.last_message_at=c.last_message_at AND other.id=c.id)"
 )
 _LATEST: Final = 2**63 - 1
+
+Size = tuple[int, str, int, int]
+"""(ordinal, id, messages, bytes) of a context."""
+
+PREFIXES_MAX: Final = 100_000
+"""Number of prefixes at which all sums are forgotten. Those of deleted keys would stay for ever."""
+
+_SUM: Final = (
+    "SELECT count(*), coalesce(sum(messages), 0), coalesce(sum(size_bytes), 0) FROM contexts"
+    " WHERE id>=? AND id<?"
+)
+_ALL: Final = "SELECT contexts, messages, size_bytes FROM totals"
+_SIZES: Final = (
+    "SELECT id, messages, size_bytes FROM contexts"
+    " WHERE ordinal IN (SELECT value FROM json_each(?))"
+)
 
 
 class _Scan(NamedTuple):
@@ -139,6 +162,54 @@ def prefix_end(prefix: str) -> str | None:
             return prefix[:-1] + chr(following)
         prefix = prefix[:-1]
     return None
+
+
+class PrefixTotals:
+    """The totals of one state database. `query` returns the rows of a statement."""
+
+    def __init__(self, query: Callable[[str, Sequence[Any]], list[Any]]) -> None:
+        self._query = query
+        self._sums: dict[str, Totals] = {}
+        self._lengths: set[int] = set()
+        """Of the prefixes in `_sums`."""
+
+    def stored(self, prefixes: Sequence[str]) -> list[Totals]:
+        """The totals of the stored contexts whose ids begin with each prefix."""
+        if len(self._sums) >= PREFIXES_MAX:
+            self._sums.clear()
+        for prefix in prefixes:
+            if prefix not in self._sums:
+                asked = (_SUM, (prefix, prefix_end(prefix))) if prefix else (_ALL, ())
+                (row,) = self._query(*asked)
+                self._sums[prefix] = Totals(*row)
+                self._lengths.add(len(prefix))
+        return [self._sums[prefix] for prefix in prefixes]
+
+    def growth(self, written: Iterable[Size], deleted: Sequence[int]) -> dict[str, Totals]:
+        """By how much `stored` will differ after a flush that writes and deletes these contexts.
+        Only for prefixes that were asked for."""
+        if not self._sums:
+            return {}
+        new = [size for size in written if self._prefixes(size[1])]
+        if not new and not deleted:
+            return {}
+        ordinals = msgspec.json.encode([*deleted, *(size[0] for size in new)]).decode()
+        changes = [(id, Totals(1, messages, size)) for _, id, messages, size in new]
+        for id, messages, size in self._query(_SIZES, (ordinals,)):
+            changes.append((id, Totals(-1, -messages, -size)))
+        growth: dict[str, Totals] = {}
+        for id, change in changes:
+            for prefix in self._prefixes(id):
+                growth[prefix] = growth[prefix] + change if prefix in growth else change
+        return growth
+
+    def add(self, growth: Mapping[str, Totals]) -> None:
+        """The flush with this growth has succeeded."""
+        for prefix, change in growth.items():
+            self._sums[prefix] += change
+
+    def _prefixes(self, id: str) -> set[str]:
+        return {prefix for length in self._lengths if (prefix := id[:length]) in self._sums}
 
 
 def _term_scan(term: int, status: int, terms: Sequence[int], *, has_row: bool = False) -> _Scan:

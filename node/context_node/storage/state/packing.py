@@ -1,4 +1,4 @@
-"""The compact forms in which a state database has messages, message ids and idempotency keys.
+"""The compact form in which a state database has messages.
 
     unpack(pack(body, info)) == (body, info)
 
@@ -8,7 +8,6 @@ depend on its content alone (section 3.1.1). Replicas compare those.
 """
 
 import threading
-from hashlib import blake2b
 from typing import Final
 
 import zstandard
@@ -20,9 +19,6 @@ CHECKSUM_BYTES: Final = 4
 SHORT_BYTES_MAX: Final = 1024
 """Short messages are hard to shrink and get a thorough level. Long ones get the fastest, because a
 flush holds the event loop."""
-
-NAME_BYTES: Final = 12
-"""Among a million names of one context, two have the same hash with a probability of 1e-17."""
 
 _SEPARATOR: Final = b"\0"
 
@@ -37,12 +33,6 @@ def unpack(packed: bytes) -> tuple[bytes, bytes]:
     """The body and the info of a message. Raises `zstandard.ZstdError` if it is damaged."""
     body, _, info = _codecs.decompressor.decompress(packed).partition(_SEPARATOR)
     return body, info
-
-
-def name_hash(name: str) -> bytes:
-    """What is stored of an idempotency key or a message id. They are looked up, but never
-    listed."""
-    return blake2b(name.encode(), digest_size=NAME_BYTES).digest()
 
 
 class _Codecs(threading.local):

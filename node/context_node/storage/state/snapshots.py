@@ -17,12 +17,10 @@ from hashlib import blake2b
 import apsw
 import msgspec
 
-from context_node.storage import commit_mark
-from context_node.storage.disk import DiskAccess
+from context_node.storage.disk import DiskAccess, Worker
 from context_node.storage.errors import DiskFull, StorageError, storage_error
-from context_node.storage.sqlite import abandon, check_pages, connect
+from context_node.storage.sqlite import MARK_SUFFIX, abandon, check_pages, connect
 from context_node.storage.state.state_store import StateOptions, StateStore
-from context_node.storage.worker import Worker
 
 CHUNK_BYTES = 1 << 20
 CHUNKS_MAX = 1 << 20
@@ -211,7 +209,7 @@ class IncomingSnapshot:
 
 def remove_database(path: str, disk: DiskAccess) -> None:
     """Remove a database with its WAL, journal and mark."""
-    for name in (path + commit_mark.SUFFIX, path, path + "-wal", path + "-journal"):
+    for name in (path + MARK_SUFFIX, path, path + "-wal", path + "-journal"):
         if disk.exists(name):
             disk.remove(name)
 

@@ -60,9 +60,8 @@ from context_node.storage.sqlite import (
 from context_node.storage.state import files, search_index
 from context_node.storage.state import tables as sql
 from context_node.storage.state.audit import add_events
-from context_node.storage.state.listing import Listings
-from context_node.storage.state.mapping import decode_result
-from context_node.storage.state.packing import name_hash, pack, unpack
+from context_node.storage.state.listing import Listings, PrefixTotals
+from context_node.storage.state.packing import pack, unpack
 from context_node.storage.state.rows import (
     NOTHING_APPLIED,
     Applied,
@@ -72,12 +71,15 @@ from context_node.storage.state.rows import (
     ShardTotals,
     StateChanges,
     StateDigest,
+    decode_result,
 )
-from context_node.storage.state.totals import PrefixTotals
 
 SWEEP_ROWS_PER_FLUSH: Final = 2_000
 """Maximum number of rows of deleted contexts that one flush removes. It bounds how long a purge
 holds the event loop."""
+
+NAME_BYTES: Final = 12
+"""Among a million names of one context, two have the same hash with a probability of 1e-17."""
 
 _VACUUM_ROWS: Final = 20_000
 _VACUUM_CHUNKS: Final = 512
@@ -550,6 +552,12 @@ class StateStore:
         elif not isinstance(failure, DiskFull):
             self._poison = self._poison or failure
         return failure
+
+
+def name_hash(name: str) -> bytes:
+    """What is stored of an idempotency key or a message id. They are looked up, but never
+    listed."""
+    return hashlib.blake2b(name.encode(), digest_size=NAME_BYTES).digest()
 
 
 def _writes(flush: StateChanges) -> Iterator[tuple[str, Sequence[Any]]]:

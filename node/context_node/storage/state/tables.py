@@ -1,7 +1,7 @@
 """Tables of a state database, and the statements that write them.
 
 Messages are clustered by context in one rowid table, so that a window is one range read. Keys and
-message ids are found by their hash, under the ordinal of the context (`packing`).
+message ids are found by their hash, under the ordinal of the context (`name_hash`).
 `pending_deletions` has the ordinals of deleted contexts that still have rows: deleting a long
 history takes several transactions, and ordinals are never reused. `preambles` has the instructions
 and tools of contexts, because the row in `contexts` is written at each append. `totals` has one row

@@ -1,0 +1,299 @@
+"""What waits in a replica: writes, reads, and messages to other members.
+
+A write waits until its entry is applied here, or another entry in its place. When a leader steps
+down, its writes keep waiting for a while. The next leader has every entry that a majority has, so
+most of them are still committed, and applying them here completes them normally.
+
+Only the entry with the same index and term completes a write with a result (P4, P13).
+
+A read is linearizable: it waits until this replica has applied everything that was acknowledged
+before the read (H5). It needs a read index from the group's leader. Reads of one turn share a
+request. Its response may arrive before this replica knows that the entries up to the index are
+committed. Requests and responses can be lost with connections and leaders, so a request is repeated
+after a while, and a read that waits too long is refused.
+
+A message to another member may wait for the disk, and an announced snapshot waits until it is
+fetched.
+
+Invariant: every future is completed, that of a write if necessary with `outcome_unknown`.
+"""
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from context_node.contexts.api.errors import OutcomeUnknown, Unavailable
+from context_node.contexts.api.results import CommandResult
+from context_node.contexts.shard.commands import Command
+from context_node.raft import Group, OutgoingMessage, ReadState
+
+OUTLIVE_ELECTIONS = 3
+"""Election timeouts that a write waits for its entry after its leader stepped down. By then there
+is a new leader, unless no majority is left or its votes are split repeatedly."""
+
+RETRY_TICKS = 10
+"""Ticks after which a read index is requested again, under a new context, because a new leader does
+not know the old request."""
+
+WAIT_TICKS_MAX = 50
+"""Ticks after which a waiting read is refused: there is no leader, or it reaches no majority."""
+
+SNAPSHOT_RETRY_TICKS = 50
+"""Ticks after which a snapshot is announced again to a member that has fetched no part of it. The
+announcement may be lost, and Raft itself would wait forever."""
+
+
+@dataclass(slots=True)
+class Proposal:
+    """A proposed command: its term, its size in the log, and the future for its result. `since`:
+    the tick at which its leader stepped down."""
+
+    term: int
+    command: Command
+    size: int
+    result: "asyncio.Future[CommandResult]"
+    since: int | None = None
+
+
+class Proposals:
+    """Pending writes by log index. `queued_bytes` counts those proposed in the current
+    leadership."""
+
+    def __init__(self) -> None:
+        self.queued_bytes = 0
+        self._waiting: dict[int, Proposal] = {}
+        self._have_outlived = False
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    def add(self, index: int, proposal: Proposal) -> None:
+        """Add a command that a leader appended to its log. An older write at the same index was
+        proposed in an earlier term, and its entry has been truncated."""
+        if (replaced := self._waiting.get(index)) is not None:
+            _give_up(replaced)
+        self._waiting[index] = proposal
+        self.queued_bytes += proposal.size
+
+    def at(self, index: int) -> Proposal | None:
+        """The write that waits for this entry. It stays until `done`, so that `give_up` completes
+        it if applying raises."""
+        return self._waiting.get(index)
+
+    def done(self, index: int, proposal: Proposal) -> None:
+        """The entry at this index was applied. If the write has no result yet, the entry was
+        another leader's (P13)."""
+        _give_up(proposal)
+        del self._waiting[index]
+        if proposal.since is None:
+            self.queued_bytes -= proposal.size
+
+    def outlive(self, tick: int) -> None:
+        """This replica has stepped down. The next leader may commit the pending writes or replace
+        them."""
+        for proposal in self._waiting.values():
+            if proposal.since is None:
+                proposal.since = tick
+                self._have_outlived = True
+        self.queued_bytes = 0
+
+    def tick(self, tick: int, election_ticks: int) -> None:
+        """Fail writes that have waited too long since their leader stepped down. Without a new
+        leader nothing is committed, and they would wait forever."""
+        if not self._have_outlived:
+            return
+        limit = OUTLIVE_ELECTIONS * election_ticks
+        late = [
+            index
+            for index, one in self._waiting.items()
+            if one.since is not None and tick - one.since >= limit
+        ]
+        for index in late:
+            _give_up(self._waiting.pop(index))
+        self._have_outlived = any(one.since is not None for one in self._waiting.values())
+
+    def give_up(self) -> None:
+        """Fail all pending writes with `outcome_unknown`."""
+        for proposal in self._waiting.values():
+            _give_up(proposal)
+        self._waiting.clear()
+        self.queued_bytes = 0
+
+
+def outcome_unknown() -> OutcomeUnknown:
+    """The error of a write that may still take effect, or may already have done so."""
+    return OutcomeUnknown(
+        "The write may have been stored; retry with the same Idempotency-Key to find out."
+    )
+
+
+@dataclass(slots=True)
+class Reader:
+    """A waiting read. `since`: the tick at which it arrived."""
+
+    future: "asyncio.Future[None]"
+    since: int
+
+
+class PendingReads:
+    """Reads wait in three steps: for the request of an index, for the response, and until the index
+    is applied here."""
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self._unasked: list[Reader] = []
+        self._count = 0
+        self._asked: dict[bytes, tuple[int, list[Reader]]] = {}
+        self._ahead: list[tuple[int, Reader]] = []
+
+    def __bool__(self) -> bool:
+        """Whether any read is waiting."""
+        return bool(self._unasked or self._asked or self._ahead)
+
+    @property
+    def has_unasked(self) -> bool:
+        """Whether reads are waiting for the request of an index."""
+        return bool(self._unasked)
+
+    def add(self, future: "asyncio.Future[None]", tick: int) -> None:
+        """Add a read. `ask` requests its index."""
+        self._unasked.append(Reader(future, tick))
+
+    def ask(self, boot: bytes, tick: int) -> None:
+        """Request one read index from Raft for all new reads. Its context is never used again: a
+        late response to an earlier request would serve these reads too soon."""
+        if not self._unasked:
+            return
+        self._count += 1
+        context = b"%s%x.%d" % (boot, self._group.replica_id, self._count)
+        if self._group.read_index(context):
+            self._asked[context] = (tick, self._unasked)
+            self._unasked = []
+        # Otherwise there is no leader to ask. The next tick tries again.
+
+    def serve(self, states: Sequence[ReadState], applied: int) -> None:
+        """Process Raft's responses. Reads continue once their index is applied."""
+        for index, context in states:
+            for reader in self._asked.pop(context, (0, []))[1]:
+                self._ahead.append((index, reader))
+        self.let_go(applied)
+
+    def let_go(self, applied: int) -> None:
+        """Entries up to `applied` are applied: let the reads up to there continue."""
+        if not self._ahead:
+            return
+        waiting = []
+        for index, reader in self._ahead:
+            if index > applied:
+                waiting.append((index, reader))
+            elif not reader.future.done():
+                reader.future.set_result(None)
+        self._ahead = waiting
+
+    def tick(self, tick: int) -> None:
+        """Repeat requests that may be lost, and refuse reads that have waited too long."""
+        if not self:
+            return
+        for context, (asked, readers) in list(self._asked.items()):
+            if tick - asked >= RETRY_TICKS:
+                del self._asked[context]
+                self._unasked += readers
+        self._unasked = [reader for reader in self._unasked if _is_in_time(reader, tick)]
+        self._ahead = [each for each in self._ahead if _is_in_time(each[1], tick)]
+
+    def fail(self, reason: str) -> None:
+        """Refuse all waiting reads."""
+        asked = [reader for _, waiting in self._asked.values() for reader in waiting]
+        for reader in (*self._unasked, *asked, *(reader for _, reader in self._ahead)):
+            if not reader.future.done():
+                reader.future.set_exception(Unavailable(reason))
+        self._unasked.clear()
+        self._asked.clear()
+        self._ahead.clear()
+
+
+class HeldMessages:
+    """Messages that may be sent only once their record, and every record before it, is durable (P1,
+    P2).
+
+    A record has the number of its Ready.
+    """
+
+    def __init__(self) -> None:
+        self._newest_record = 0
+        self._held: list[tuple[int, list[OutgoingMessage]]] = []
+
+    def __bool__(self) -> bool:
+        return bool(self._held)
+
+    def note_record(self, number: int) -> None:
+        """Record `number` has been handed to the log writer."""
+        self._newest_record = number
+
+    def hold(
+        self, messages: list[OutgoingMessage], record: int, persisted: int
+    ) -> list[OutgoingMessage]:
+        """Hold `messages` until `record` is durable; 0 if they came without a record and wait for
+        the earlier ones. Returns them if they may be sent at once, because records up to
+        `persisted` are durable."""
+        number = record or self._newest_record
+        if number <= persisted:
+            return messages
+        self._held.append((number, messages))
+        return []
+
+    def release(self, persisted: int) -> list[OutgoingMessage]:
+        """Records up to `persisted` are durable. Returns the messages that may be sent now."""
+        released: list[OutgoingMessage] = []
+        while self._held and self._held[0][0] <= persisted:
+            released += self._held.pop(0)[1]
+        return released
+
+
+class SnapshotAnnouncements:
+    """Members to which a snapshot was announced, each with the tick of the announcement or of the
+    last request for a part of it."""
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self._ticks: dict[int, int] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._ticks)
+
+    def note(self, members: Iterable[int], tick: int) -> None:
+        """A snapshot was announced to these members."""
+        for member in members:
+            self._ticks[member] = tick
+
+    def note_request(self, tick: int) -> None:
+        """A part of the snapshot was requested. The member is unknown, so all get more time."""
+        self.note(tuple(self._ticks), tick)
+
+    def retry(self, tick: int) -> bool:
+        """Let Raft repeat the announcements that are overdue. Returns whether there were any."""
+        if not self._group.is_leader:
+            self._ticks.clear()
+            return False
+        late = [member for member, at in self._ticks.items() if tick - at >= SNAPSHOT_RETRY_TICKS]
+        for member in late:
+            del self._ticks[member]
+            # Has no effect if the member has received the snapshot in the meantime.
+            self._group.report_snapshot(member, False)
+        return bool(late)
+
+
+def _give_up(proposal: Proposal) -> None:
+    if not proposal.result.done():
+        proposal.result.set_exception(outcome_unknown())
+
+
+def _is_in_time(reader: Reader, tick: int) -> bool:
+    """Whether a read may keep waiting. If not, refuse it."""
+    if tick - reader.since < WAIT_TICKS_MAX:
+        return True
+    if not reader.future.done():
+        reader.future.set_exception(
+            Unavailable("This shard has no leader now; try again shortly.", retry_after_s=1)
+        )
+    return False
