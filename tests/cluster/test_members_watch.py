@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from context_node.cluster import rpc
-from context_node.cluster.rpc import Member
 from context_node.cluster.status import members_watch
 from context_node.contexts.api.errors import Unavailable
+from context_node.contexts.shard.cluster_state import RegisterNode
 from context_node.health.conditions import NodeCondition
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.storage.errors import StorageFailed
@@ -186,9 +186,9 @@ def test_a_second_node_with_a_name_or_a_copy_of_the_data_is_refused(tmp_path: Pa
     async def check() -> None:
         cluster = await TestCluster(tmp_path, shards=2).start(2)
         second = cluster.nodes[1]
-        namesake = Member("f" * 32, "n1", "127.0.0.1:1", "", "", second.options.revision)
+        namesake = RegisterNode(0, "f" * 32, "n1", "127.0.0.1:1", "", "", second.options.revision)
         with pytest.raises(Unavailable, match="--node-name"):
-            await cluster_parts(second).endpoint.call_leader(SYSTEM_SHARD, rpc.join, namesake)
+            await cluster_parts(second).endpoint.call_leader(SYSTEM_SHARD, rpc.join, namesake, "")
         await second.stop()
         shutil.copytree(tmp_path / "n1", tmp_path / "copy")
         await second.start()

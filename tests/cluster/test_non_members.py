@@ -12,9 +12,9 @@ import msgspec
 import pytest
 
 from context_node.cluster import rpc
-from context_node.cluster.rpc import REPORT, Member, Report, ReportedShard
+from context_node.cluster.rpc import REPORT, Report, ReportedShard
 from context_node.contexts.api.errors import ApiError
-from context_node.contexts.shard.cluster_state import MarkNode
+from context_node.contexts.shard.cluster_state import MarkNode, RegisterNode
 from context_node.security.cluster_secrets import ClusterSecrets
 from context_node.transport.handshake import PeerIdentity
 from context_node.transport.mesh import Transport
@@ -98,9 +98,11 @@ def test_s5_a_removed_node_with_the_secret_is_refused(tmp_path: Path, claims: st
                 REPORT
                 + msgspec.msgpack.encode(Report((ReportedShard(0, 1 << 40, 1, (), 0),), level=99)),
             )
-            me = Member("f" * 32, "newcomer", "127.0.0.1:1", "", "", removed.options.revision)
+            me = RegisterNode(
+                0, "f" * 32, "newcomer", "127.0.0.1:1", "", "", removed.options.revision
+            )
             response = await non_member.request(
-                cluster_parts(member).members.number, rpc.join.encode(me), 10.0
+                cluster_parts(member).members.number, rpc.join.encode(me, ""), 10.0
             )
             assert rpc.join.decode_response(response).number == 4, "the secret allows it to join"
             assert cluster_parts(member).members.level() < 99, "the member accepted the report"

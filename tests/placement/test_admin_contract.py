@@ -116,7 +116,7 @@ def test_a_view_is_the_same_after_encoding_and_decoding() -> None:
 
 def test_node_statuses_of_older_and_newer_versions_can_be_read() -> None:
     status = rpc.NodeStatus(
-        1, "1", 1, True, "", (), archive=ArchiveView(True, False, "", "", 0, 0, 0.0)
+        1, "1", True, "", (), archive=ArchiveView(True, False, "", "", 0, 0, 0.0)
     )
     values = msgspec.msgpack.decode(msgspec.msgpack.encode(status))
     # A version without archives sends five values fewer, and ignores additional ones.

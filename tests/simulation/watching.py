@@ -127,7 +127,7 @@ class _Watch:
         given: int = original(transfers, spared)
         self.validator.mark(
             "leaderships were handed over because of a slow disk",
-            given > 0 and transfers._store.has_slow_disk,
+            given > 0 and transfers.store.has_slow_disk,
         )
         return given
 

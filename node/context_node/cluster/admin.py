@@ -7,6 +7,7 @@ All steps are idempotent. The view includes nodes that do not respond, as not al
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 
 from context_node.cluster import rpc
 from context_node.cluster.connections import MemberConnections
@@ -40,80 +41,66 @@ COMPARE_TIMEOUT_S = 20.0
 """Maximum time that the replicas of a shard have to hash their state."""
 
 
+@dataclass(eq=False)
 class ClusterAdmin:
     """The admin API of a node in a cluster. `epoch` is the caller's: a step with an older epoch
-    than the newest seen is refused. 0 is not compared."""
+    than the newest seen is refused. 0 is not compared.
+    `shards` is the number of shards of contexts. `absence`: see `cluster_view`."""
 
-    def __init__(
-        self,
-        members: Members,
-        connections: MemberConnections,
-        reports: Reports,
-        endpoint: Endpoint,
-        shards: int,
-        random_bytes: Callable[[int], bytes],
-        describe_self: Callable[[], SelfView],
-        begin_cluster: Callable[[str], None],
-        absence: Absence,
-    ) -> None:
-        """`shards` is the number of shards of contexts. `absence`: see `cluster_view`."""
-        self._members = members
-        self._connections = connections
-        self._reports = reports
-        self._endpoint = endpoint
-        self._shards = shards
-        self._random_bytes = random_bytes
-        self._describe_self = describe_self
-        self._begin_cluster = begin_cluster
-        self._absence = absence
-
-    def describe_self(self) -> SelfView:
-        """This node and its state, also while it waits for a cluster."""
-        return self._describe_self()
+    members: Members
+    connections: MemberConnections
+    reports: Reports
+    endpoint: Endpoint
+    shards: int
+    random_bytes: Callable[[int], bytes]
+    describe_self: Callable[[], SelfView]
+    """Returns this node and its state, also while it waits for a cluster."""
+    begin_cluster: Callable[[str], None]
+    absence: Absence
 
     async def begin(self, cluster_id: str) -> None:
         """Make this node start a cluster, if it waits for one. Returns before the cluster exists.
         Idempotent."""
-        self._begin_cluster(cluster_id)
+        self.begin_cluster(cluster_id)
 
     @property
     def leads(self) -> bool:
         """Whether this node leads the system group. Only the balancer on that node acts."""
         return (
-            self._members.number != 0
-            and self._reports.find_leader(SYSTEM_SHARD) == self._members.number
+            self.members.number != 0
+            and self.reports.find_leader(SYSTEM_SHARD) == self.members.number
         )
 
     async def changed(self, timeout_s: float) -> None:
         """Wait until replicas or leaders may need to move, at most `timeout_s`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                await self._reports.changed.wait()
-        self._reports.changed.clear()
+                await self.reports.changed.wait()
+        self.reports.changed.clear()
 
     async def get_cluster(self) -> ClusterView:
         """Ask every member for its status. Takes `LOOK_TIMEOUT_S` if one does not respond."""
-        members = self._members.all()
+        members = self.members.all()
         statuses = await asyncio.gather(*(self._status(node.number) for node in members))
         alive = {status.number: status for status in statuses if status is not None}
         return cluster_view(
-            self._members.number,
-            self._connections.transport.identity.cluster_id,
-            self._shards,
+            self.members.number,
+            self.connections.transport.identity.cluster_id,
+            self.shards,
             members,
             alive,
-            self._members.level(),
-            self._absence,
+            self.members.level(),
+            self.absence,
         )
 
     async def _status(self, number: int) -> NodeStatus | None:
         """The status of a node. One that this node does not reach is asked through another, so that
         every node gives the same view."""
         with suppress(ApiError):
-            return await self._endpoint.call(number, rpc.describe, timeout_s=LOOK_TIMEOUT_S)
-        for way in self._reports.ways_to(number):
+            return await self.endpoint.call(number, rpc.describe, timeout_s=LOOK_TIMEOUT_S)
+        for way in self.reports.ways_to(number):
             with suppress(ApiError):
-                return await self._endpoint.call(
+                return await self.endpoint.call(
                     way, rpc.describe_other, number, timeout_s=LOOK_TIMEOUT_S
                 )
         return None
@@ -124,14 +111,14 @@ class ClusterAdmin:
         """Add a replica of a shard on a node, as a learner."""
         self._check_node(node)
         await self._advance(epoch)
-        await self._endpoint.call_leader(self._checked(shard), rpc.add_learner, shard, node)
+        await self.endpoint.call_leader(self._checked(shard), rpc.add_learner, shard, node)
 
     async def change_members(
         self, shard: int, promote: tuple[int, ...], remove: tuple[int, ...], epoch: int = 0
     ) -> None:
         """Make learners voters and remove replicas, in one joint change."""
         await self._advance(epoch)
-        await self._endpoint.call_leader(
+        await self.endpoint.call_leader(
             self._checked(shard), rpc.change_members, shard, promote, remove
         )
 
@@ -139,7 +126,7 @@ class ClusterAdmin:
         """Transfer a shard's leadership to its voter on a node."""
         self._check_node(node)
         await self._advance(epoch)
-        await self._endpoint.call_leader(self._checked(shard), rpc.transfer_leader, shard, node)
+        await self.endpoint.call_leader(self._checked(shard), rpc.transfer_leader, shard, node)
 
     async def mark_node(
         self,
@@ -162,7 +149,7 @@ class ClusterAdmin:
             ]
             if held:
                 raise Unprocessable(
-                    f"Node {self._members.node_name(number)} still belongs to {len(held)} shards;"
+                    f"Node {self.members.node_name(number)} still belongs to {len(held)} shards;"
                     " drain it first.",
                     number=number,
                     shards=held[:20],
@@ -180,11 +167,11 @@ class ClusterAdmin:
 
     async def policies(self) -> list[NodePolicies]:
         """The named policies that the replicas of each node have."""
-        return await asyncio.gather(*map(self._policies, self._members.all()))
+        return await asyncio.gather(*map(self._policies, self.members.all()))
 
     async def _policies(self, node: NodeRecord) -> NodePolicies:
         try:
-            return await self._endpoint.call(node.number, rpc.policies, timeout_s=LOOK_TIMEOUT_S)
+            return await self.endpoint.call(node.number, rpc.policies, timeout_s=LOOK_TIMEOUT_S)
         except ApiError:
             return NodePolicies(node.number, node.name, False, 0, {})
 
@@ -198,8 +185,8 @@ class ClusterAdmin:
         loop = asyncio.get_running_loop()
         until = loop.time() + COMPARE_TIMEOUT_S
         while True:
-            mark = self._random_bytes(8).hex()
-            await self._endpoint.call_leader(shard, rpc.compare, shard, mark)
+            mark = self.random_bytes(8).hex()
+            await self.endpoint.call_leader(shard, rpc.compare, shard, mark)
             found = await asyncio.gather(
                 *(
                     self._digest(one.node, shard, mark, until if one.node in alive else 0.0)
@@ -231,7 +218,7 @@ class ClusterAdmin:
         loop = asyncio.get_running_loop()
         while loop.time() < until:
             try:
-                found = await self._endpoint.call(
+                found = await self.endpoint.call(
                     node, rpc.digest, shard, mark, timeout_s=LOOK_TIMEOUT_S
                 )
             except ApiError:
@@ -244,7 +231,7 @@ class ClusterAdmin:
     def find_node(self, name: str) -> int:
         """The number of the node with this name or number. Raises `Unprocessable` unless exactly
         one matches."""
-        members = self._members.all()
+        members = self.members.all()
         found = [node.number for node in members if node.name == name or str(node.number) == name]
         if len(found) != 1:
             names = ", ".join(f"{node.name} ({node.number})" for node in members)
@@ -266,16 +253,16 @@ class ClusterAdmin:
             await self._change(AdvanceEpoch(0, epoch))
 
     async def _change(self, command: AdminCommand) -> None:
-        await self._endpoint.call_leader(SYSTEM_SHARD, rpc.change_cluster, command)
+        await self.endpoint.call_leader(SYSTEM_SHARD, rpc.change_cluster, command)
 
     def _check_node(self, number: int) -> None:
-        if all(node.number != number for node in self._members.all()):
+        if all(node.number != number for node in self.members.all()):
             raise Unprocessable(f"There is no node {number} in this cluster.", number=number)
 
     def _checked(self, shard: int) -> int:
-        if not (0 <= shard < self._shards or shard == SYSTEM_SHARD):
+        if not (0 <= shard < self.shards or shard == SYSTEM_SHARD):
             raise Unprocessable(
-                f"There is no shard {shard}. Shards are 0 to {self._shards - 1}; {SYSTEM_SHARD} is"
+                f"There is no shard {shard}. Shards are 0 to {self.shards - 1}; {SYSTEM_SHARD} is"
                 " the system group.",
                 shard=shard,
             )

@@ -7,6 +7,7 @@ the digest is empty and the caller starts another comparison.
 import logging
 from collections import Counter
 from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
 from typing import Any
 
 from context_node.cluster import rpc
@@ -52,31 +53,26 @@ def note_comparison(replica: Replica, comparison: ShardComparison) -> bool:
     return is_majority
 
 
+@dataclass(eq=False)
 class ConsistencyChecks:
-    """Takes digests of this node's replicas and handles the calls for them."""
+    """Takes digests of this node's replicas and handles the calls for them.
+    `worker` reads the databases. `spawn` runs a task that ends with the node."""
 
-    def __init__(
-        self,
-        store: ReplicaStore,
-        endpoint: Endpoint,
-        worker: Worker,
-        now_ms: Callable[[], int],
-        spawn: Callable[[Coroutine[Any, Any, None], str], None],
-    ) -> None:
-        """`worker` reads the databases. `spawn` runs a task that ends with the node."""
-        self._store = store
-        self._endpoint = endpoint
-        self._worker = worker
-        self._spawn = spawn
-        self._now_ms = now_ms
+    store: ReplicaStore
+    endpoint: Endpoint
+    worker: Worker
+    now_ms: Callable[[], int]
+    spawn: Callable[[Coroutine[Any, Any, None], str], None]
+
+    def __post_init__(self) -> None:
         self._taken: dict[int, dict[str, StateDigest | None]] = {}
         """By shard and mark; None while the digest is being computed."""
-        endpoint.serve(rpc.compare, self._compare)
-        endpoint.serve(rpc.digest, self._digest)
+        self.endpoint.serve(rpc.compare, self._compare)
+        self.endpoint.serve(rpc.digest, self._digest)
 
     def note(self, replica: Replica, mark: str) -> None:
         """Hash a replica's state, called right after it applied a `Compare` entry."""
-        if self._store.shards.held(replica.shard) is not replica:
+        if self.store.shards.held(replica.shard) is not replica:
             return  # replayed during a start, so no caller waits for it
         taken = self._taken.setdefault(replica.shard, {})
         taken[mark] = None
@@ -86,14 +82,14 @@ class ConsistencyChecks:
             taken[mark] = StateDigest(replica.applied_index, b"")
             return
         replica.flush()
-        self._spawn(self._hash(replica, mark, replica.applied_index), "compare")
+        self.spawn(self._hash(replica, mark, replica.applied_index), "compare")
 
     async def _hash(self, replica: Replica, mark: str, index: int) -> None:
         digest = b""
         async with replica.storing:
             if replica.failure is None:
                 try:
-                    at, found = await self._worker.run(replica.store.digest)
+                    at, found = await self.worker.run(replica.store.digest)
                     digest = found if at == index else b""
                 except StorageError:
                     pass  # the next use of the database raises it again
@@ -102,7 +98,7 @@ class ConsistencyChecks:
             taken[mark] = StateDigest(index, digest)
 
     async def _compare(self, shard: int, mark: str) -> None:
-        accepted(await self._endpoint.require_leader(shard).propose(Compare(self._now_ms(), mark)))
+        accepted(await self.endpoint.require_leader(shard).propose(Compare(self.now_ms(), mark)))
 
     async def _digest(self, shard: int, mark: str) -> StateDigest | None:
         return self._taken.get(shard, {}).get(mark)

@@ -11,6 +11,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 
 import msgspec
@@ -102,32 +103,23 @@ class RaftMessages:
             self._store.engine.wake_led_by(node)
 
 
+@dataclass(eq=False)
 class Heartbeat:
-    """Both loops. The node runs each as a task."""
+    """Both loops. The node runs each as a task.
+    `conditions` returns those of this node."""
 
-    def __init__(
-        self,
-        store: ReplicaStore,
-        members: Members,
-        connections: MemberConnections,
-        reports: Reports,
-        raft_messages: RaftMessages,
-        membership: Membership,
-        watch: MembersWatch,
-        conditions: Callable[[], tuple[str, ...]],
-    ) -> None:
-        """`conditions` returns those of this node."""
-        options = connections.options
+    store: ReplicaStore
+    members: Members
+    connections: MemberConnections
+    reports: Reports
+    raft_messages: RaftMessages
+    membership: Membership
+    watch: MembersWatch
+    conditions: Callable[[], tuple[str, ...]]
+
+    def __post_init__(self) -> None:
+        self._options = options = self.connections.options
         self.pauses = Pauses(options.raft_tick_s * options.election_ticks)
-        self._options = options
-        self._store = store
-        self._members = members
-        self._connections = connections
-        self._reports = reports
-        self._raft_messages = raft_messages
-        self._membership = membership
-        self._watch = watch
-        self._conditions = conditions
 
     async def run_ticks(self) -> None:
         """Tick every group each `ClusterOptions.tick_s`. Missed ticks are skipped: after a pause
@@ -140,22 +132,22 @@ class Heartbeat:
             await asyncio.sleep(due - loop.time())
             self.pauses.note(loop.time() - due)
             ticks += 1
-            engine = self._store.engine
+            engine = self.store.engine
             if engine is None or engine.is_failed:
                 continue
             for node, notices in engine.tick(options.idle_ticks).items():
-                self._raft_messages.send_quiesce_notices(node, notices)
+                self.raft_messages.send_quiesce_notices(node, notices)
             # Three beats in the time after which a node counts as silent.
             if ticks % max(1, options.election_ticks // 3) == 0:
                 for node in watchers(engine.replicas.values()):
-                    if node != self._members.number:
-                        self._connections.send(node, BEAT)
+                    if node != self.members.number:
+                        self.connections.send(node, BEAT)
             if engine.has_new_leader:
                 engine.has_new_leader = False
-                self._reports.report_due.set()
-                self._reports.changed.set()
+                self.reports.report_due.set()
+                self.reports.changed.set()
             engine.leaderships.tell(logger)
-            self._raft_messages.tick()
+            self.raft_messages.tick()
 
     async def run_reports(self) -> None:
         """Report the shards that this node leads, and keep its connections and member list up to
@@ -164,24 +156,24 @@ class Heartbeat:
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._options.report_s):
-                    await self._reports.report_due.wait()
-            self._reports.report_due.clear()
+                    await self.reports.report_due.wait()
+            self.reports.report_due.clear()
             rounds += 1
             is_due = rounds % REPEAT_ROUNDS == 0
-            self._connections.connect_all()
-            if self._members.keep():
-                self._reports.changed.set()
-            self._members.check_level()
-            self._watch.note_links()
-            self._reports.send(self._led(), self._conditions(), is_due=is_due)
-            asks = is_due and not self._members.holds_system()
-            if asks or self._members.unknown:
-                await self._membership.ask_nodes()
+            self.connections.connect_all()
+            if self.members.keep():
+                self.reports.changed.set()
+            self.members.check_level()
+            self.watch.note_links()
+            self.reports.send(self._led(), self.conditions(), is_due=is_due)
+            asks = is_due and not self.members.holds_system()
+            if asks or self.members.unknown:
+                await self.membership.ask_nodes()
             if asks and self._options.renew_removed and rounds % 16 == 0:
-                await self._membership.check_membership()
+                await self.membership.check_membership()
 
     def _led(self) -> Iterable[ReportedShard]:
-        for replica in self._store.shards.all():
+        for replica in self.store.shards.all():
             # A new leader may have an old configuration until it has applied an entry of its own
             # term.
             if replica.leads and replica.applied_term == replica.group.term:
@@ -190,7 +182,7 @@ class Heartbeat:
                     replica.group.term,
                     replica.applied_index,
                     tuple(sorted(replica.members.members)),
-                    self._watch.count_reachable(replica),
+                    self.watch.count_reachable(replica),
                 )
 
 

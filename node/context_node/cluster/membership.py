@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 from msgspec.structs import replace
@@ -19,7 +20,7 @@ from context_node.cluster.connections import MemberConnections
 from context_node.cluster.endpoint import Endpoint
 from context_node.cluster.members import Members, address
 from context_node.cluster.reports import Reports
-from context_node.cluster.rpc import Member, Welcome
+from context_node.cluster.rpc import Welcome
 from context_node.contexts.api.errors import ApiError, Unavailable, Unprocessable, accepted
 from context_node.contexts.api.results import NodeNumber
 from context_node.contexts.shard.cluster_state import (
@@ -47,29 +48,23 @@ class StoreCopied(StorageFailed):
     """Another process runs with a copy of the same data directory."""
 
 
+@dataclass(eq=False)
 class Membership:
     """Joins and registers this node, and handles the calls for membership."""
 
-    def __init__(
-        self,
-        store: ReplicaStore,
-        members: Members,
-        connections: MemberConnections,
-        reports: Reports,
-        endpoint: Endpoint,
-        now_ms: Callable[[], int],
-    ) -> None:
-        self._store = store
-        self._members = members
-        self._connections = connections
-        self._reports = reports
-        self._endpoint = endpoint
-        self._now_ms = now_ms
+    store: ReplicaStore
+    members: Members
+    connections: MemberConnections
+    reports: Reports
+    endpoint: Endpoint
+    now_ms: Callable[[], int]
+
+    def __post_init__(self) -> None:
         self._joined_asked = 0
         self._client_url = ""
-        endpoint.serve(rpc.join, self._register)
-        endpoint.serve(rpc.nodes, self._nodes)
-        endpoint.serve(rpc.change_cluster, self._change_cluster)
+        self.endpoint.serve(rpc.join, self._register)
+        self.endpoint.serve(rpc.nodes, self._nodes)
+        self.endpoint.serve(rpc.change_cluster, self._change_cluster)
 
     # --- being a member -----------------------------------------------------------------------
 
@@ -107,26 +102,26 @@ class Membership:
                             extra={"event": "join_delayed"},
                         )
                     continue
-                self._members.hear_members(welcome.nodes)
+                self.members.hear_members(welcome.nodes)
                 return welcome
             await asyncio.sleep(0.5)
 
     def _peers_to_ask(self) -> list[str]:
-        store, advertised = self._connections.transport.identity.store, self._connections.advertised
+        store, advertised = self.connections.transport.identity.store, self.connections.advertised
         known = [
-            self._members.peer_address(node) for node in self._members.all() if node.store != store
+            self.members.peer_address(node) for node in self.members.all() if node.store != store
         ]
         return [
             peer
-            for peer in dict.fromkeys((*self._connections.options.join, *known))
+            for peer in dict.fromkeys((*self.connections.options.join, *known))
             if peer != advertised
         ]
 
     async def _ask_to_join(self, peer: str) -> Welcome:
         host, port = address(peer)
         return rpc.join.decode_response(
-            await self._connections.transport.request_address(
-                host, port, rpc.join.encode(self._me()), 10.0
+            await self.connections.transport.request_address(
+                host, port, rpc.join.encode(*self._me()), 10.0
             )
         )
 
@@ -151,7 +146,7 @@ class Membership:
         rounds = 0
         while True:
             try:
-                welcome = await self._endpoint.call_leader(SYSTEM_SHARD, rpc.join, self._me())
+                welcome = await self.endpoint.call_leader(SYSTEM_SHARD, rpc.join, *self._me())
             except ApiError as error:
                 _check_error(error)
                 logger.info(
@@ -170,49 +165,51 @@ class Membership:
                 welcome = asked
             # This node's replica of the system group may be far behind. It needs the newest members
             # to catch up.
-            self._members.hear_members(welcome.nodes)
-            if welcome.number != self._members.number:
+            self.members.hear_members(welcome.nodes)
+            if welcome.number != self.members.number:
                 raise RuntimeError(
-                    f"this node is number {self._members.number}, but the cluster registered its"
+                    f"this node is number {self.members.number}, but the cluster registered its"
                     f" store as number {welcome.number}"
                 )
             return
 
-    def _me(self) -> Member:
-        log, options = self._store.log, self._connections.options
+    def _me(self) -> tuple[RegisterNode, str]:
+        """The arguments of `rpc.join`."""
+        log, options = self.store.log, self.connections.options
         belongs_to = (
             log.notes.identity.cluster_id
             if log is not None and log.notes.shards is not None
             else ""
         )
-        return Member(
-            self._connections.transport.identity.store,
-            self._members.name,
-            self._connections.advertised,
-            self._client_url,
-            options.zone,
-            self._members.revision,
-            belongs_to,
-            options.machine,
+        me = RegisterNode(
+            at_ms=0,  # The leader sets the time.
+            store=self.connections.transport.identity.store,
+            name=self.members.name,
+            peer=self.connections.advertised,
+            client=self._client_url,
+            zone=options.zone,
+            revision=self.members.revision,
+            machine=options.machine,
         )
+        return me, belongs_to
 
     async def ask_nodes(self) -> None:
         """Ask a member for the member list, and the next one until the list has the `unknown`
         number. If none has it, ask a node of `ClusterOptions.join`: all members that this node
         knows may have been replaced while it was down."""
-        unknown, self._members.unknown = self._members.unknown, 0
-        for member in self._members.others():
-            if self._connections.transport.is_connected(member.number):
+        unknown, self.members.unknown = self.members.unknown, 0
+        for member in self.members.others():
+            if self.connections.transport.is_connected(member.number):
                 try:
-                    self._members.hear_members(
-                        await self._endpoint.call(member.number, rpc.nodes, timeout_s=1.0)
+                    self.members.hear_members(
+                        await self.endpoint.call(member.number, rpc.nodes, timeout_s=1.0)
                     )
                 except ApiError:
                     continue
-                if not unknown or self._members.knows(unknown):
+                if not unknown or self.members.knows(unknown):
                     return
         joined = [
-            peer for peer in self._connections.options.join if peer != self._connections.advertised
+            peer for peer in self.connections.options.join if peer != self.connections.advertised
         ]
         if unknown and joined:
             self._joined_asked += 1
@@ -223,56 +220,46 @@ class Membership:
         it could claim anything."""
         host, port = address(peer)
         try:
-            response = await self._connections.transport.request_address(
+            response = await self.connections.transport.request_address(
                 host, port, rpc.nodes.encode(), 1.0
             )
-            self._members.hear_members(rpc.nodes.decode_response(response))
+            self.members.hear_members(rpc.nodes.decode_response(response))
         except (PeerUnavailable, PeerLost, PeerRefused, ApiError, OSError):
             return
 
     # --- calls of other nodes -----------------------------------------------------------------
 
-    async def _register(self, member: Member) -> Welcome:
-        cluster_id = self._members.cluster_id
+    async def _register(self, member: RegisterNode, belongs_to: str) -> Welcome:
+        cluster_id = self.members.cluster_id
         # While this node itself is joining, it belongs to no cluster and cannot check the sender's.
-        if cluster_id and member.cluster_id not in ("", cluster_id):
+        if cluster_id and belongs_to not in ("", cluster_id):
             raise Unprocessable(
-                f"Node {member.name}'s data belongs to cluster {member.cluster_id}, not to"
+                f"Node {member.name}'s data belongs to cluster {belongs_to}, not to"
                 f" {cluster_id}; give it another data directory.",
                 cluster_id=cluster_id,
             )
         self._check_name(member)
-        self._connections.hear_address(member.store, member.peer)
-        system = self._store.shards.held(SYSTEM_SHARD)
+        self.connections.hear_address(member.store, member.peer)
+        system = self.store.shards.held(SYSTEM_SHARD)
         if system is None or not system.leads:
-            leader = self._reports.find_leader(SYSTEM_SHARD)
-            if not leader or leader == self._members.number:
+            leader = self.reports.find_leader(SYSTEM_SHARD)
+            if not leader or leader == self.members.number:
                 raise NotShardLeader("The cluster has no leader now; try again shortly.")
-            return await self._endpoint.call(leader, rpc.join, member)
-        command = RegisterNode(
-            self._now_ms(),
-            member.store,
-            member.name,
-            member.peer,
-            member.client,
-            member.zone,
-            member.revision,
-            member.machine,
-        )
-        result = accepted(await system.propose(command))
+            return await self.endpoint.call(leader, rpc.join, member, belongs_to)
+        result = accepted(await system.propose(replace(member, at_ms=self.now_ms())))
         assert isinstance(result, NodeNumber)
-        self._connections.connect_all()
+        self.connections.connect_all()
         nodes = tuple(system.machine.cluster.members)
-        return Welcome(result.number, cluster_id, self._store.shards.count, nodes)
+        return Welcome(result.number, cluster_id, self.store.shards.count, nodes)
 
-    def _check_name(self, member: Member) -> None:
+    def _check_name(self, member: RegisterNode) -> None:
         """Refuse a new node that has the same name as a running one. After that one has ended, the
         new node may join."""
-        members = self._members.all()
+        members = self.members.all()
         if any(node.store == member.store for node in members):
             return
         for node in members:
-            is_running = node.number == self._members.number or self._connections.is_connected(
+            is_running = node.number == self.members.number or self.connections.is_connected(
                 node.number
             )
             if node.name == member.name and is_running:
@@ -283,35 +270,31 @@ class Membership:
                 )
 
     async def _nodes(self) -> tuple[NodeRecord, ...]:
-        if not self._members.holds_system():
+        if not self.members.holds_system():
             # Two nodes without a replica would send each other the same old list for ever.
             raise Unavailable("This node has no replica of the system group; ask another node.")
-        return tuple(self._members.all())
+        return tuple(self.members.all())
 
     async def _change_cluster(self, command: rpc.AdminCommand) -> None:
-        system = self._endpoint.require_leader(SYSTEM_SHARD)
-        accepted(await system.propose(replace(command, at_ms=self._now_ms())))
+        system = self.endpoint.require_leader(SYSTEM_SHARD)
+        accepted(await system.propose(replace(command, at_ms=self.now_ms())))
         if isinstance(command, RaiseLevel):
-            self._reports.report_due.set()
+            self.reports.report_due.set()
         elif not isinstance(command, AdvanceEpoch):
-            self._reports.changed.set()
+            self.reports.changed.set()
 
 
+@dataclass(eq=False)
 class ClusterBootstrap:
     """Decides which cluster this node belongs to. Each start of the node calls `check_cluster`,
     then `enter`."""
 
-    def __init__(
-        self,
-        store: ReplicaStore,
-        members: Members,
-        connections: MemberConnections,
-        membership: Membership,
-    ) -> None:
-        self._store = store
-        self._members = members
-        self._connections = connections
-        self._membership = membership
+    store: ReplicaStore
+    members: Members
+    connections: MemberConnections
+    membership: Membership
+
+    def __post_init__(self) -> None:
         self._begins: asyncio.Future[str] | None = None
         """Set while the node waits for a cluster; gets the id of the cluster to start instead."""
 
@@ -323,7 +306,7 @@ class ClusterBootstrap:
     def check_cluster(self, log: LogStore, has_replicas: bool) -> None:
         """Apply `ClusterOptions.cluster_id`: without `join`, an empty directory starts the cluster
         of this id. Raises `StorageFailed` for data of another cluster."""
-        wanted = self._connections.options.cluster_id
+        wanted = self.connections.options.cluster_id
         if not wanted or log.notes.identity.cluster_id == wanted:
             return
         if has_replicas or log.notes.shards is not None:
@@ -332,7 +315,7 @@ class ClusterBootstrap:
                 " directory or the right --cluster-id"
             )
             raise self._failed("start", what)
-        if not self._connections.options.join:
+        if not self.connections.options.join:
             log.begin_cluster(wanted)
 
     async def enter(
@@ -351,12 +334,12 @@ class ClusterBootstrap:
                 "a version without clusters made it; export its contexts and import them into a new"
                 " node",
             )
-        self._members.begin(numbers.pop() if numbers else 0, notes.identity.cluster_id, notes.nodes)
+        self.members.begin(numbers.pop() if numbers else 0, notes.identity.cluster_id, notes.nodes)
         await self._check_is_no_copy(notes)
-        await self._connections.start(notes.identity.store_uuid)
+        await self.connections.start(notes.identity.store_uuid)
         if recovered:
-            if self._connections.options.join:
-                path, cluster_id = self._store.directory.path, notes.identity.cluster_id
+            if self.connections.options.join:
+                path, cluster_id = self.store.directory.path, notes.identity.cluster_id
                 logger.info(
                     "%s already belongs to cluster %s; --join is not needed",
                     path,
@@ -366,10 +349,10 @@ class ClusterBootstrap:
             return recovered
         welcome = await self._welcome(log)
         if welcome is None:
-            recovered = self._store.bootstrap(log)
-            self._connections.become(FIRST_NODE, notes.identity.cluster_id)
+            recovered = self.store.bootstrap(log)
+            self.connections.become(FIRST_NODE, notes.identity.cluster_id)
             return recovered
-        if (own := self._store.shards.count) != welcome.shards:
+        if (own := self.store.shards.count) != welcome.shards:
             what = (
                 f"the cluster has {welcome.shards} shards, not {own}; start this node with --shards"
                 f" {welcome.shards}"
@@ -383,35 +366,35 @@ class ClusterBootstrap:
             raise self._failed("join", what)
         if (notes.identity.cluster_id, notes.shards) != (welcome.cluster_id, welcome.shards):
             log.adopt_cluster(welcome.cluster_id, welcome.shards)
-        self._connections.become(welcome.number, welcome.cluster_id)
+        self.connections.become(welcome.number, welcome.cluster_id)
         return recovered
 
     async def _check_is_no_copy(self, notes: LogNotes) -> None:
         """Raise `StoreCopied` if another process runs with the same data at the address that this
         store had before. Both would vote with the same replicas, which can lose messages."""
-        number, store = self._members.number, notes.identity.store_uuid
-        me = next((node for node in self._members.all() if node.store == store), None)
-        options = self._connections.options
+        number, store = self.members.number, notes.identity.store_uuid
+        me = next((node for node in self.members.all() if node.store == store), None)
+        options = self.connections.options
         if (
             not number
             or me is None
             or me.peer in (f"{options.peer_host}:{options.peer_port}", options.peer_address)
         ):
             return
-        for response in await self._connections.ask_once(store, [me.peer], rpc.describe.encode()):
+        for response in await self.connections.ask_once(store, [me.peer], rpc.describe.encode()):
             with suppress(ApiError):
                 if rpc.describe.decode_response(response).number == number:
                     what = (
                         f"it is a copy of the data of {me.name}, which runs at {me.peer}; for a new"
                         " node, give an empty directory and --join"
                     )
-                    raise StoreCopied(self._store.directory.path, "start", what)
+                    raise StoreCopied(self.store.directory.path, "start", what)
 
     async def _welcome(self, log: LogStore) -> Welcome | None:
         """Request membership until a cluster grants it. Returns None if an administrator makes this
         node start a cluster instead. Raises `StoreRemoved`."""
         self._begins = asyncio.get_running_loop().create_future()
-        joining = asyncio.ensure_future(self._membership.join())
+        joining = asyncio.ensure_future(self.membership.join())
         either: list[asyncio.Future[Any]] = [joining, self._begins]
         try:
             await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
@@ -419,7 +402,7 @@ class ClusterBootstrap:
                 log.begin_cluster(self._begins.result())
                 return None
             welcome = joining.result()
-            wanted = self._connections.options.cluster_id
+            wanted = self.connections.options.cluster_id
             if wanted not in (None, welcome.cluster_id):
                 raise self._failed(
                     "join",
@@ -437,7 +420,7 @@ class ClusterBootstrap:
             await asyncio.gather(joining, return_exceptions=True)
 
     def _failed(self, action: str, what: str) -> StorageFailed:
-        return StorageFailed(self._store.directory.path, action, what)
+        return StorageFailed(self.store.directory.path, action, what)
 
     def begin_cluster(self, cluster_id: str) -> None:
         """Make this node start a cluster with this id instead of waiting for one. Idempotent.
@@ -445,7 +428,7 @@ class ClusterBootstrap:
         Raises `Unprocessable` if its data belongs to another cluster or `ClusterOptions.cluster_id`
         differs, and `Unavailable` while the node does not wait for a cluster.
         """
-        log, wanted = self._store.log, self._connections.options.cluster_id
+        log, wanted = self.store.log, self.connections.options.cluster_id
         if log is None:
             raise Unavailable(
                 "The node is starting or stopping; try again shortly.", retry_after_s=1
@@ -455,7 +438,7 @@ class ClusterBootstrap:
                 f"This node may start only cluster {wanted}, not {cluster_id}.",
                 cluster_id=cluster_id,
             )
-        if log.notes.shards is not None or self._members.number:
+        if log.notes.shards is not None or self.members.number:
             if log.notes.identity.cluster_id == cluster_id:
                 return
             raise Unprocessable(

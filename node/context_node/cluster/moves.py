@@ -12,6 +12,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -57,45 +58,40 @@ DISK_LOOK_S = 0.5
 """Interval between checks for a slow disk."""
 
 
+@dataclass(eq=False)
 class ConfChanges:
     """Handles the calls that change a shard's replicas. `spawn` runs a task whose failure does not
     end the node."""
 
-    def __init__(
-        self,
-        store: ReplicaStore,
-        members: Members,
-        reports: Reports,
-        endpoint: Endpoint,
-        random_bytes: Callable[[int], bytes],
-        spawn: Callable[[Coroutine[Any, Any, None], str], None],
-    ) -> None:
-        self._store = store
-        self._members = members
-        self._endpoint = endpoint
-        self._random_bytes = random_bytes
-        self._spawn = spawn
+    store: ReplicaStore
+    members: Members
+    reports: Reports
+    endpoint: Endpoint
+    random_bytes: Callable[[int], bytes]
+    spawn: Callable[[Coroutine[Any, Any, None], str], None]
+
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
         self._created: dict[int, float] = {}
         """By shard: the time at which this node created a blank replica."""
-        reports.on_led(self._drop_if_removed)
-        reports.on_led(self._end_quarantine)
-        endpoint.serve(rpc.create_replica, self.create_replica)
-        endpoint.serve(rpc.add_learner, self.add_learner)
-        endpoint.serve(rpc.change_members, self.change_members)
+        self.reports.on_led(self._drop_if_removed)
+        self.reports.on_led(self._end_quarantine)
+        self.endpoint.serve(rpc.create_replica, self.create_replica)
+        self.endpoint.serve(rpc.add_learner, self.add_learner)
+        self.endpoint.serve(rpc.change_members, self.change_members)
 
     async def create_replica(self, shard: int, replica_id: int) -> None:
         """Create a blank replica on this node, which waits for its leader's snapshot. Idempotent.
 
         Raises `Unprocessable` if this node has another replica of the shard with data.
         """
-        if host_node(replica_id) != self._members.number:
+        if host_node(replica_id) != self.members.number:
             raise Unprocessable(
                 f"Replica {replica_id} belongs to node {host_node(replica_id)}, not to"
-                f" {self._members.number}."
+                f" {self.members.number}."
             )
-        present = self._store.shards.held(shard)
+        present = self.store.shards.held(shard)
         if present is not None:
             if present.group.replica_id == replica_id:
                 return
@@ -103,23 +99,23 @@ class ConfChanges:
                 raise Unprocessable(
                     f"This node already has another replica of shard {shard}.", shard=shard
                 )
-            await self._store.drop_replica(shard, present.group.replica_id)
-        await self._store.create_replica(shard, replica_id)
+            await self.store.drop_replica(shard, present.group.replica_id)
+        await self.store.create_replica(shard, replica_id)
         self._created[shard] = self._loop.time()
 
     async def add_learner(self, shard: int, node: int) -> int:
         """Add a replica on a node, as a learner, to a shard that this node leads. Returns the
         replica's id; if the node already has one, that one's."""
-        leader = self._endpoint.require_leader(shard)
+        leader = self.endpoint.require_leader(shard)
         present = next(
             (member for member in sorted(leader.members.members) if host_node(member) == node), None
         )
         if present is not None:
             return present
-        replica_id = replica_id_on(node, self._random_bytes(5))
+        replica_id = replica_id_on(node, self.random_bytes(5))
         await self._create_on(node, shard, replica_id)
         await self._change(
-            self._endpoint.require_leader(shard), [(ChangeKind.ADD_LEARNER, replica_id)]
+            self.endpoint.require_leader(shard), [(ChangeKind.ADD_LEARNER, replica_id)]
         )
         return replica_id
 
@@ -129,7 +125,7 @@ class ConfChanges:
         until = self._loop.time() + CONNECT_WAIT_S
         while True:
             try:
-                await self._endpoint.call(
+                await self.endpoint.call(
                     node, rpc.create_replica, shard, replica_id, timeout_s=CHANGE_TIMEOUT_S
                 )
                 return
@@ -147,7 +143,7 @@ class ConfChanges:
         Raises `Unprocessable` for a learner that is too far behind, and for the removal of the
         leader: transfer its leadership first.
         """
-        leader = self._endpoint.require_leader(shard)
+        leader = self.endpoint.require_leader(shard)
         status = leader.group.status()
         progress = {one.replica_id: one for one in status.progress}
         changes: list[tuple[int, int]] = []
@@ -177,7 +173,7 @@ class ConfChanges:
 
     async def _change(self, leader: Replica, changes: list[tuple[int, int]]) -> None:
         """Propose a configuration change, and wait until it is applied and no longer joint."""
-        engine = self._store.running_engine()
+        engine = self.store.running_engine()
         try:
             with leader.guarding():
                 index, _term = leader.group.propose_conf_change(changes)
@@ -202,7 +198,7 @@ class ConfChanges:
         """Drop this node's replica of a shard if it is not among the members that the leader
         reported. A report from an older term or a lower applied index than the replica's is
         ignored."""
-        replica = self._store.shards.held(led.shard)
+        replica = self.store.shards.held(led.shard)
         if (
             replica is None
             or replica.group.replica_id in led.members
@@ -212,19 +208,17 @@ class ConfChanges:
             return
         age_s = self._loop.time() - self._created.get(led.shard, self._started)
         if replica.applied_index or age_s > BLANK_KEPT_S:
-            self._spawn(
-                self._drop(partial(self._store.drop_replica, led.shard, replica.group.replica_id)),
+            self.spawn(
+                self._drop(partial(self.store.drop_replica, led.shard, replica.group.replica_id)),
                 "drop replica",
             )
 
     def _end_quarantine(self, _node: int, led: ReportedShard) -> None:
         """Drop a replica in quarantine once its shard works without it."""
-        if led.shard in self._store.quarantined and all(
-            host_node(member) != self._members.number for member in led.members
+        if led.shard in self.store.quarantined and all(
+            host_node(member) != self.members.number for member in led.members
         ):
-            self._spawn(
-                self._drop(partial(self._store.drop_quarantined, led.shard)), "drop replica"
-            )
+            self.spawn(self._drop(partial(self.store.drop_quarantined, led.shard)), "drop replica")
 
     async def _drop(self, drop: Callable[[], Awaitable[None]]) -> None:
         # While the storage starts over, nothing can be dropped. The leader reports again.
@@ -232,22 +226,18 @@ class ConfChanges:
             await drop()
 
 
+@dataclass(eq=False)
 class LeaderTransfers:
     """Transfers this node's leaderships."""
 
-    def __init__(
-        self,
-        store: ReplicaStore,
-        connections: MemberConnections,
-        reports: Reports,
-        endpoint: Endpoint,
-    ) -> None:
-        self._store = store
-        self._connections = connections
-        self._reports = reports
-        self._endpoint = endpoint
+    store: ReplicaStore
+    connections: MemberConnections
+    reports: Reports
+    endpoint: Endpoint
+
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        endpoint.serve(rpc.transfer_leader, self.transfer_leader)
+        self.endpoint.serve(rpc.transfer_leader, self.transfer_leader)
 
     async def transfer_leader(self, shard: int, node: int) -> None:
         """Transfer a shard's leadership to its voter on a node, and wait until this node no longer
@@ -256,15 +246,15 @@ class LeaderTransfers:
         The shard takes no writes during an attempt. So there is none while the voter is silent, and
         there are at most `TRANSFER_ASKS`.
         """
-        if self._reports.find_leader(shard) == node:
+        if self.reports.find_leader(shard) == node:
             return
-        leader = self._endpoint.require_leader(shard)
+        leader = self.endpoint.require_leader(shard)
         to = next((voter for voter in leader.members.voters if host_node(voter) == node), None)
         if to is None:
             raise Unprocessable(
                 f"Node {node} has no voter of shard {shard}.", shard=shard, node=node
             )
-        engine, options = self._store.running_engine(), self._connections.options
+        engine, options = self.store.running_engine(), self.connections.options
         now = self._loop.time()
         until, asks, asks_at = now + TRANSFER_TIMEOUT_S, 0, now
         while leader.leads:
@@ -302,15 +292,15 @@ class LeaderTransfers:
                 asks = now + HAND_OVER_AGAIN_S
             held = [
                 each
-                for each in self._store.shards.all()
+                for each in self.store.shards.all()
                 if each.failure is None and not each.is_only_voter
             ]
             if not any(each.group.is_leader or each.in_flight for each in held):
                 break
             await asyncio.sleep(0.01)
-        if self._store.engine is not None:
+        if self.store.engine is not None:
             # The heartbeat normally logs this, but it has ended.
-            self._store.engine.leaderships.tell(logger)
+            self.store.engine.leaderships.tell(logger)
 
     async def run_disk_watch(self) -> None:
         """While this node's disk is slow or full, transfer its leaderships to nodes whose disks are
@@ -318,17 +308,17 @@ class LeaderTransfers:
         was_poor = False
         while True:
             await asyncio.sleep(DISK_LOOK_S)
-            is_full = self._store.space.is_full
-            is_poor = is_full or self._store.has_slow_disk
+            is_full = self.store.space.is_full
+            is_poor = is_full or self.store.has_slow_disk
             if is_poor != was_poor:
-                self._reports.changed.set()
+                self.reports.changed.set()
             was_poor = is_poor
             if not is_poor:
                 continue
-            full = self._reports.full_nodes()
+            full = self.reports.full_nodes()
             # A slow disk is better than a full one.
             if given := self._transfer_all(
-                full if is_full else [*self._reports.slow_nodes(), *full]
+                full if is_full else [*self.reports.slow_nodes(), *full]
             ):
                 logger.warning(
                     "transferring %d leaderships to other nodes, because the disk is %s",
@@ -340,9 +330,9 @@ class LeaderTransfers:
     def _transfer_all(self, spared: Collection[int]) -> int:
         """Begin to transfer each leadership to the most up-to-date follower that is not on a
         `spared` node. Returns the number of transfers."""
-        engine = self._store.engine
+        engine = self.store.engine
         given = 0
-        for replica in self._store.shards.all():
+        for replica in self.store.shards.all():
             if engine is None or not replica.leads:
                 continue
             own, voters = replica.group.replica_id, replica.members.voters

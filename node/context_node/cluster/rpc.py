@@ -30,28 +30,12 @@ from context_node.contexts.shard.cluster_state import (
     MarkNode,
     NodeRecord,
     RaiseLevel,
+    RegisterNode,
     SetReplication,
 )
 from context_node.health.cluster_view import ArchiveView, NodePolicies
 from context_node.replication.shards import NotShardLeader
 from context_node.storage.state.rows import StateDigest
-
-
-class Member(msgspec.Struct, frozen=True, array_like=True):
-    """A node that asks to become a member."""
-
-    store: str
-    name: str
-    peer: str
-    """The address that other nodes dial (`host:port`)."""
-    client: str
-    """The URL of its HTTP API."""
-    zone: str
-    revision: int = 1
-    """The newest revision of commands that it understands."""
-    cluster_id: str = ""
-    """The cluster that its data belongs to; empty if none."""
-    machine: str = ""
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True):
@@ -71,8 +55,6 @@ class Follower(msgspec.Struct, frozen=True, array_like=True):
 
     replica_id: int
     match_index: int
-    state: str
-    """`probe`, `replicate` or `snapshot`."""
     is_active: bool
 
 
@@ -82,13 +64,9 @@ class ReplicaStatus(msgspec.Struct, frozen=True, array_like=True):
     shard: int
     replica_id: int
     is_leader: bool
-    leader: int
-    """The number of the node that leads the shard; 0 if unknown."""
     term: int
     applied: int
-    commit: int
     last_index: int
-    log_bytes: int
     voters: tuple[int, ...]
     learners: tuple[int, ...]
     is_joint: bool
@@ -115,7 +93,6 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
 
     number: int
     version: str
-    boot: int
     is_ready: bool
     reason: str
     """Why the node is not ready."""
@@ -124,8 +101,6 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """The newest administrator's epoch in its replica of the system group; 0 without a replica."""
     factor: int = 0
     """The replication factor in its replica of the system group; 0 without a replica."""
-    level: int = 1
-    """The cluster's feature level, as far as the node knows."""
     revision: int = 1
     """The newest revision of commands that the node understands."""
     has_slow_disk: bool = False
@@ -268,7 +243,10 @@ def _write(signature: Callable[[*Arguments], Result]) -> RemoteCall[*Arguments, 
 
 
 @_write
-def join(member: Member) -> Welcome: ...
+def join(member: RegisterNode, cluster_id: str) -> Welcome:
+    """`cluster_id`: the cluster that the member's data belongs to; empty if none."""
+
+
 @_read
 def nodes() -> tuple[NodeRecord, ...]: ...
 @_read

@@ -12,7 +12,7 @@ from prometheus_client import CollectorRegistry
 from context_node.admission.scheduler import Admission
 from context_node.admission.storage_limits import StorageLimits
 from context_node.cluster.admin import ClusterAdmin
-from context_node.cluster.status.reporter import StandaloneStatus
+from context_node.cluster.status.reporter import LocalStatus
 from context_node.config.settings import HttpLimits
 from context_node.http import openapi
 from context_node.http.auth import Access, Hosts, KeyVerifier
@@ -44,7 +44,7 @@ def build_app(
     access_log: bool = False,
     tracer: "Tracer | None" = None,
     admin: ClusterAdmin | None = None,
-    overview: ClusterAdmin | StandaloneStatus | None = None,
+    overview: ClusterAdmin | LocalStatus | None = None,
     ticket_keys: Callable[[], tuple[bytes, ...]] | None = None,
     clock: Callable[[], float] = time.perf_counter,
     now: Callable[[], float] = time.time,

@@ -11,7 +11,7 @@ from prometheus_client import CollectorRegistry
 from context_node.admission.scheduler import Admission
 from context_node.admission.storage_limits import StorageLimits
 from context_node.cluster.admin import ClusterAdmin
-from context_node.cluster.status.reporter import StandaloneStatus
+from context_node.cluster.status.reporter import LocalStatus
 from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import Overloaded, Unavailable
 from context_node.http.auth import Access
@@ -128,7 +128,7 @@ class Environment:
     access_log: bool
     admin: ClusterAdmin | None = None
     """None for a standalone node."""
-    overview: ClusterAdmin | StandaloneStatus | None = None
+    overview: ClusterAdmin | LocalStatus | None = None
     """None only in tests."""
     recorded_calls: dict[tuple[str, ...], float] = field(default_factory=dict, init=False)
     """When repeated calls last made an audit event, by `clock`."""

@@ -10,6 +10,7 @@ Invariant: `machine.changes` contains exactly the changes of the entries after `
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -62,7 +63,7 @@ from context_node.replication.pending import (
 )
 from context_node.replication.shards import NOT_LED, SYSTEM_SHARD, NotShardLeader, host_node
 from context_node.storage.errors import StorageCorrupt, StorageError
-from context_node.storage.state.rows import state_changes
+from context_node.storage.state.rows import Applied, state_changes
 from context_node.storage.state.state_store import StateStore
 
 DISK_FULL = (
@@ -76,6 +77,21 @@ DEFER_S = 0.01
 """Delay before a replica tries again to apply an entry that needs a flush."""
 
 
+@dataclass(frozen=True, slots=True)
+class ReplicaOptions:
+    """Options that all replicas of a node share. Times are in ticks."""
+
+    queued_bytes_max: int = 8 << 20
+    """Maximum size of the pending writes of one shard."""
+    revision: int = NEWEST
+    """The newest revision of commands that this node understands."""
+    election_ticks: int = 10
+    """Ticks without a leader after which a member starts an election."""
+    heartbeat_ticks: int = 2
+    disk_reserve_bytes: int = 0
+    """See `DiskSpace`."""
+
+
 class Replica:
     """One replica of one shard.
 
@@ -84,10 +100,7 @@ class Replica:
     - `on_storage_error`: a flush for a read failed.
     - `on_compared`: a `Compare` entry with this mark was applied, and it is the entry at
       `applied_index`.
-    - `queued_bytes_max`: limit for the commands of pending writes.
-    - `revision`: the newest revision of commands that this node understands.
     - `level`: the feature level. Commands of a later revision may not be proposed.
-    - `election_ticks`: ticks without a leader after which a member starts an election.
     """
 
     def __init__(
@@ -97,35 +110,31 @@ class Replica:
         machine: Machine,
         store: StateStore,
         *,
-        applied_index: int,
-        applied_term: int,
-        conf_state: bytes,
+        applied: Applied,
         loop: asyncio.AbstractEventLoop,
         on_work: Callable[["Replica"], None],
         on_event: Callable[["Replica", Event], None],
         on_storage_error: Callable[[StorageError], None],
         on_compared: Callable[["Replica", str], None] = lambda _replica, _mark: None,
-        queued_bytes_max: int = 8 << 20,
-        revision: int = NEWEST,
+        options: ReplicaOptions = ReplicaOptions(),
         level: Callable[[], int] = lambda: NEWEST,
-        election_ticks: int = 10,
     ) -> None:
         self.shard = shard
         self.group = group
         self.machine = machine
         self.store = store
-        self.applied_index = applied_index
+        self.applied_index = applied.index
         """The newest entry that the state machine has applied. Its effects are in memory."""
-        self.applied_term = applied_term
-        self.stored_index = applied_index
+        self.applied_term = applied.term
+        self.stored_index = applied.index
         """The newest entry whose effects were written to the database, maybe without a sync."""
-        self.stored_term = applied_term
-        self.durable_index = applied_index
+        self.stored_term = applied.term
+        self.durable_index = applied.index
         """The newest entry whose effects the database has synced. The log may be truncated up to
         here (P7)."""
-        self.durable_term = applied_term
-        self._take_members(conf_state)
-        self.members_index = applied_index
+        self.durable_term = applied.term
+        self._take_members(applied.conf_state)
+        self.members_index = applied.index
         """The entry of the newest configuration applied since the start. After a crash it counts
         only if it is known to be committed, so maintenance makes it durable soon."""
         self.storing = asyncio.Lock()
@@ -133,7 +142,7 @@ class Replica:
         then."""
         self.dirty_since: float | None = None
         """When the oldest change was applied that is not in the database; None without changes."""
-        self.queued_bytes_max = queued_bytes_max
+        self.queued_bytes_max = options.queued_bytes_max
         self.failure: str | None = None
         """Why the replica has stopped, as a sentence for clients; None while it works."""
         self.write_error: str | None = None
@@ -147,9 +156,9 @@ class Replica:
         self.is_partitioned = False
         """Whether the group is no longer driven, because its log cannot be written or the replica
         has stopped. It then does not learn what the others commit, nor that another leads."""
-        self.revision = revision
+        self.revision = options.revision
         self.level = level
-        self.election_ticks = election_ticks
+        self.election_ticks = options.election_ticks
         self.followed: dict[str, list[Any]] = {}
         """By context, its subscriptions on this node."""
         self.used: dict[str, None] = {}

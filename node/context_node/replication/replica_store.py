@@ -11,14 +11,12 @@ again (P14). Its shard replaces it by a replica with a new id, and only then are
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
 
 from context_node.contexts.api.errors import Unavailable
-from context_node.contexts.shard.commands import NEWEST
 from context_node.contexts.shard.shard_state import Event
 from context_node.raft import ConfState, Group, HardState
 from context_node.replication.engine import Engine
-from context_node.replication.replica import Replica
+from context_node.replication.replica import Replica, ReplicaOptions
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD, replica_id_on
 from context_node.storage.data_directory import FIRST_INDEX, DataDirectory
@@ -39,20 +37,6 @@ from context_node.storage.state.state_store import StateStore
 
 FIRST_NODE = 1
 """The number of the first node of a cluster, and of a node without a cluster."""
-
-
-@dataclass(frozen=True, slots=True)
-class ReplicaOptions:
-    """Options that all replicas of a node share. Times are in ticks."""
-
-    queued_bytes_max: int = 8 << 20
-    """Maximum size of the pending writes of one shard."""
-    revision: int = NEWEST
-    """The newest revision of commands that this node understands."""
-    election_ticks: int = 10
-    heartbeat_ticks: int = 2
-    disk_reserve_bytes: int = 0
-    """See `DiskSpace`."""
 
 
 class ReplicaStore:
@@ -294,18 +278,14 @@ class ReplicaStore:
             group,
             machine,
             store,
-            applied_index=applied.index,
-            applied_term=applied.term,
-            conf_state=applied.conf_state,
+            applied=applied,
             loop=self._loop,
             on_work=engine.queue,
             on_event=self._on_event,
             on_storage_error=self.fail,
             on_compared=self._on_compared,
             level=self._level,
-            revision=self._options.revision,
-            queued_bytes_max=self._options.queued_bytes_max,
-            election_ticks=self._options.election_ticks,
+            options=self._options,
         )
 
     async def create_replica(self, shard: int, replica_id: int) -> None:

@@ -12,12 +12,10 @@ from context_node.cluster.members import Members
 from context_node.cluster.membership import ClusterBootstrap, Membership
 from context_node.cluster.moves import ConfChanges, LeaderTransfers
 from context_node.cluster.reports import Reports
-from context_node.cluster.rpc import NodeHealth
 from context_node.cluster.snapshot_transfer import SnapshotTransfers
 from context_node.cluster.status.members_watch import MembersWatch
-from context_node.cluster.status.reporter import StatusReporter
-from context_node.health.cluster_view import ArchiveView
-from context_node.health.conditions import NodeCondition, Readiness
+from context_node.cluster.status.reporter import LocalStatus, StatusReporter
+from context_node.health.conditions import NodeCondition
 from context_node.replication.replica_store import ReplicaStore
 from context_node.server.options import NodeOptions
 from context_node.storage.disk import Worker
@@ -39,11 +37,9 @@ class ClusterParts:
         random_bytes: Callable[[int], bytes],
         worker: Worker,
         make_transport: Callable[..., Transport],
-        ready: Callable[[], Readiness],
-        archive_health: Callable[[], ArchiveView | None],
+        local: LocalStatus,
         policy_errors: Callable[[], dict[str, str]],
         conditions: Callable[[], tuple[NodeCondition, ...]],
-        health: Callable[[], NodeHealth],
         spawn: Spawn,
         spawn_harmless: Spawn,
     ) -> None:
@@ -93,11 +89,8 @@ class ClusterParts:
             self.reports,
             self.endpoint,
             self.bootstrap,
-            options.version,
-            ready,
-            archive_health,
+            local,
             policy_errors,
-            health,
             self.watch.unreachable_s,
         )
         self.admin = ClusterAdmin(

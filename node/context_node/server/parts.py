@@ -8,7 +8,7 @@ from context_node.admission.scheduler import Admission
 from context_node.cluster.consistency_check import note_comparison
 from context_node.cluster.membership import StoreRemoved
 from context_node.cluster.reports import share_rates
-from context_node.cluster.status.reporter import StandaloneStatus
+from context_node.cluster.status.reporter import LocalStatus
 from context_node.compactors.leases import Leases
 from context_node.compactors.scheduler import Scheduler
 from context_node.contexts.api.errors import ApiError
@@ -18,8 +18,8 @@ from context_node.health.cluster_view import ArchiveView
 from context_node.replication.engine import Engine
 from context_node.replication.maintenance.loop import Maintenance
 from context_node.replication.maintenance.scrub import Scrub
-from context_node.replication.replica import Replica
-from context_node.replication.replica_store import ReplicaOptions, ReplicaStore
+from context_node.replication.replica import Replica, ReplicaOptions
+from context_node.replication.replica_store import ReplicaStore
 from context_node.server.cluster_parts import ClusterParts
 from context_node.server.health import HealthWatch
 from context_node.server.options import NodeOptions
@@ -88,7 +88,7 @@ class NodeParts:
         """Measures while the caller runs it."""
         self.cluster = self._make_cluster(make_transport) if options.cluster.is_on else None
         self.admin = None if self.cluster is None else self.cluster.admin
-        self.overview = self.admin or self._make_overview()
+        self.overview = self.admin or self._make_status()
         self.histories = HistoryReader()
         self.embeddings = self._make_embeddings()
         self._policies = PolicyCopier(self.shards, now_ms)
@@ -173,15 +173,15 @@ class NodeParts:
             jitter=lambda: self._random_bytes(1)[0] / 256,
         )
 
-    def _make_overview(self) -> StandaloneStatus:
-        return StandaloneStatus(
-            self.store,
-            self.options.node_name,
-            self.options.version,
-            self.options.revision,
-            self.state.ready,
-            lambda: self._archive_health(),
-            self.health.report,
+    def _make_status(self) -> LocalStatus:
+        return LocalStatus(
+            store=self.store,
+            name=self.options.node_name,
+            version=self.options.version,
+            revision=self.options.revision,
+            ready=self.state.ready,
+            archive_health=lambda: self._archive_health(),
+            health=self.health.report,
         )
 
     def _make_cluster(self, make_transport: Callable[..., Transport]) -> ClusterParts:
@@ -192,11 +192,9 @@ class NodeParts:
             random_bytes=self._random_bytes,
             worker=self._maintenance_worker,
             make_transport=make_transport,
-            ready=self.state.ready,
-            archive_health=lambda: self._archive_health(),
+            local=self._make_status(),
             policy_errors=lambda: self.runs.errors(),
             conditions=self.health.conditions,
-            health=self.health.report,
             spawn=self.tasks.spawn,
             spawn_harmless=self._harmless_tasks.spawn,
         )

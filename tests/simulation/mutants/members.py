@@ -89,8 +89,8 @@ MUTANTS = (
         (
             (
                 MEMBERSHIP,
-                "            member.store,\n            member.name,\n",
-                "            member.name.partition('.')[0],\n            member.name,\n",
+                "replace(member, at_ms=",
+                "replace(member, store=member.name.partition('.')[0], at_ms=",
             ),
         ),
     ),

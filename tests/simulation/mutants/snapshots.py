@@ -134,7 +134,7 @@ MUTANTS = (
         (
             (
                 CONF_CHANGE,
-                "        replica_id = replica_id_on(node, self._random_bytes(5))\n",
+                "        replica_id = replica_id_on(node, self.random_bytes(5))\n",
                 '        replica_id = replica_id_on(node, b"again")\n',
             ),
         ),

@@ -13,6 +13,7 @@ from context_node.contexts.apply.machine import Machine
 from context_node.raft import ConfState, Group
 from context_node.replication.replica import Replica
 from context_node.storage.data_directory import FIRST_INDEX
+from context_node.storage.state.rows import Applied
 from context_node.storage.state.state_store import StateOptions, StateStore
 from support.disks.power_cut_vfs import PowerCutDisk
 
@@ -66,9 +67,7 @@ class EntryTape:
             cast(Group, _NoGroup()),
             Machine(),
             store,
-            applied_index=FIRST_INDEX,
-            applied_term=FIRST_INDEX,
-            conf_state=CONF_STATE,
+            applied=Applied(FIRST_INDEX, FIRST_INDEX, CONF_STATE, 0),
             loop=cast(Any, None),
             on_work=lambda _replica: None,
             on_event=lambda _replica, _event: None,

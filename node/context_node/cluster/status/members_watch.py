@@ -6,6 +6,7 @@ node has these figures for its metrics, also when the failing node cannot be ask
 
 import asyncio
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import NamedTuple
 
@@ -54,22 +55,17 @@ class MemberAbsence(NamedTuple):
     """As text for an administrator."""
 
 
+@dataclass(eq=False)
 class MembersWatch:
     """`own` returns the conditions of this node."""
 
-    def __init__(
-        self,
-        store: ReplicaStore,
-        members: Members,
-        connections: MemberConnections,
-        reports: Reports,
-        own: Callable[[], tuple[NodeCondition, ...]],
-    ) -> None:
-        self._store = store
-        self._members = members
-        self._connections = connections
-        self._reports = reports
-        self._own = own
+    store: ReplicaStore
+    members: Members
+    connections: MemberConnections
+    reports: Reports
+    own: Callable[[], tuple[NodeCondition, ...]]
+
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._reported_replicas: dict[int, int] = {}
         """By shard: the number of replicas that its leader reported."""
@@ -77,7 +73,7 @@ class MembersWatch:
         """By member: since when other nodes reach it and this one does not."""
         self._unreachable_s: dict[int, float] = {}
         self._looked_at = self._loop.time()
-        reports.on_led(self._note_replicas)
+        self.reports.on_led(self._note_replicas)
 
     def _note_replicas(self, _node: int, led: ReportedShard) -> None:
         self._reported_replicas[led.shard] = led.replicas_reachable
@@ -86,13 +82,13 @@ class MembersWatch:
 
     def conditions(self) -> Iterator[MemberCondition]:
         """The conditions of all members."""
-        for node in self._members.all():
-            if node.number == self._members.number:
-                known: tuple[str, ...] = self._own()
-            elif self._connections.is_connected(node.number):
-                received = self._reports.received.get(node.number)
+        for node in self.members.all():
+            if node.number == self.members.number:
+                known: tuple[str, ...] = self.own()
+            elif self.connections.is_connected(node.number):
+                received = self.reports.received.get(node.number)
                 known = () if received is None else received.conditions
-            elif self._reports.ways_to(node.number):
+            elif self.reports.ways_to(node.number):
                 known = ()  # the nodes that reach it report its conditions
             else:
                 known = (self.absence(node).condition,)
@@ -101,23 +97,23 @@ class MembersWatch:
 
     def absence(self, node: NodeRecord) -> MemberAbsence:
         """Why a member does not respond, as far as this node knows."""
-        why, is_silent = self._connections.absence(node.number)
+        why, is_silent = self.connections.absence(node.number)
         if why.startswith("cannot"):
-            why = f"{self._members.name} {why}"
+            why = f"{self.members.name} {why}"
         if self._has_lost_data(node):
             return MemberAbsence(
                 NodeCondition.DATA_LOST, "a node with this name has joined without data"
             )
-        if (received := self._reports.received.get(node.number)) is not None:
+        if (received := self.reports.received.get(node.number)) is not None:
             is_recent = self._loop.time() - received.at_s < RESTART_S_MAX
             if NodeCondition.RESTARTING in received.conditions and is_recent:
                 return MemberAbsence(NodeCondition.RESTARTING, received.reason or why)
             if NodeCondition.FAILED in received.conditions:
                 return MemberAbsence(NodeCondition.FAILED, received.reason)
-        if self._connections.has_secret_mismatch(node.number):
+        if self.connections.has_secret_mismatch(node.number):
             return MemberAbsence(NodeCondition.SECRET_MISMATCH, why)
         # A connected member that does not respond has stopped working a moment ago.
-        is_stalled = is_silent or self._connections.is_connected(node.number)
+        is_stalled = is_silent or self.connections.is_connected(node.number)
         return MemberAbsence(
             NodeCondition.STALLED if is_stalled else NodeCondition.UNREACHABLE, why
         )
@@ -129,14 +125,13 @@ class MembersWatch:
         self._looked_at = now
         self._unreachable_s = {
             node.number: self._unreachable_s.get(node.number, -passed_s) + passed_s
-            for node in self._members.others()
+            for node in self.members.others()
             if not self._is_reached(node.number)
         }
         self._cut_since = {
             node.number: self._cut_since.get(node.number, now)
-            for node in self._members.others()
-            if not self._connections.is_connected(node.number)
-            and self._reports.ways_to(node.number)
+            for node in self.members.others()
+            if not self.connections.is_connected(node.number) and self.reports.ways_to(node.number)
         }
 
     def unreachable_s(self) -> dict[int, float]:
@@ -151,16 +146,16 @@ class MembersWatch:
         now = self._loop.time()
         if cut := [node for node, since in self._cut_since.items() if now - since >= PARTITIONED_S]:
             reasons = (
-                f"no connection to {self._members.node_name(node)}:"
-                f" {self._connections.absence(node).why}"
+                f"no connection to {self.members.node_name(node)}:"
+                f" {self.connections.absence(node).why}"
                 for node in cut
             )
             found[NodeCondition.PARTITIONED] = "; ".join(reasons)
         # Only nodes that are there: a clock may have been corrected while its node was unreachable.
         clocks = sorted(
             received.ahead_s
-            for node, received in self._reports.received.items()
-            if received.report.clock_ms is not None and self._connections.is_connected(node)
+            for node, received in self.reports.received.items()
+            if received.report.clock_ms is not None and self.connections.is_connected(node)
         )
         if 2 * sum(abs(ahead_s) > CLOCK_S for ahead_s in clocks) > len(clocks):
             ahead_s = clocks[len(clocks) // 2]
@@ -173,24 +168,24 @@ class MembersWatch:
 
     def _machine_majority(self) -> str:
         """The reason if this node is part of a majority on one machine; else empty."""
-        machine = self._connections.options.machine
+        machine = self.connections.options.machine
         if not machine:
             return ""
-        here = {node.number for node in self._members.others() if node.machine == machine}
+        here = {node.number for node in self.members.others() if node.machine == machine}
         if not here:
             return ""
-        here.add(self._members.number)
+        here.add(self.members.number)
         count = sum(
             len(voters := replica.members.voters) >= TOLERANT_VOTERS_MIN
             and replica.group.replica_id in voters
             and is_fatal(sum(host_node(voter) in here for voter in voters), len(voters))
-            for replica in self._store.shards.all()
+            for replica in self.store.shards.all()
         )
         return f"{count} of its shards would stop without machine {machine}" if count else ""
 
     def _is_reached(self, number: int) -> bool:
         """Whether this node or another one has a connection to a member."""
-        return self._connections.is_connected(number) or bool(self._reports.ways_to(number))
+        return self.connections.is_connected(number) or bool(self.reports.ways_to(number))
 
     def _has_lost_data(self, node: NodeRecord) -> bool:
         """Whether a newer member has the name and the host of `node`."""
@@ -198,29 +193,27 @@ class MembersWatch:
             other.number > node.number
             and other.name == node.name
             and _host(other.peer) == _host(node.peer)
-            for other in self._members.all()
+            for other in self.members.all()
         )
 
     def count_unreachable(self) -> int:
         """The number of members to which this node has no connection."""
-        return sum(
-            not self._connections.is_connected(node.number) for node in self._members.others()
-        )
+        return sum(not self.connections.is_connected(node.number) for node in self.members.others())
 
     # --- shards -------------------------------------------------------------------------------
 
     def count_leaderless(self) -> int | None:
         """The number of shards of contexts that take no writes, because no majority of their voters
         responds. None while this node starts or waits for a cluster, as it cannot know."""
-        if self._store.shards.closed_reason is not None:
+        if self.store.shards.closed_reason is not None:
             return None
         return sum(not self._is_led(shard) for shard in self._shards())
 
     def _is_led(self, shard: int) -> bool:
-        leader = self._reports.find_leader(shard)
-        if leader != self._members.number:
+        leader = self.reports.find_leader(shard)
+        if leader != self.members.number:
             return bool(leader) and self._is_reached(leader)
-        replica = self._store.shards.held(shard)
+        replica = self.store.shards.held(shard)
         # A quiesced leader does not notice that the others are unreachable.
         return (
             replica is not None
@@ -231,16 +224,16 @@ class MembersWatch:
     def count_under_replicated(self) -> int:
         """The number of shards of contexts with fewer complete replicas on reachable nodes than
         wanted."""
-        system = self._members.system_state()
-        staying = sum(not node.draining for node in self._members.all())
+        system = self.members.system_state()
+        staying = sum(not node.draining for node in self.members.all())
         wanted = largest_odd(min(system.factor, staying)) if system is not None else 0
         return sum(self._count_replicas(shard, wanted) < wanted for shard in self._shards())
 
     def _shards(self) -> range:
-        return range(self._store.shards.count)
+        return range(self.store.shards.count)
 
     def _count_replicas(self, shard: int, wanted: int) -> int:
-        replica = self._store.shards.held(shard)
+        replica = self.store.shards.held(shard)
         if replica is not None and replica.leads:
             return self.count_reachable(replica)
         return self._reported_replicas.get(shard, wanted)
@@ -251,7 +244,7 @@ class MembersWatch:
         reached = {
             voter
             for voter in voters
-            if voter == leader.group.replica_id or self._connections.is_connected(host_node(voter))
+            if voter == leader.group.replica_id or self.connections.is_connected(host_node(voter))
         }
         if leader.is_quiesced:
             return len(reached)  # all members have all entries then
