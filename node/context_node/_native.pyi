@@ -8,7 +8,7 @@
 from collections.abc import Callable, Sequence
 from typing import Literal, final
 
-from context_node.raft.values import (
+from context_node.raft import (
     CommittedEntry,
     EntryId,
     HardStateFields,
@@ -358,7 +358,8 @@ def decode_conf_state(data: bytes) -> tuple[list[int], list[int], list[int], lis
     """See `ConfState.decode`."""
 
 def decode_conf_change(kind: int, data: bytes) -> tuple[list[MemberChange], bytes]:
-    """See `raft.decode_conf_change`."""
+    """Decode a committed configuration entry: its changes, which are empty if it ends a joint
+    configuration, and the context of `Group.propose_conf_change`. Raises `ValueError`."""
 
 def peek_message(message: bytes) -> MessageHeader:
     """`(MessageKind, from, to, term)` of a peer's message, for lanes and tests. Raises

@@ -5,6 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from context_node._native import decode_conf_change
 from context_node.raft import (
     ChangeKind,
     ConfChangeRefused,
@@ -12,7 +13,6 @@ from context_node.raft import (
     EntryKind,
     NotLeader,
     Role,
-    decode_conf_change,
 )
 from support.raft.raft_cluster import Cluster
 

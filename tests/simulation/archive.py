@@ -14,6 +14,7 @@ from typing import Any, NoReturn
 import msgspec
 
 from context_node.archive.errors import ArchiveError, Fenced, MessagesMissing
+from context_node.archive.postgres import Postgres
 from context_node.archive.rows import ArchivedContext, ArchivedMessage, message_data
 from context_node.contexts.shard.commands import NoteArchived, StoredMessage
 from context_node.contexts.shard.shard_state import ShardState
@@ -62,7 +63,7 @@ class SimulatedPostgres:
     def heal(self) -> None:
         self.is_unreachable, self.lost_share, self.trip_s = False, 0.0, 0.001
 
-    def put(self, messages: list[ArchivedMessage], contexts: list[ArchivedContext]) -> None:
+    def put(self, messages: Sequence[ArchivedMessage], contexts: Sequence[ArchivedContext]) -> None:
         validator = self.validator
         for one in messages:
             key = (one.context_id, one.incarnation)
@@ -110,7 +111,7 @@ class SimulatedPostgres:
         held = self.contexts.get(key)
         return 0 if held is None else held.seq
 
-    def less_than(self, contexts: list[ArchivedContext]) -> dict[str, int]:
+    def less_than(self, contexts: Sequence[ArchivedContext]) -> dict[str, int]:
         """The contexts of which the archive has fewer messages than the node assumes, with the last
         seq that it has."""
         found = ((one, self._has((one.context_id, one.incarnation))) for one in contexts)
@@ -130,7 +131,7 @@ class SimulatedPostgres:
                 else:
                     self.contexts.pop(key, None)
 
-    def erase(self, keys: list[Key]) -> None:
+    def erase(self, keys: Sequence[Key]) -> None:
         for key in keys:
             self.validator.mark("a purged context was erased in the archive", key in self.messages)
             self.messages.pop(key, None)
@@ -163,7 +164,7 @@ class SimulatedPostgres:
             )
 
 
-class SimulatedArchive:
+class SimulatedArchive(Postgres):
     """One process's connection to the server, for its `Archiver` and `ColdReads`."""
 
     def __init__(self, server: SimulatedPostgres, process: Process) -> None:
@@ -187,7 +188,7 @@ class SimulatedArchive:
             raise ArchiveError("unreachable", "Postgres cannot be reached")
 
     @asynccontextmanager
-    async def _transaction(self, shard: int, term: int) -> AsyncIterator[None]:
+    async def _fenced_transaction(self, shard: int, term: int) -> AsyncIterator[None]:
         server, loop = self._server, self._server.loop
         await self._trip()
         until = loop.time() + LOCK_S
@@ -228,19 +229,19 @@ class SimulatedArchive:
         self,
         shard: int,
         term: int,
-        messages: list[ArchivedMessage],
-        contexts: list[ArchivedContext],
+        messages: Sequence[ArchivedMessage],
+        contexts: Sequence[ArchivedContext],
     ) -> None:
-        async with self._transaction(shard, term):
+        async with self._fenced_transaction(shard, term):
             if behind := self._server.less_than(contexts):
                 self._server.validator.mark("the archive had less than a node assumed")
                 raise MessagesMissing(behind)
             self._server.put(messages, contexts)
 
     async def write_policies(
-        self, shard: int, term: int, policies: list[tuple[str, int, bytes]]
+        self, shard: int, term: int, policies: Sequence[tuple[str, int, bytes]]
     ) -> None:
-        async with self._transaction(shard, term):
+        async with self._fenced_transaction(shard, term):
             self._server.policies.update({name: data for name, _, data in policies})
 
     async def add_files(self, *_: Any, **__: Any) -> NoReturn:
@@ -251,12 +252,12 @@ class SimulatedArchive:
     async def last_erasure(self, shard: int) -> int:
         return 0
 
-    async def write_erasures(self, shard: int, term: int, events: list[NumberedEvent]) -> None:
-        async with self._transaction(shard, term):
+    async def write_erasures(self, shard: int, term: int, events: Sequence[NumberedEvent]) -> None:
+        async with self._fenced_transaction(shard, term):
             pass
 
-    async def erase(self, shard: int, term: int, contexts: list[Key]) -> None:
-        async with self._transaction(shard, term):
+    async def erase(self, shard: int, term: int, contexts: Sequence[Key]) -> None:
+        async with self._fenced_transaction(shard, term):
             self._server.erase(contexts)
 
     async def read(

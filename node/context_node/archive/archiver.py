@@ -13,8 +13,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from context_node.archive.batches import Backlog, BatchLimits
-from context_node.archive.copier import ArchiveCounters, ArchiveWriter, Copier, LedShard, TurnResult
+from context_node.archive.copier import ArchiveCounters, Copier, LedShard, TurnResult
 from context_node.archive.errors import ArchiveError
+from context_node.archive.postgres import Postgres
 from context_node.backoff import Backoff
 from context_node.backup.destination import Destination
 from context_node.config.settings import ArchiverOptions
@@ -79,7 +80,7 @@ class Archiver:
     def __init__(
         self,
         shards: ShardDirectory,
-        archive: ArchiveWriter,
+        archive: Postgres,
         options: ArchiverOptions,
         *,
         cluster_id: Callable[[], str],

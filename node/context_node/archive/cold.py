@@ -9,9 +9,9 @@ import asyncio
 import logging
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Protocol
 
 from context_node.archive.errors import ArchiveError
+from context_node.archive.postgres import Postgres
 from context_node.backup.row_checks import MALFORMED, read_message
 from context_node.contexts.api.errors import ArchiveUnavailable
 from context_node.contexts.shard.commands import StoredMessage
@@ -31,28 +31,11 @@ RETRY_S = 1.0
 for a timeout."""
 
 
-class Readable(Protocol):
-    """The operations of `postgres.Postgres` that reads use."""
-
-    async def open(self, cluster_id: str, *, only_reads: bool = False) -> str: ...
-    async def close(self) -> None: ...
-    async def read(
-        self,
-        context_id: str,
-        incarnation: int,
-        first: int,
-        last: int,
-        *,
-        bytes_max: int,
-        descending: bool = False,
-    ) -> list[StoredMessage]: ...
-
-
 class ColdReads:
     """Implements `service.history.Cold`. `cluster_id` is called at each connection."""
 
     def __init__(
-        self, archive: Readable, cluster_id: Callable[[], str], *, cache_bytes: int = CACHE_BYTES
+        self, archive: Postgres, cluster_id: Callable[[], str], *, cache_bytes: int = CACHE_BYTES
     ) -> None:
         self.reads = 0
         self.messages = 0

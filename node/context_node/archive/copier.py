@@ -8,15 +8,15 @@ are written before the batch and erased after it, so every archived message has 
 """
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol
 
 import msgspec
 
 from context_node.archive.batches import Backlog, BatchLimits, ContextFiles, next_batch
 from context_node.archive.errors import ArchiveError, Fenced, MessagesMissing
-from context_node.archive.rows import ArchivedContext, ArchivedMessage
+from context_node.archive.postgres import Postgres
+from context_node.archive.rows import ArchivedContext
 from context_node.backup.destination import Destination
 from context_node.contexts.api.errors import ApiError, Unprocessable, accepted
 from context_node.contexts.shard.commands import Archived, NoteArchived, UseArchive
@@ -27,7 +27,7 @@ from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.files.contents import read_content
 from context_node.service.files.files import PIECE_BYTES
 from context_node.storage.errors import StorageError
-from context_node.storage.state.audit import NEWEST, NumberedEvent, oldest_first, read_events
+from context_node.storage.state.audit import NEWEST, oldest_first, read_events
 
 logger = logging.getLogger("contextstore.archive")
 
@@ -46,41 +46,6 @@ TURN_BYTES = 32 << 20
 
 REMEMBERED_MAX = 10_000
 """Number of contexts of a shard at which it is forgotten that their files are archived."""
-
-
-class FileWriter(Protocol):
-    """See `postgres.Postgres`."""
-
-    async def add_files(
-        self, shard: int, term: int, context: tuple[str, int], sizes: Mapping[bytes, int]
-    ) -> list[bytes]: ...
-    async def put_chunks(
-        self, shard: int, term: int, chunks: Sequence[tuple[bytes, int, bytes]]
-    ) -> None: ...
-    async def keep_files(
-        self, shard: int, term: int, context: tuple[str, int], digests: Sequence[bytes]
-    ) -> None: ...
-
-
-class ArchiveWriter(FileWriter, Protocol):
-    """The operations of `postgres.Postgres` that the archiver uses."""
-
-    async def open(self, cluster_id: str) -> str: ...
-    async def close(self) -> None: ...
-    async def ping(self) -> None: ...
-    async def write(
-        self,
-        shard: int,
-        term: int,
-        messages: list[ArchivedMessage],
-        contexts: list[ArchivedContext],
-    ) -> None: ...
-    async def write_policies(
-        self, shard: int, term: int, policies: list[tuple[str, int, bytes]]
-    ) -> None: ...
-    async def last_erasure(self, shard: int) -> int: ...
-    async def write_erasures(self, shard: int, term: int, events: list[NumberedEvent]) -> None: ...
-    async def erase(self, shard: int, term: int, contexts: list[tuple[str, int]]) -> None: ...
 
 
 @dataclass(slots=True)
@@ -162,7 +127,7 @@ class Copier:
 
     def __init__(
         self,
-        archive: ArchiveWriter,
+        archive: Postgres,
         counters: ArchiveCounters,
         limits: BatchLimits,
         now_ms: Callable[[], int],
@@ -365,7 +330,7 @@ class FileCopier:
 
     def __init__(
         self,
-        archive: FileWriter,
+        archive: Postgres,
         bucket: Destination | None,
         replica: Replica,
         term: int,
