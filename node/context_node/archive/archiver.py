@@ -169,13 +169,13 @@ class Archiver:
                 f" {self._options.lag_warn_bytes} bytes are pending."
             )
         return ArchiveView(
-            not cause,
-            counters.is_late,
-            cause,
-            reason,
-            self.lag_messages,
-            self.lag_bytes,
-            round(self.lag_s, 3),
+            is_healthy=not cause,
+            is_late=counters.is_late,
+            cause=cause,
+            reason=reason,
+            lag_messages=self.lag_messages,
+            lag_bytes=self.lag_bytes,
+            lag_s=round(self.lag_s, 3),
         )
 
     # --- the loop -----------------------------------------------------------------------------

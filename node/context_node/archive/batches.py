@@ -272,13 +272,13 @@ class Batch:
         )
         self.messages += [
             message_row(
-                context.id,
-                meta.incarnation,
-                one.seq,
-                one.body,
-                one.info,
-                columns,
-                remembered.get(columns.id) if columns.id is not None else None,
+                context_id=context.id,
+                incarnation=meta.incarnation,
+                seq=one.seq,
+                raw=one.body,
+                info=one.info,
+                columns=columns,
+                id_row=remembered.get(columns.id) if columns.id is not None else None,
             )
             for one, columns in taken
         ]

@@ -156,18 +156,18 @@ def context_row(
     is_new = meta.rows.preamble_revision > held_revision
     changes = [meta.rows.preamble_revision, *(each.revision for each in meta.history.erasures)]
     return ArchivedContext(
-        context.id,
-        meta.incarnation,
-        seq,
-        held,
-        meta.revision,
-        context.status,
-        meta.metadata,
-        meta.created_at_ms,
-        meta.updated_at_ms,
-        context.record(opened),
-        encode_preamble(context.preamble) if is_new else None,
-        max(
+        context_id=context.id,
+        incarnation=meta.incarnation,
+        seq=seq,
+        held=held,
+        revision=meta.revision,
+        status=context.status,
+        metadata=meta.metadata,
+        created_at_ms=meta.created_at_ms,
+        updated_at_ms=meta.updated_at_ms,
+        record=context.record(opened),
+        preamble=encode_preamble(context.preamble) if is_new else None,
+        held_revision=max(
             [
                 min(held_revision, meta.rows.patched_revision),
                 *(at for at in changes if at <= held_revision),

@@ -226,8 +226,7 @@ class BackupBatch(msgspec.Struct, array_like=True, gc=False):
     cursor: BackupCursor | None = None
     """Comes with `header`."""
     patched: list[PatchedRow] = []
-    """All that changed since the cursor before. A later row replaces an earlier one with its
-    seq."""
+    """All that changed since the last cursor. A later row replaces an earlier one with its seq."""
     chunks: list[tuple[bytes, int, bytes]] = []
     """(digest, number, data) of its files, those of one file in order. Each context has its own
     copy, so that its removal from a backup concerns no other."""

@@ -181,8 +181,7 @@ async def read_batches(destination: Destination, shard: ShardBackup) -> AsyncIte
 async def merged_batches(
     destination: Destination, layers: Sequence[Layer]
 ) -> AsyncIterator[BackupBatch]:
-    """The batches of these layers as one layer: of each context the newest header, then all
-    rows."""
+    """The batches of these layers as one layer: each context's newest header, then all rows."""
     readers = [await _LayerReader.open(one, partial(read_rows, destination)) for one in layers]
     while leading := _leading(readers):
         firsts = [first for _, first in leading]

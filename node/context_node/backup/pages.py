@@ -253,15 +253,15 @@ class _Page:
     def _cursor(self, row: ContextRow, meta: ContextMeta) -> BackupCursor:
         anchor, checksum = self._anchor(row, meta, meta.sealed_seq, meta.version)
         return BackupCursor(
-            row.ordinal,
-            _digest(tuple(row)),
-            anchor,
-            checksum,
-            meta.sealed_seq,
-            meta.version,
-            meta.keys.newest,
-            meta.rows.preamble_revision,
-            meta.last_seq,
+            ordinal=row.ordinal,
+            digest=_digest(tuple(row)),
+            anchor=anchor,
+            checksum=checksum,
+            sealed_seq=meta.sealed_seq,
+            version=meta.version,
+            key_number=meta.keys.newest,
+            preamble_revision=meta.rows.preamble_revision,
+            messages=meta.last_seq,
             patched_revision=meta.rows.patched_revision,
         )
 

@@ -84,13 +84,13 @@ class ClusterAdmin:
         statuses = await asyncio.gather(*(self._status(node.number) for node in members))
         alive = {status.number: status for status in statuses if status is not None}
         return cluster_view(
-            self.members.number,
-            self.connections.transport.identity.cluster_id,
-            self.shards,
-            members,
-            alive,
-            self.members.level(),
-            self.absence,
+            number=self.members.number,
+            cluster_id=self.connections.transport.identity.cluster_id,
+            shards_count=self.shards,
+            members=members,
+            alive=alive,
+            level=self.members.level(),
+            absence=self.absence,
         )
 
     async def _status(self, number: int) -> NodeStatus | None:

@@ -122,7 +122,7 @@ class Heartbeat:
         self.pauses = Pauses(options.raft_tick_s * options.election_ticks)
 
     async def run_ticks(self) -> None:
-        """Tick every group each `ClusterOptions.tick_s`. Missed ticks are skipped: after a pause
+        """Tick every group each `raft_tick_s`. Missed ticks are skipped: after a pause
         they would start elections."""
         loop = asyncio.get_running_loop()
         options = self._options

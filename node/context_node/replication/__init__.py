@@ -6,7 +6,7 @@
     context = replica.context("chat-1")
 
 `engine` is the main loop. It drives each `replica`: a Raft group with its state machine, its
-database and its pending requests. It makes the records of all replicas durable together.
+database and its pending requests. The engine makes the records of all replicas durable together.
 `replica_store` opens, creates and removes replicas, and `maintenance` bounds their memory and
 files.
 """

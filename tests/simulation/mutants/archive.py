@@ -79,7 +79,7 @@ MUTANTS = (
     Mutant(
         "pending erasures are lost when the process ends",
         "a purge reaches the archive",
-        ((STORING, "        tuple(machine.erasures),\n", "        (),\n"),),
+        ((STORING, "erasures=tuple(machine.erasures),", "erasures=(),"),),
     ),
     Mutant(
         "every replica writes to the archive, with the newest term that it knows",

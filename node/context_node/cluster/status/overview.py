@@ -149,14 +149,14 @@ def _shard(shard: int, alive: Mapping[int, NodeStatus]) -> ShardView:
     ]
     lag = max((leader.last_index - one.match_index for one in replicas if one.is_voter), default=0)
     return ShardView(
-        shard,
-        is_system,
-        host_node(leader.replica_id),
-        leader.term,
-        leader.applied,
-        leader.is_joint,
-        lag,
-        sorted(replicas, key=lambda one: one.node),
+        shard=shard,
+        is_system=is_system,
+        leader=host_node(leader.replica_id),
+        term=leader.term,
+        applied=leader.applied,
+        is_joint=leader.is_joint,
+        lag=lag,
+        replicas=sorted(replicas, key=lambda one: one.node),
     )
 
 
@@ -178,13 +178,16 @@ def _replica(
     is_corrupt = own is not None and own.is_corrupt
     is_whole = not (is_missing or is_corrupt or (own is not None and own.failure))
     return ReplicaView(
-        replica_id,
-        host_node(replica_id),
-        replica_id in leader.voters,
-        is_whole and is_heard and match + CAUGHT_UP_ENTRIES >= leader.last_index and match > 0,
-        match,
-        is_missing,
-        is_corrupt,
+        replica_id=replica_id,
+        node=host_node(replica_id),
+        is_voter=replica_id in leader.voters,
+        is_caught_up=is_whole
+        and is_heard
+        and match + CAUGHT_UP_ENTRIES >= leader.last_index
+        and match > 0,
+        match_index=match,
+        is_missing=is_missing,
+        is_corrupt=is_corrupt,
     )
 
 
@@ -218,11 +221,11 @@ def combined_archive(views: Mapping[str, ArchiveView | None]) -> ArchiveView | N
             worst, is_healthy=False, cause="not_everywhere", reason=reason
         )
     return ArchiveView(
-        worst.is_healthy,
-        any(view.is_late for view in known),
-        worst.cause,
-        worst.reason,
-        sum(view.lag_messages for view in known),
-        sum(view.lag_bytes for view in known),
-        max(view.lag_s for view in known),
+        is_healthy=worst.is_healthy,
+        is_late=any(view.is_late for view in known),
+        cause=worst.cause,
+        reason=worst.reason,
+        lag_messages=sum(view.lag_messages for view in known),
+        lag_bytes=sum(view.lag_bytes for view in known),
+        lag_s=max(view.lag_s for view in known),
     )

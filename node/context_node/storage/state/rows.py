@@ -169,17 +169,17 @@ def machine_record(data: bytes) -> MachineRecord:
 def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Applied:
     """The progress of a state machine, for its database."""
     record = MachineRecord(
-        machine.next_ordinal,
-        machine.cluster.encode(),
-        tuple(machine.erasures),
-        machine.archive_id,
-        machine.archive_epoch,
-        machine.has_trimmed,
-        machine.restore,
-        machine.uploads,
-        machine.retention,
-        machine.keys_since_ms,
-        machine.erased_messages,
+        next_ordinal=machine.next_ordinal,
+        cluster=machine.cluster.encode(),
+        erasures=tuple(machine.erasures),
+        archive_id=machine.archive_id,
+        archive_epoch=machine.archive_epoch,
+        has_trimmed=machine.has_trimmed,
+        restore=machine.restore,
+        uploads=machine.uploads,
+        retention=machine.retention,
+        keys_since_ms=machine.keys_since_ms,
+        erased_messages=machine.erased_messages,
     )
     return Applied(index, term, conf_state, machine.clock_ms, _encode(record))
 

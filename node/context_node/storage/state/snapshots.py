@@ -114,13 +114,13 @@ async def take(
         # After the hashes: they would cover damage that came before them.
         _check_database(path, disk)
         return Manifest(
-            store.shard,
-            applied.index,
-            applied.term,
-            applied.conf_state,
-            size,
-            chunk_bytes,
-            tuple(checksums),
+            shard=store.shard,
+            index=applied.index,
+            term=applied.term,
+            conf_state=applied.conf_state,
+            size_bytes=size,
+            chunk_bytes=chunk_bytes,
+            checksums=tuple(checksums),
         )
 
     try:
