@@ -370,17 +370,17 @@ def _placeholder(seq: int, meta: ContextMeta) -> StoredMessage:
 def _without_files(message: StoredMessage, digests: set[bytes]) -> StoredMessage:
     """The message with a note in place of each part that has one of these files."""
     body, info = msgspec.json.decode(message.body), info_decoder.decode(message.info)
-    marks, tokens = list(info.parts), info.tokens
-    for position, mark in enumerate(info.parts):
+    parts, tokens = list(info.parts), info.tokens
+    for position, part in enumerate(info.parts):
         stubs = find_stubs(encode_json(body["parts"][position]))
         if any(stub.digest in digests for _, stub in stubs):
             body["parts"][position] = {"type": "text", "text": LOST_FILE_TEXT}
-            marks[position] = PartInfo(TEXT, "text", LOST_TOKENS)
-            tokens += LOST_TOKENS - min(tokens, mark.tokens)
+            parts[position] = PartInfo(TEXT, "text", LOST_TOKENS)
+            tokens += LOST_TOKENS - min(tokens, part.tokens)
     body.pop("source", None)  # It may have the files too, and no longer fits the parts.
     body["token_count"] = tokens
     files = tuple(file for file in info.files if file.digest not in digests)
-    info = replace(info, marks=tuple(marks), tokens=tokens, files=files)
+    info = replace(info, parts=tuple(parts), tokens=tokens, files=files)
     return replace(message, body=encode_json(body), info=info_encoder.encode(info))
 
 
