@@ -11,13 +11,10 @@ from context_node.archive.batches import Backlog, Batch, BatchLimits, next_batch
 
 def meta(last_seq: int, archived_seq: int) -> SimpleNamespace:
     return SimpleNamespace(
-        archive_epoch=1,
-        archived_seq=archived_seq,
+        archive=SimpleNamespace(epoch=1, seq=archived_seq, revision=1, trimmed_seq=0),
         last_seq=last_seq,
         sealed_seq=last_seq,
-        archived_revision=1,
         revision=1,
-        trimmed_seq=0,
     )
 
 
