@@ -21,8 +21,7 @@ from context_node.formats.acceptance import model_named
 from context_node.formats.usage import input_tokens, is_summed
 from context_node.messages.outputs import contents
 from context_node.messages.parts import CALL, OTHER, REASONING, RESULT, Piece, to_pieces
-from context_node.service.base.preambles import preamble_sizes
-from context_node.service.base.preparation import prepare_all
+from context_node.service.preparation import preamble_sizes, prepare_all
 from recordings import Exchange, Json
 from support.contexts.window_messages import RULES
 from support.disks.stored_shard import StoredShard

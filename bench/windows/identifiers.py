@@ -33,7 +33,7 @@ from context_node.contexts.window.items import Item
 from context_node.http.handlers.new_messages import new_messages
 from context_node.messages.compression import Compression
 from context_node.messages.parts import saved_tokens
-from context_node.service.base.preparation import prepare_all
+from context_node.service.preparation import prepare_all
 from context_node.tokens import DEFAULT_TOKENIZER, count_text
 from support.formats.datasets import read_conversations, tau_bench
 

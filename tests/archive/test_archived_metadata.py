@@ -21,7 +21,7 @@ def test_sql_finds_the_answers_with_a_thumb_down(dsn: str, tmp_path: Path) -> No
 
             async def rate(seq: int, rating: str) -> None:
                 patch = PatchMetadata({"rating": rating})
-                await node.service.patches.patch_message_metadata("talk", seq, patch)
+                await node.service.writes.patch_message_metadata("talk", seq, patch)
                 await node.archived()
 
             for number in range(1, 31):

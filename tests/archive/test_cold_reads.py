@@ -26,7 +26,7 @@ from context_node.contexts.api.requests import (
     PutContext,
     ReadWindow,
 )
-from context_node.service.base import history as node_history
+from context_node.service import history as node_history
 from support.archive.archive_calls import archived, history, metric
 from support.archive.postgres import PostgresServer
 from support.machine.waiting import wait_until
@@ -114,10 +114,10 @@ async def _changed(rng: Random, service: Any, context_id: str, kind: float) -> A
     if kind < 0.8:
         return await service.writes.pin(context_id, rng.randint(1, 60), rng.random() < 0.7)
     if kind < 0.9:
-        return await service.writes.compact(context_id, Compact(rebuild=True))
+        return await service.compactions.compact(context_id, Compact(rebuild=True))
     if kind < 0.98:
         first = rng.randint(1, 60)
-        return await service.writes.compact(
+        return await service.compactions.compact(
             context_id,
             Compact([message("in short", "assistant")], covers=(first, first + rng.randint(0, 9))),
         )
@@ -382,7 +382,7 @@ def test_h6_a_branch_returns_from_the_archive(dsn: str, tmp_path: Path) -> None:
             await service.appends.append("talk", Append([message("edited")], parent=0))
             await filled(node)
 
-            await service.branches.switch_branch("talk", ChooseBranch("through", 1))
+            await service.writes.switch_branch("talk", ChooseBranch("through", 1))
 
             window = await service.windows.window("talk", ReadWindow())
             assert b"answer" in (window.body or b"") and b"edited" not in (window.body or b"")

@@ -74,7 +74,7 @@ def test_s1_a_damaged_row_is_refused_and_stops_no_shard(
             for question in (
                 node.service.reads.page("talk", 1, 10, False),
                 node.service.writes.pin("talk", 3, True),
-                node.service.writes.compact("talk", Compact(rebuild=True)),
+                node.service.compactions.compact("talk", Compact(rebuild=True)),
             ):
                 with pytest.raises(ArchiveUnavailable, match="damaged"):
                     await question
@@ -282,7 +282,7 @@ def test_no_data_of_a_purged_context_reaches_the_next_with_its_id(
                 await service.writes.pin("talk", 3, True)
             elif kind == "rebuild":
                 with pytest.raises(ContextNotFound):
-                    await service.writes.compact("talk", Compact(rebuild=True))
+                    await service.compactions.compact("talk", Compact(rebuild=True))
             elif kind == "export":
                 assert b"message" not in b"".join(
                     [chunk async for chunk in service.reads.export("talk")]

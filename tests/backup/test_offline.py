@@ -164,7 +164,7 @@ async def test_the_repair_of_an_intact_state_keeps_all_that_a_backup_has(tmp_pat
     await node.service.writes.put_context("chat", PutContext(instructions=b'"Be brief."'))
     await node.service.appends.append("chat", Append([message(id="m")], key="k"))
     await attach(node, "chat", content(0.5))
-    await node.service.patches.patch_message_metadata("chat", 1, PatchMetadata({"rating": "up"}))
+    await node.service.writes.patch_message_metadata("chat", 1, PatchMetadata({"rating": "up"}))
     await node.service.forks.fork_context("chat", Fork(), "fork")
     path = node.engine.replicas[0].store.path
     await node.stop()
@@ -213,7 +213,7 @@ def test_h7_a_damaged_message_gets_a_placeholder_and_forks_are_whole(
         data, long = tmp_path / "old", " ".join(str(number**3) for number in range(5_000))
         old = await life(data, shards=1, maintenance=BY_HAND).start()
         await append(old.service, "chat", "before", long, "after")
-        await old.service.patches.patch_message_metadata("chat", 3, PatchMetadata({"rating": "up"}))
+        await old.service.writes.patch_message_metadata("chat", 3, PatchMetadata({"rating": "up"}))
         await old.service.forks.fork_context("chat", Fork(seq=1), "early")
         await old.restart()
         await append(old.service, "chat", "only in the log")

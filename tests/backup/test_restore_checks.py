@@ -93,10 +93,10 @@ async def use_and_purge(node: NodeLife) -> None:
             service.forks.fork_context(name, Fork(), f"{name}~late"),
             service.writes.pin(name, 1, True),
             service.writes.report_usage(name, Usage(50)),
-            service.writes.compact(name, Compact([message("short")], covers=(1, 2))),
+            service.compactions.compact(name, Compact([message("short")], covers=(1, 2))),
             service.writes.put_context(name, PutContext(token_budget=30)),
             append(service, name, "one", "two"),
-            service.writes.compact(name, Compact(rebuild=True)),
+            service.compactions.compact(name, Compact(rebuild=True)),
         ):
             try:
                 await write
@@ -120,16 +120,16 @@ def test_s1_no_changed_row_stops_a_shard(tmp_path: Path) -> None:
         refused, count = 0, round(500 * EFFORT)
         for seed in range(count):
             backup = f"backup {seed}"
-            await new.service.backup_restores.begin_restore(backup, plan.policies)
+            await new.service.backups.begin_restore(backup, plan.policies)
             try:
-                await new.service.backup_restores.restore_part(
+                await new.service.backups.restore_part(
                     0, damaged(replace(rows, name=backup), Random(seed))
                 )
             except ApiError:
                 refused += 1
-                await new.service.backup_restores.reopen_shard(0, backup)
+                await new.service.backups.reopen_shard(0, backup)
                 continue
-            await new.service.backup_restores.restore_part(0, replace(last, name=backup))
+            await new.service.backups.restore_part(0, replace(last, name=backup))
             await use_and_purge(new)
         assert 0 < refused < count
         await old.stop()

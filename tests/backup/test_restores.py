@@ -107,12 +107,10 @@ def test_b3_no_client_is_served_until_the_restore_is_complete(tmp_path: Path) ->
                 await append(both.old.service, name, *(f"text {at}" for at in range(50)))
             manifest = await both.back_up()
             plan = await plan_restore(both.destination, manifest, 1)
-            await both.new.service.backup_restores.begin_restore(
-                restore_id(manifest), plan.policies
-            )
+            await both.new.service.backups.begin_restore(restore_id(manifest), plan.policies)
             *parts, last = [part async for _, part in plan.parts(1)]
             for part in parts:
-                await both.new.service.backup_restores.restore_part(0, part)
+                await both.new.service.backups.restore_part(0, part)
                 await both.new.restart(hard=True)
                 new = both.new.service
                 calls = (
@@ -126,7 +124,7 @@ def test_b3_no_client_is_served_until_the_restore_is_complete(tmp_path: Path) ->
                 )
                 for result in await asyncio.gather(*calls, return_exceptions=True):
                     assert isinstance(result, Unavailable), result
-            await both.new.service.backup_restores.restore_part(0, last)
+            await both.new.service.backups.restore_part(0, last)
             assert await visible(both.new.service) == await visible(both.old.service)
 
     run(check())
@@ -138,9 +136,9 @@ def test_a_replica_stores_the_restored_rows_before_it_applies_a_write(tmp_path: 
             await append(both.old.service, "chat", "a")
             manifest, new = await both.back_up(), both.new.service
             plan = await plan_restore(both.destination, manifest, 1)
-            await new.backup_restores.begin_restore(restore_id(manifest), [])
+            await new.backups.begin_restore(restore_id(manifest), [])
             rows, _ = [part async for _, part in plan.parts()]
-            await new.backup_restores.restore_part(0, rows)
+            await new.backups.restore_part(0, rows)
 
             # As a follower whose checkpoint runs when the last entry arrives.
             replica = both.new.engine.replicas[0]

@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from context_node.security.cluster_secrets import ClusterSecrets, SecretError
-from context_node.transport.handshake import ROOT
-from context_node.transport.mesh import PeerIdentity, PeerUnavailable, Transport, TransportLimits
+from context_node.transport.frames import PeerUnavailable, TransportLimits
+from context_node.transport.handshake import ROOT, PeerIdentity
+from context_node.transport.mesh import Transport
 from support.machine.loops import Run
 from support.machine.waiting import until
 

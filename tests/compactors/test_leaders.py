@@ -31,8 +31,8 @@ def now_ms() -> int:
 def compacting(node: NodeLife) -> "asyncio.Task[None]":
     compactors = Compactors(
         node.node.runs,
-        node.service.writes.compact,
-        node.service.inlining.with_files,
+        node.service.compactions.compact,
+        node.service.files.with_files,
         CompactorOptions(backoff_s=0.02),
         now_ms=node.clock,
         jitter=lambda: 0.5,
@@ -133,7 +133,7 @@ def test_any_node_gives_workers_the_ranges_of_all_shards(tmp_path: Path) -> None
         taken: list[str] = []
 
         async def is_complete() -> bool:
-            found = await cluster.nodes[1].service.workers.take_ranges(
+            found = await cluster.nodes[1].service.compactions.take_ranges(
                 TakeRanges(limit=2, wait_s=1.0)
             )
             taken.extend(one.context_id for one in found)

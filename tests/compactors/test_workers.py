@@ -158,7 +158,7 @@ async def test_a_worker_that_disconnects_while_it_waits_gets_no_range(
 ) -> None:
     """Other workers would get the range only after its deadline."""
     async with compacting_node(tmp_path) as node:
-        take_ranges = node.node.service.workers.take_ranges
+        take_ranges = node.node.service.compactions.take_ranges
         begun, ended = asyncio.Event(), asyncio.Event()
 
         async def watched(request: TakeRanges) -> list[TakenRange]:
@@ -168,7 +168,7 @@ async def test_a_worker_that_disconnects_while_it_waits_gets_no_range(
             finally:
                 ended.set()
 
-        monkeypatch.setattr(node.node.service.workers, "take_ranges", watched)
+        monkeypatch.setattr(node.node.service.compactions, "take_ranges", watched)
         stopped = asyncio.create_task(take(node, "?wait_s=20"))
         await begun.wait()
         stopped.cancel()

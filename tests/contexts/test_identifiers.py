@@ -14,7 +14,7 @@ from context_node.contexts.compaction.explanations import Explanation
 from context_node.contexts.shard.commands import PutConfig
 from context_node.contexts.shard.context import Context
 from context_node.contexts.window.identifiers import find_identifiers
-from context_node.service.base.preparation import _recount
+from context_node.service.preparation import _recount
 from formats.replays.chat import Chat, Policy
 from support.contexts.random_commands import Step, perform, random_step
 from support.contexts.window_messages import RULES, user

@@ -84,13 +84,13 @@ async def test_a_restore_refuses_a_file_that_does_not_match_its_hash(
     await attach(node, "a", photo)
     manifest = await back_up(node, destination)
     other = await life(tmp_path / "other", shards=1).start()
-    await other.service.backup_restores.begin_restore(restore_id(manifest), [])
+    await other.service.backups.begin_restore(restore_id(manifest), [])
     (_, part), _ = [one async for one in (await plan_restore(destination, manifest, 1)).parts()]
     forged = [(digest(photo), 0, bytes(len(photo)))]
     batches = [replace(one, chunks=forged) if one.chunks else one for one in part.batches]
 
     with pytest.raises(Unprocessable, match="rows of a are invalid"):
-        await other.service.backup_restores.restore_part(0, replace(part, batches=batches))
+        await other.service.backups.restore_part(0, replace(part, batches=batches))
     await other.stop()
 
 

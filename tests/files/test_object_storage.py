@@ -8,13 +8,13 @@ import pytest
 
 from context_node.backup.destination import Destination, open_destination
 from context_node.contexts.api.errors import Unavailable
-from context_node.service.files import bucket as file_bucket
-from context_node.service.files.bucket import object_name
+from context_node.service.files import files as file_operations
+from context_node.service.files.upkeep import object_name
 from support.machine.minio import BUCKET, Minio, running_minio
 from support.nodes.backed_up_nodes import back_up, in_memory
 from support.nodes.restored_nodes import restore
 from support.nodes.running_nodes import NodeLife, life
-from support.nodes.stored_files import attach, content, digest, readable, stored_bytes
+from support.nodes.stored_files import attach, content, digest, read_file, readable, stored_bytes
 
 pytestmark = pytest.mark.slow
 
@@ -54,7 +54,7 @@ async def test_the_life_of_files_in_a_bucket(
     assert await stored_bytes(node) == 0
     await node.restart(hard=True)
     assert await readable(node.service, "a", early, photo) == [early, photo]
-    assert await node.service.files.read_file("b", digest(photo), 5, 9) == photo[5:9]
+    assert await read_file(node.service, "b", digest(photo), 5, 9) == photo[5:9]
 
     destination, other = in_memory(), await life(tmp_path / "other", shards=2).start()
     await restore(other.service, destination, await back_up(node, destination))
@@ -66,11 +66,11 @@ async def test_the_life_of_files_in_a_bucket(
     assert await readable(node.service, "b", photo) == [photo]
 
     minio.kill()
-    monkeypatch.setattr(file_bucket, "READ_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(file_operations, "READ_TIMEOUT_S", 0.1)
     await attach(node, "b", early)
     assert await readable(node.service, "b", early) == [early]
     with pytest.raises(Unavailable, match="object storage"):
-        await node.service.files.read_file("b", digest(photo))
+        await read_file(node.service, "b", digest(photo))
     await node.service.writes.purge_context("b")
     await stored_bytes(node)
     await node.kill()  # It forgets what it had to delete.

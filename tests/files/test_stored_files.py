@@ -23,7 +23,15 @@ from support.disks.stored_text import files_with
 from support.machine.virtual_time import InlineWorker, run_virtually
 from support.nodes.clusters import TestCluster, cluster_admin, until
 from support.nodes.running_nodes import NodeLife, append, options
-from support.nodes.stored_files import attach, command, content, digest, readable, stored_bytes
+from support.nodes.stored_files import (
+    attach,
+    command,
+    content,
+    digest,
+    read_file,
+    readable,
+    stored_bytes,
+)
 
 
 async def test_a_content_is_stored_once_and_counts_for_each_context(node: NodeLife) -> None:
@@ -34,7 +42,7 @@ async def test_a_content_is_stored_once_and_counts_for_each_context(node: NodeLi
 
     assert await readable(node.service, "b", photo) == [photo]
     span = CHUNK_BYTES - 3, 2 * CHUNK_BYTES + 5
-    assert await node.service.files.read_file("a", digest(photo), *span) == photo[slice(*span)]
+    assert await read_file(node.service, "a", digest(photo), *span) == photo[slice(*span)]
     assert await stored_bytes(node) == len(photo)
     (totals,) = node.node.shards.replica(0).totals(["a"])
     assert len(photo) < totals.bytes < len(photo) + 5_000
@@ -64,7 +72,7 @@ async def test_a_hash_alone_gives_another_context_nothing(node: NodeLife) -> Non
         with pytest.raises(Unavailable):
             accepted(await node.node.shards.replica(0).propose(command("b", photo)))
     with pytest.raises(FileNotFound):
-        await node.service.files.read_file("b", digest(photo))
+        await read_file(node.service, "b", digest(photo))
 
 
 async def test_a_file_leaves_the_disk_with_its_last_message(node: NodeLife) -> None:

@@ -23,9 +23,9 @@ from context_node.replication.command_needs import id_rows, open_message
 from context_node.replication.replica import Replica
 from context_node.server.node import Node
 from context_node.server.options import NodeOptions
-from context_node.service.appends import open_forms
+from context_node.service.appends import deltas
 from context_node.service.appends.deltas import Deltas
-from context_node.service.base.history import hot_rows
+from context_node.service.history import hot_rows
 from contextstore.core.deltas import Saved, apply_changes, find_delta
 from contextstore.core.following import Lines
 from support.contexts.growing_forms import FORMS
@@ -185,7 +185,7 @@ async def test_w1_the_bounds_of_an_open_messages_cuts_are_not_too_low(tmp_path: 
         assert context is not None and context.meta.newest.has_cut_bounds
         opened = open_message(context, replica.store)
         assert opened is not None
-        (mark,) = info_decoder.decode(opened.info).marks
+        (mark,) = info_decoder.decode(opened.info).parts
         cuts = all_cuts({"type": "text", "text": await said(api)})
         for bound, cut in zip(mark.cut_tokens, cuts, strict=True):
             assert bound >= tokens.count_part("o200k_base", cut)
@@ -208,7 +208,7 @@ async def test_a_delta_costs_what_is_new(tmp_path: Path, monkeypatch: pytest.Mon
 
         monkeypatch.setattr(Replica, "propose", measured)
         monkeypatch.delattr(Window, "items")
-        monkeypatch.delattr("context_node.service.base.preparation.all_cuts")
+        monkeypatch.delattr("context_node.service.preparation.all_cuts")
         for _ in range(20):
             response = await grow(api, version, " so on")
             assert response.status == 201
@@ -235,7 +235,7 @@ async def test_h4_a_repeated_delta_has_no_second_effect(tmp_path: Path) -> None:
 async def test_a_node_that_keeps_no_forms_takes_deltas(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(open_forms, "FORMS_BYTES_MAX", 0)
+    monkeypatch.setattr(deltas, "REVISIONS_BYTES_MAX", 0)
     async with running(tmp_path) as (api, _):
         await grow(api, (await grow(api, await begin(api), " on")).json["version"], " time")
         assert await said(api) == "It is on time"
@@ -245,10 +245,10 @@ async def test_a_node_that_keeps_no_forms_takes_deltas(
 async def test_a_purge_drops_the_form_of_the_open_message(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_during_delta: bool
 ) -> None:
-    forms: weakref.WeakSet[open_forms.OpenForm] = weakref.WeakSet()
+    forms: weakref.WeakSet[deltas.OpenRevision] = weakref.WeakSet()
     with_bounds = Deltas._with_bounds
 
-    async def watched(self: Deltas, form: open_forms.OpenForm, *others: Any) -> Any:
+    async def watched(self: Deltas, form: deltas.OpenRevision, *others: Any) -> Any:
         forms.add(form)
         if is_during_delta:
             await api.call("DELETE", "/v1/contexts/c?purge=true")

@@ -100,13 +100,13 @@ async def test_h8_an_erasure_during_the_copy_reaches_the_fork(
     await append(service, "c1", "a secret", "more")
     step = getattr(service.loads, before)
 
-    async def erase_first(*arguments: Any) -> Any:
+    async def erase_first(*arguments: Any, **keywords: Any) -> Any:
         monkeypatch.undo()
         if is_purge:
             await service.selections.erase(Selector("c1", {}), FIRST_PAGE, NO_ACTOR)
         else:
             await service.erasures.erase_message("c1", 1)
-        return await step(*arguments)
+        return await step(*arguments, **keywords)
 
     monkeypatch.setattr(service.loads, before, erase_first)
     if is_purge:

@@ -17,7 +17,7 @@ from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.window import items
 from context_node.http.handlers import media
 from context_node.messages.file_stubs import SIGN
-from context_node.service.base.preparation import prepare_all
+from context_node.service.preparation import prepare_all
 from context_node.service.windows import window_reads
 from context_node.tokens.files import measure
 from support.media import b64, mp3, pdf, png

@@ -7,7 +7,7 @@ import pytest
 
 from context_node import tokens
 from context_node.contexts.shard.commands import Defaults
-from context_node.service.base.models import defaults_for
+from context_node.service.preparation import defaults_for
 from support.nodes.http_api import Api
 from support.nodes.node_service import node_api
 

@@ -93,7 +93,7 @@ async def test_an_append_succeeds_though_its_window_fails(
     async with http_api(limits=HttpLimits(request_timeout_s=2.0)) as api:
         await api.append("c1")
         with monkeypatch.context() as changed:
-            changed.setattr(RenderedWindow, "write", write)
+            changed.setattr(RenderedWindow, "render", write)
             response = await api.call("POST", MESSAGES, STEP)
 
         assert (response.status, response.json["seq"]) == (201, 2)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.service.contexts import previews
+from context_node.service.contexts import compactions
 from support.nodes.node_service import node_api
 
 
@@ -49,7 +49,7 @@ async def test_a_replay_that_takes_too_long_ends(
     messages = [*calls, *[{"role": "tool", "parts": [result]}] * 500]
     async with node_api(tmp_path) as api:
         with monkeypatch.context() as patch:
-            patch.setattr(previews, "REPLAY_S", 0.05)
+            patch.setattr(compactions, "REPLAY_S", 0.05)
             refused = await api.call("POST", path, {"messages": messages})
             assert (refused.status, refused.error) == (503, "overloaded")
         assert (await api.call("POST", path, {"messages": calls[:2]})).status == 200

@@ -10,7 +10,7 @@ import pytest
 from context_node import formats, tokens
 from context_node.contexts.api.errors import ArchiveUnavailable
 from context_node.security.api_keys import KeyRing, keys_from_environment
-from context_node.service.base.history import HistoryReader
+from context_node.service.history import HistoryReader
 from context_node.service.search.searcher import Searcher
 from support.contexts.recalls import blocks
 from support.contexts.window_rules import check_window
@@ -226,7 +226,7 @@ async def test_an_append_succeeds_without_a_block_if_search_or_archive_fail(
         await asyncio.Event().wait()
 
     async with chat({"when": "always"}) as api:
-        monkeypatch.setattr(HistoryReader, "read_ranges", is_down)
+        monkeypatch.setattr(HistoryReader, "read", is_down)
         assert (await ask(api))["recall"]["skipped"] == "archive_unavailable"
 
         monkeypatch.setattr(Searcher, "scores", never_ends)

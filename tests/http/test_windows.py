@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from context_node.contexts.compaction.fitting import Fitting
-from context_node.service.windows import past_windows, sources, window_reads
+from context_node.service.windows import past_windows, window_reads
 from support.nodes.node_service import appended, node_api, text
 
 
@@ -203,14 +203,14 @@ async def test_a_large_window_is_fitted_beside_other_requests(
         threads.append(threading.current_thread())
         return Fitting(*arguments)
 
-    monkeypatch.setattr(sources, "Fitting", fitted)
+    monkeypatch.setattr(window_reads, "Fitting", fitted)
     async with node_api(tmp_path) as api:
         await appended(api, "c1", 100)
         path = "/v1/contexts/c1/context?budget_tokens=300"
         small = await api.get(path)
         assert (await api.get(path)).body == small.body, "from the last read"
         await api.get(f"{path}1")
-        monkeypatch.setattr(sources, "FITTED_HERE_MAX", 99)
+        monkeypatch.setattr(window_reads, "FITTED_HERE_MAX", 99)
         large = await api.get(path)
         assert large.status == 200 and large.body == small.body
         assert large.headers["ETag"] == small.headers["ETag"]
@@ -231,10 +231,10 @@ async def test_an_earlier_window_is_built_beside_other_requests(
         return call
 
     monkeypatch.setattr(past_windows, "past_window", noted(past_windows.past_window))
-    monkeypatch.setattr(sources, "FITTED_HERE_MAX", 0)
+    monkeypatch.setattr(window_reads, "FITTED_HERE_MAX", 0)
     for module, name in (
-        (sources, "Fitting"),
-        (sources, "window_metadata"),
+        (window_reads, "Fitting"),
+        (window_reads, "window_metadata"),
         (window_reads, "Explanation"),
     ):
         monkeypatch.setattr(module, name, noted(getattr(module, name)))

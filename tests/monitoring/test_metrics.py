@@ -62,7 +62,7 @@ async def test_saved_tokens_are_those_of_the_history_that_the_window_lacks(tmp_p
     await add(300)
     assert await total(node, "saved_tokens") == 1200 - replica.context("c").window.tokens > 0
 
-    await service.writes.compact("c", Compact([message("summary", token_count=50)]))
+    await service.compactions.compact("c", Compact([message("summary", token_count=50)]))
     assert await total(node, "saved_tokens") == 1150
     for tokens in (10, 20, 30):  # a message that grows counts once
         await add(tokens, "assistant", id="answer", open=True)

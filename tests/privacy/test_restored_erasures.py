@@ -62,7 +62,7 @@ async def test_b4_no_client_sees_what_was_erased_since_the_backup(
 
     async with served(tmp_path / "new", clock, shards=3) as new:
         service = new.node.service
-        repeat = service.backup_restores.repeat_erasures
+        repeat = service.backups.repeat_erasures
 
         async def while_closed(*arguments: Any) -> None:
             await repeat(*arguments)
@@ -70,7 +70,7 @@ async def test_b4_no_client_sees_what_was_erased_since_the_backup(
                 with pytest.raises(Unavailable):
                     await service.reads.page(name, None, 10, False)
 
-        monkeypatch.setattr(service.backup_restores, "repeat_erasures", while_closed)
+        monkeypatch.setattr(service.backups, "repeat_erasures", while_closed)
         said = await run(new, "restore", folder)
 
         assert "Erased 3 contexts and 4 messages" in said

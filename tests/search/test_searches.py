@@ -15,7 +15,7 @@ from context_node.contexts.api.requests import Append, Fork, PutContext
 from context_node.contexts.api.searches import SearchContexts
 from context_node.messages.texts import message_text
 from context_node.search.words import stems
-from context_node.service.search import searches, word_matches
+from context_node.service.search import searcher, searches
 from context_node.service.service import Service
 from support.disks.stored_text import files_with
 from support.nodes.clusters import TestCluster
@@ -77,7 +77,7 @@ async def test_a_large_pending_message_is_not_split_into_words_on_the_event_loop
         on_loop.append(threading.current_thread() is loop_thread)
         return stems(text)
 
-    monkeypatch.setattr(word_matches, "stems", watched)
+    monkeypatch.setattr(searcher, "stems", watched)
     async with running(tmp_path) as node:
         await append(node.service, "chat", "a fox", "a red fox " * 4_000)
 
@@ -146,8 +146,8 @@ async def test_above_the_limits_the_newest_contexts_and_messages_are_searched(
 ) -> None:
     monkeypatch.setattr(searches, "CONTEXTS_MAX", 3)
     monkeypatch.setattr(searches, "_CONTEXTS_PER_SLICE", 2)
-    monkeypatch.setattr(word_matches, "ROWS_PER_WORD_MAX", 5)
-    monkeypatch.setattr(word_matches, "ROWS_PER_READ", 2)
+    monkeypatch.setattr(searcher, "ROWS_PER_WORD_MAX", 5)
+    monkeypatch.setattr(searcher, "ROWS_PER_READ", 2)
     async with running(tmp_path) as node:
         for name in "abcd":
             await append(node.service, name, "rare", *["common"] * 9)

@@ -71,7 +71,9 @@ async def write_all_kinds(service: Service) -> None:
     for role, part in (("assistant", CALL), ("tool", RESULT)):
         await service.appends.append("tools", Append([NewMessage(role, [part])]))
     await service.appends.append("plain", Append([message("keep me", pinned=True)], key="k1"))
-    await service.writes.compact("plain", Compact([message("so far", "assistant")], covers=(3, 10)))
+    await service.compactions.compact(
+        "plain", Compact([message("so far", "assistant")], covers=(3, 10))
+    )
     await service.writes.pin("small", 2, True)
     await service.writes.patch_metadata("small", PatchMetadata({"b": [1, 2], "a": None}))
     await append(service, "gone")
@@ -184,9 +186,11 @@ def test_h4_a_repeated_create_with_a_key_returns_the_same_context(tmp_path: Path
     async def check() -> None:
         node = await life(tmp_path).start()
         request = PutContext(metadata={"a": 1}, key="new")
-        first = await node.service.writes.create_context(request, "owner")
+        context_id = node.service.writes.new_id("", "owner", request.key)
+        first = (await node.service.writes.put_context(context_id, request)).view
         await node.restart()
-        again = await node.service.writes.create_context(request, "owner")
+        context_id = node.service.writes.new_id("", "owner", request.key)
+        again = (await node.service.writes.put_context(context_id, request)).view
         assert (again.id, again.revision) == (first.id, first.revision)
         assert await list_ids(node.service) == [first.id]
         await node.stop()
@@ -305,7 +309,9 @@ def test_w6_an_append_while_a_rebuild_waits_stays_in_the_window(tmp_path: Path) 
             await append(node.service, "a", text)
         replica = node.node.shards.replica_for("a")
         async with replica.storing:
-            rebuild = asyncio.create_task(node.service.writes.compact("a", Compact(rebuild=True)))
+            rebuild = asyncio.create_task(
+                node.service.compactions.compact("a", Compact(rebuild=True))
+            )
             await asyncio.sleep(0)
             await append(node.service, "a", "four")
         await rebuild

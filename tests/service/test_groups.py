@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from context_node.service.base.routing import _OPERATIONS
+from context_node.service.routing import _OPERATIONS
 from context_node.service.service import Service  # noqa: F401 - imports all groups
 
 

@@ -175,9 +175,9 @@ def test_only_a_message_moves_a_chat(tmp_path: Path) -> None:
         await service.writes.patch_metadata("old", PatchMetadata({"title": "Renamed"}))
         await service.writes.put_context("old", PutContext(token_budget=500))
         await service.writes.pin("old", 3, True)
-        await service.writes.compact("old", Compact([message("Summary")], covers=(1, 2)))
-        await service.patches.patch_message_metadata("old", 3, PatchMetadata({"thumb": "up"}))
-        await service.branches.switch_branch("old", ChooseBranch("before", 3))
+        await service.compactions.compact("old", Compact([message("Summary")], covers=(1, 2)))
+        await service.writes.patch_message_metadata("old", 3, PatchMetadata({"thumb": "up"}))
+        await service.writes.switch_branch("old", ChooseBranch("before", 3))
 
         assert await sidebar(service) == ["empty", "new", "old"]
         assert (await service.reads.get_context("old")).last_message_at == before

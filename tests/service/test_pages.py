@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from context_node.contexts.api.requests import Append, ListContexts, PutContext, ReadWindow
 from context_node.contexts.api.views import Page
-from context_node.service.base import history
+from context_node.service import history
 from context_node.service.reads import reads
 from support.nodes.running_nodes import (
     BY_HAND,

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from context_node import tokens
 from context_node.contexts.api.requests import NewMessage
 from context_node.messages.cuts import all_cuts
-from context_node.service.base.preparation import MessagePreparer, _cut_sizes, are_long, prepare_all
+from context_node.service.preparation import MessagePreparer, _cut_sizes, are_long, prepare_all
 from support.machine.effort import examples
 
 

@@ -20,8 +20,8 @@ from context_node.contexts.api.errors import (
 from context_node.contexts.api.requests import Append, ChooseBranch, Delta, NewText, PutPolicy
 from context_node.contexts.api.views import Frame
 from context_node.replication.shards import shard_for
-from context_node.service.streams import remote_subscriptions
-from context_node.service.streams.remote_subscriptions import RemoteSubscription, SubscriptionServer
+from context_node.service.streams import streams
+from context_node.service.streams.streams import RemoteSubscription
 from support.nodes.clusters import TestCluster, until
 from support.nodes.running_nodes import SHARDS, NodeLife, append, message, run
 
@@ -37,7 +37,7 @@ async def with_an_empty_node(folder: Path) -> tuple[TestCluster, NodeLife]:
     return cluster, empty
 
 
-def served_by(node: NodeLife) -> SubscriptionServer:
+def served_by(node: NodeLife) -> dict[int, Any]:
     return node.service.streams._followed
 
 
@@ -145,13 +145,13 @@ def test_an_abandoned_stream_is_closed(tmp_path: Path, monkeypatch: pytest.Monke
         cluster, empty = await with_an_empty_node(tmp_path)
         await append(empty.service, "c", "first")
         lost = await empty.service.streams.subscribe("c", 0)
-        monkeypatch.setattr(remote_subscriptions, "FORGOTTEN_S", -1.0)
+        monkeypatch.setattr(streams, "FORGOTTEN_S", -1.0)
         other = await empty.service.streams.subscribe("c", 0)
         leader = await cluster.leader(shard_for("c", SHARDS))
         assert len(served_by(leader)) == 1
         with pytest.raises(Unavailable, match="connect again"):
             await lost.next(1.0)
-        monkeypatch.setattr(remote_subscriptions, "FOLLOWED_MAX", 0)
+        monkeypatch.setattr(streams, "FOLLOWED_MAX", 0)
         with pytest.raises(ApiError, match="too many streams"):
             await empty.service.streams.subscribe("c", 0)
         lost.close()
@@ -213,7 +213,7 @@ def test_a_slow_stream_on_another_node_ends_with_the_active_branch(tmp_path: Pat
         for step in range(40):
             seq = rng.randint(1, last_seq)
             if rng.random() < 0.3:
-                await service.branches.switch_branch("c", ChooseBranch("through", seq))
+                await service.writes.switch_branch("c", ChooseBranch("through", seq))
             else:
                 for text in ("It is", "It is late"):
                     form = message(text, id=f"m{step}", open=True)

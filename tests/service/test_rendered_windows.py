@@ -16,10 +16,10 @@ import pytest
 from context_node import formats
 from context_node.contexts.shard.commands import Rules
 from context_node.replication.shards import shard_for
-from context_node.service.base.preparation import MessagePreparer
+from context_node.service.preparation import MessagePreparer
 from context_node.service.service import Service
-from context_node.service.windows import rendering, sources
-from context_node.service.windows.sources import fitted_to_model, may_exceed
+from context_node.service.windows import rendering, window_reads
+from context_node.service.windows.window_reads import fitted_to_model, may_exceed
 from formats.replays.talks import POLICIES, made_up
 from formats.replays.targets import MODELS
 from support.contexts.rendered_windows import patched, window_as
@@ -323,9 +323,9 @@ class Life:
         # A copy, so that the node's window stays folded.
         context = replace(context, window=replace(context.window), recounted=None)
         context.window.recent = context.window.recent[:]
-        source = sources.present_source(replica, context, Rules().window_items_max).copy()
+        source = window_reads.present_view(replica, context, Rules().window_items_max).copy()
         if budget_tokens is not None or replica.machine.follows_newer_policy(context):
-            source, _ = await sources.fitted(source, budget_tokens, None)
+            source, _ = await window_reads.fitted(source, budget_tokens, None)
         if model is not None and may_exceed(source, model):
             source = await fitted_to_model(source, model, MessagePreparer(1), context)
         return cast(Json, json.loads(window_as(source.render(), format, model)))

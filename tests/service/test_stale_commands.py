@@ -10,8 +10,8 @@ import pytest
 
 from context_node.contexts.api.errors import Stale, Unavailable
 from context_node.contexts.api.requests import Compact, PutContext, ReadWindow
-from context_node.service.base.preparation import MessagePreparer
-from context_node.service.base.proposals import FREE_ATTEMPTS, RETRIES_MAX, Proposer
+from context_node.service.preparation import MessagePreparer
+from context_node.service.routing import FREE_ATTEMPTS, RETRIES_MAX, Proposer
 from context_node.service.service import Service
 from context_node.tokens import count_parts
 from support.nodes.running_nodes import append, life, message, run
@@ -72,7 +72,7 @@ def test_w1_an_erasure_returns_no_message_with_old_counts_if_the_budget_grows_me
         node = await life(tmp_path).start()
         service = node.service
         await append(service, "c", *[HINDI] * 20)
-        await service.writes.compact("c", Compact([message("A summary.")], covers=(1, 19)))
+        await service.compactions.compact("c", Compact([message("A summary.")], covers=(1, 19)))
         await service.writes.put_context("c", PutContext(model=CLAUDE.model, token_budget=400))
         larger = PutContext(token_budget=4_000)
         overtake(monkeypatch, "recount", lambda: service.writes.put_context("c", larger))

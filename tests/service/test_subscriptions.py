@@ -112,7 +112,6 @@ def test_a_slow_consumer_gets_one_gap_and_continues_after_it(tmp_path: Path) -> 
         frames = await all_now(subscription)
         assert shape(frames) == ["gap"]
         assert json.loads(frames[0].data) == {"from_seq": 12, "to_seq": 36}
-        assert subscription.lagged == 1
         await append(node.service, "c")
         assert shape(await all_now(subscription)) == [37]
         subscription.close()
@@ -190,7 +189,7 @@ def test_frames_about_the_window_come_after_the_messages_that_caused_them(tmp_pa
         for number in range(30):
             result = await append(node.service, "c", f"some words to fill the window {number}")
             versions[result.last_seq] = result.version
-        await node.service.writes.compact(
+        await node.service.compactions.compact(
             "c", Compact([message("in short", "assistant")], covers=(28, 29))
         )
         await node.service.writes.delete_context("c")
@@ -228,7 +227,9 @@ def test_after_purged_no_frame_of_a_new_context_with_the_same_id_follows(tmp_pat
         await node.service.writes.purge_context("c")
         for number in range(NOTICES_MAX * 2):
             await append(node.service, "c", f"new {number} " + "word " * 20)
-            await node.service.writes.compact("c", Compact([message("short")], if_version=None))
+            await node.service.compactions.compact(
+                "c", Compact([message("short")], if_version=None)
+            )
         for subscription in (fast, slow):
             frames = await all_now(subscription)
             assert shape(frames)[-1] == "purged"
@@ -249,7 +250,7 @@ def test_many_compactions_do_not_displace_a_tombstone(tmp_path: Path) -> None:
         await node.service.writes.delete_context("c")
         await node.service.writes.put_context("c", PutContext())
         for _ in range(NOTICES_MAX + 5):
-            await node.service.writes.compact("c", Compact([message("short")]))
+            await node.service.compactions.compact("c", Compact([message("short")]))
         names = shape(await all_now(subscription))
         assert names.count("tombstoned") == 1 and names[0] == "tombstoned"
         assert len(names) <= NOTICES_MAX + 1, "the number of waiting frames is bounded"

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from context_node.contexts.api.requests import Append, PutContext, ReadWindow
-from context_node.service.base import preambles, preparation
+from context_node.service import preparation
 from context_node.service.windows import rendering
 from context_node.service.windows.rendering import Variant
 from context_node.service.windows.window_reads import WindowCache
@@ -62,7 +62,7 @@ def test_a_step_writes_and_counts_only_new_messages(
         await node.service.windows.window("c", read)
         writes = calls_of(monkeypatch, rendering, "_write")
         recounts = calls_of(monkeypatch, preparation, "_recount")
-        settings = calls_of(monkeypatch, preambles, "preamble_sizes")
+        settings = calls_of(monkeypatch, preparation, "preamble_sizes")
 
         await talk(node, "c", 2)
         window = await node.service.windows.window("c", read)
@@ -148,7 +148,9 @@ def test_a_purge_drops_the_windows_on_every_replica_and_a_step_takes_one_hop(
         cluster = await TestCluster(tmp_path, shards=1).start(2)
         leader = await cluster.leader(0)
         (other,) = (node for node in cluster.nodes if node is not leader)
-        stepped = await other.service.steps.step("c", Append([message()], create=True), OPENAI, 60)
+        stepped = await other.service.appends.step(
+            "c", Append([message()], create=True), OPENAI, 60
+        )
         assert stepped.window is not None
         assert leader.node.windows.size_bytes and not other.node.windows.size_bytes
         assert (await other.service.windows.window("c", OPENAI)).body == stepped.window.body

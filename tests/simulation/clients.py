@@ -354,10 +354,10 @@ class Clients:
             lambda service: service.writes.patch_metadata(
                 context, PatchMetadata({"k": number}, key=f"patch-{number}")
             ),
-            lambda service: service.writes.compact(
+            lambda service: service.compactions.compact(
                 context, Compact([short], covers=(seq, seq + 2))
             ),
-            lambda service: service.writes.compact(context, Compact(rebuild=True)),
+            lambda service: service.compactions.compact(context, Compact(rebuild=True)),
             lambda service: service.writes.pin(context, seq, number < 7),
             lambda service: service.writes.delete_context(context),
             lambda service: service.writes.purge_context(context),

@@ -207,11 +207,11 @@ async def test_a_node_without_replicas_gets_the_totals_and_keeps_them(tmp_path: 
     for number in range(6):
         await cluster.append(f"a:{number}", "Hi", index=1)
 
-    found, nothing = await outside.service.totals.totals(["a:", "b:"])
+    found, nothing = await outside.service.lists.totals(["a:", "b:"])
     await cluster.nodes[0].kill()
 
     assert (found.contexts, found.messages, nothing) == (6, 6, Totals())
-    assert await outside.service.totals.totals(["a:"]) == [found]
+    assert await outside.service.lists.totals(["a:"]) == [found]
     await outside.stop()
 
 

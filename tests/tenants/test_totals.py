@@ -57,7 +57,7 @@ async def test_everything_that_a_client_stores_is_counted_once(tmp_path: Path) -
     assert added() == 1
     await service.writes.put_context("a:1", PutContext(instructions=f'"{LARGE}"'.encode()))
     assert added() == 1
-    await service.writes.compact("a:1", Compact([message(LARGE)]))
+    await service.compactions.compact("a:1", Compact([message(LARGE)]))
     assert added() == 1
     for times in (1, 2, 3):
         form = message(LARGE * times, "assistant", id="answer", open=True)
@@ -76,7 +76,7 @@ async def test_a_fork_counts_what_it_keeps_of_a_purged_source(
 ) -> None:
     node = await life(tmp_path, shards=1).start()
     await append(node.service, "a:1", LARGE)
-    await node.service.writes.compact("a:1", Compact([message(LARGE)]))
+    await node.service.compactions.compact("a:1", Compact([message(LARGE)]))
     await append(node.service, "a:1", LARGE)
 
     await node.service.forks.fork_context("a:1", Fork(seq), "a:2")

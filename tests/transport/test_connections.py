@@ -8,13 +8,9 @@ from typing import Any
 import pytest
 
 from context_node.security.cluster_secrets import ClusterSecrets
-from context_node.transport.mesh import (
-    PeerIdentity,
-    PeerLost,
-    PeerUnavailable,
-    Transport,
-    TransportLimits,
-)
+from context_node.transport.frames import PeerLost, PeerUnavailable, TransportLimits
+from context_node.transport.handshake import PeerIdentity
+from context_node.transport.mesh import Transport
 from support.machine.loops import Run
 from support.machine.waiting import until
 from support.nodes.clusters import free_port

@@ -12,8 +12,6 @@ from context_node.transport.frames import (
     FrameWriter,
     Item,
     Kind,
-)
-from context_node.transport.mesh import (
     PeerLost,
     PeerUnavailable,
     TransportLimits,

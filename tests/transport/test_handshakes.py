@@ -7,11 +7,8 @@ from typing import Any
 
 import pytest
 
-from context_node.transport.mesh import (
-    PeerIdentity,
-    PeerUnavailable,
-    TransportLimits,
-)
+from context_node.transport.frames import PeerUnavailable, TransportLimits
+from context_node.transport.handshake import PeerIdentity
 from support.machine.loops import Run
 from support.machine.waiting import until
 from support.nodes.peers import (

@@ -6,13 +6,8 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from context_node.transport.mesh import (
-    PeerIdentity,
-    PeerLost,
-    PeerRefused,
-    PeerUnavailable,
-    TransportLimits,
-)
+from context_node.transport.frames import PeerLost, PeerRefused, PeerUnavailable, TransportLimits
+from context_node.transport.handshake import PeerIdentity
 from support.machine.loops import Run
 from support.machine.waiting import until
 from support.nodes.peers import (

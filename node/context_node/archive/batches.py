@@ -39,8 +39,7 @@ from context_node.contexts.shard.context import (
 )
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
-from context_node.service.base.history import hot_history, hot_rows
-from context_node.service.contexts.patched_metadata import patched_rows
+from context_node.service.history import hot_history, hot_rows, patched_rows
 from context_node.storage.state.rows import ContextRow
 
 TRIMMED_AT_ONCE = 2_000

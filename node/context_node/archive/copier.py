@@ -24,8 +24,7 @@ from context_node.contexts.shard.context import Context, archived_upto
 from context_node.contexts.shard.file_state import split_chunks
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.service.files.contents import read_content
-from context_node.service.files.files import PIECE_BYTES
+from context_node.service.files.files import PIECE_BYTES, read_content
 from context_node.storage.errors import StorageError
 from context_node.storage.state.audit import NEWEST, oldest_first, read_events
 

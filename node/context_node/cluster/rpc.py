@@ -9,7 +9,7 @@ the calls and handles them:
     endpoint.serve(rpc.describe, describe)
 
 A request with other types than declared is refused before it reaches a handler. The calls for
-operations on contexts follow from their methods: see `service/base/routing.py`.
+operations on contexts follow from their methods: see `service/routing.py`.
 """
 
 from collections.abc import Callable, Mapping

@@ -25,6 +25,7 @@ from context_node.contexts.api.errors import ApiError
 from context_node.contexts.shard.branches import Lineage, ancestor_id
 from context_node.contexts.shard.context import BodyRow, Context, ContextMeta, read_meta
 from context_node.contexts.shard.shard_state import Event
+from context_node.contexts.window.ranges import Range
 from context_node.embeddings.model import Model, is_same_model, model_input
 from context_node.embeddings.options import EmbeddingCounters
 from context_node.embeddings.store import Progress, Row, VectorStore
@@ -73,7 +74,7 @@ class Histories(Protocol):
     """`service.history.HistoryReader`."""
 
     def read(
-        self, replica: Replica, context: Context, first: int, last: int, *, bytes_max: int
+        self, replica: Replica, context: Context, ranges: Sequence[Range], *, bytes_max: int
     ) -> Awaitable[list[BodyRow]]: ...
 
 
@@ -303,7 +304,7 @@ class Indexer:
                     return step
             last = min(meta.sealed_seq, progress.seq + count)
             bodies = await self._histories.read(
-                replica, context, progress.seq + 1, last, bytes_max=BATCH_BYTES
+                replica, context, [(progress.seq + 1, last)], bytes_max=BATCH_BYTES
             )
         except (ApiError, StorageError):
             self._scans[progress.shard] = (self._loop.time() + RESCAN_S, "")

@@ -81,7 +81,7 @@ def build_app(
     own_key, boot_id = random(32), random(6).hex()
 
     async def measure(prefix: str) -> int:
-        return (await service.totals.totals([prefix]))[0].bytes
+        return (await service.lists.totals([prefix]))[0].bytes
 
     app = web.Application()
     app[ENVIRONMENT] = environment = Environment(

@@ -45,8 +45,8 @@ def build_compactors(node: Node) -> Compactors:
     """The compactors that run outside the state machine."""
     return Compactors(
         node.runs,
-        node.service.writes.compact,
-        node.service.inlining.with_files,
+        node.service.compactions.compact,
+        node.service.files.with_files,
         node.options.compactors,
         now_ms=now_ms,
         jitter=random.random,

@@ -90,10 +90,10 @@ class Node(NodeParts):
             self.tasks.spawn(self.file_mover.run(), "file mover")
         self.tasks.spawn(self.expiry.run(), "expiry")
         if self.cluster is None:
-            await self._policies.reconcile()
+            await self.service.policies.reconcile()
         else:
             self.cluster.take_part()
-            self.tasks.spawn(self._policies.run(), "policies")
+            self.tasks.spawn(self.service.policies.keep_copying(), "policies")
         self.state.open()
 
     async def stop(self, failure: BaseException | None = None) -> None:

@@ -14,7 +14,7 @@ from context_node.contexts.shard.commands import NEWEST, Defaults, Rules
 from context_node.security.tls import Credentials
 from context_node.server.exits import CannotStart
 from context_node.server.memory import cache_shares, memory_limit
-from context_node.service.base.models import defaults_for
+from context_node.service.preparation import defaults_for
 from context_node.storage.disk import REAL_DISK, DiskAccess
 from context_node.storage.sqlite import Synchronous
 

@@ -25,13 +25,12 @@ from context_node.server.health import HealthWatch
 from context_node.server.options import NodeOptions
 from context_node.server.recovery import Recovery
 from context_node.server.tasks import Tasks
-from context_node.service.appends.open_forms import OpenForms
-from context_node.service.base.history import Cold, HistoryReader
-from context_node.service.base.preparation import MessagePreparer
-from context_node.service.base.routing import OperationRouter
+from context_node.service.appends.deltas import OpenRevisions
 from context_node.service.files.upkeep import FileMover, IdleUploads
-from context_node.service.policies import PolicyCopier
+from context_node.service.history import Cold, HistoryReader
+from context_node.service.preparation import MessagePreparer
 from context_node.service.privacy.expiry import Expiry
+from context_node.service.routing import OperationRouter
 from context_node.service.search.recalls import RecallCounts, Recaller
 from context_node.service.search.searcher import Searcher
 from context_node.service.service import NodeState, Service, ServiceParts
@@ -80,7 +79,7 @@ class NodeParts:
         self._archive_note: Callable[[Replica, Event], None] | None = None
         self._archive_health: Callable[[], ArchiveView | None] = lambda: None
         self.windows = WindowCache(options.window_cache_bytes)
-        self.open_forms = OpenForms()
+        self.open_revisions = OpenRevisions()
         self.recalls = RecallCounts()
         self.store = self._make_store()
         self.shards = self.store.shards
@@ -91,7 +90,6 @@ class NodeParts:
         self.overview = self.admin or self._make_status()
         self.histories = HistoryReader()
         self.embeddings = self._make_embeddings()
-        self._policies = PolicyCopier(self.shards, now_ms)
         self.expiry = Expiry(
             self.shards,
             options.rules,
@@ -212,7 +210,7 @@ class NodeParts:
             histories=self.histories,
             preparer=preparer,
             cache=self.windows,
-            open_forms=self.open_forms,
+            open_revisions=self.open_revisions,
             leases=Leases(self.runs, self.shards),
             searcher=searcher,
             recaller=Recaller(
@@ -279,7 +277,7 @@ class NodeParts:
             if event.kind == "erased":
                 return
             self.windows.forget(event.context_id)
-            self.open_forms.take(event.context_id)
+            self.open_revisions.take(event.context_id)
             if self.histories.cold is not None:
                 self.histories.cold.forget(event.context_id)
         if self._archive_note is not None:
@@ -304,7 +302,7 @@ class NodeParts:
 
     def _on_unreported_purge(self, shard: int) -> None:
         self.windows.forget_shard(shard)
-        self.open_forms.clear()
+        self.open_revisions.clear()
         self._note_purge()
 
     def _note_purge(self) -> None:

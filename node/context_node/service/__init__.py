@@ -6,8 +6,9 @@
 
 An operation is one method of a group, and `service.Service` has an attribute for each group. The
 method's signature is its request and its response, and its decorator says where it runs
-(`base.routing`). `appends`, `contexts`, `privacy` and `transfer` turn requests into commands for
-the log. `reads`, `windows`, `search` and `streams` read what the log has led to.
+(`routing`). `appends`, `contexts`, `privacy` and `transfer` turn requests into commands for
+the log. `reads`, `windows`, `search` and `streams` read what the log has led to. All build on the
+modules `routing`, `lookups`, `history` and `preparation`.
 
 The caller has validated context ids, policy names and requests (`contexts.api.requests`). An error
 that a client can cause is an `ApiError`; `OutcomeUnknown` means that a write may still take effect.

@@ -42,11 +42,9 @@ from context_node.contexts.window.items import timestamp
 from context_node.contexts.window.preambles import Preamble, check_room
 from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader
-from context_node.service.base.preambles import count_preamble, counted_copy
-from context_node.service.base.proposals import Proposer
-from context_node.service.base.routing import On, OperationRouter, read, write
+from context_node.service.preparation import count_preamble, counted_copy
+from context_node.service.routing import On, Operations, Proposer, read, write
 
 COPY_INTERVAL_S = 0.5
 """Interval between checks for policies that a shard does not have yet."""
@@ -55,11 +53,10 @@ POLICY_CONFIG_BYTES_MAX = 64 * 1024
 
 
 @dataclass(kw_only=True, eq=False)
-class NamedPolicies:
-    """The operations of `/v1/policies`."""
+class NamedPolicies(Operations):
+    """The operations of `/v1/policies`. Also copies policies from the system group to the shards
+    that this node leads."""
 
-    shards: ShardDirectory
-    router: OperationRouter | None
     defaults: Defaults
     now_ms: Callable[[], int]
 
@@ -79,17 +76,17 @@ class NamedPolicies:
             tokenizer = request.tokenizer or self.defaults.tokenizer
             check_room(await count_preamble(preamble, tokenizer), request.token_budget)
         record = PolicyRecord(
-            name,
-            0,
-            request.strategy,
-            policy_config(request.config),
-            request.token_budget,
-            request.trigger_ratio,
-            request.target_ratio,
-            request.tokenizer,
-            request.default,
-            0,
-            0,
+            name=name,
+            generation=0,
+            strategy=request.strategy,
+            config=policy_config(request.config),
+            token_budget=request.token_budget,
+            trigger_ratio=request.trigger_ratio,
+            target_ratio=request.target_ratio,
+            tokenizer=request.tokenizer,
+            default=request.default,
+            created_at_ms=0,
+            updated_at_ms=0,
             preamble=preamble,
             retention=request.retention,
             recall=request.recall,
@@ -97,7 +94,7 @@ class NamedPolicies:
         system = self.shards.replica(SYSTEM_SHARD)
         accepted(await system.propose(PutPolicyCommand(self.now_ms(), record)))
         stored = system.machine.policies[name].record
-        await PolicyCopier(self.shards, self.now_ms).copy_stored(stored)
+        await self._copy_stored(stored)
         return _view(stored)
 
     @write(On.SYSTEM_LEADER)
@@ -106,9 +103,7 @@ class NamedPolicies:
         refer to it from now on. Raises `OutcomeUnknown` as `put_policy` does."""
         system = self.shards.replica(SYSTEM_SHARD)
         accepted(await system.propose(DeletePolicyCommand(self.now_ms(), name)))
-        await PolicyCopier(self.shards, self.now_ms).copy_stored(
-            system.machine.policies[name].record
-        )
+        await self._copy_stored(system.machine.policies[name].record)
 
     @read(On.SYSTEM_REPLICA)
     async def get_policy(self, name: str) -> NamedPolicyView:
@@ -131,35 +126,27 @@ class NamedPolicies:
             if not policy.record.deleted
         ]
 
-
-class PolicyCopier:
-    """Copies policies from the system group to the shards that this node leads."""
-
-    def __init__(self, shards: ShardDirectory, now_ms: Callable[[], int]) -> None:
-        self._shards = shards
-        self._now_ms = now_ms
-
     async def reconcile(self) -> None:
         """Copy every policy to the shards that lack it: the node may have stopped between a PUT and
         its copies."""
-        system = self._shards.replica(SYSTEM_SHARD)
+        system = self.shards.replica(SYSTEM_SHARD)
         await system.read_barrier()
         for policy in list(system.machine.policies.values()):
             await self._copy(policy.record)
 
-    async def run(self) -> None:
+    async def keep_copying(self) -> None:
         """In a cluster: keep copying policies from this node's replica of the system group to the
         shards that it leads, until cancelled. The node that took the PUT may lead none of them."""
         while True:
             await asyncio.sleep(COPY_INTERVAL_S)
-            system = self._shards.held(SYSTEM_SHARD)
+            system = self.shards.held(SYSTEM_SHARD)
             if system is None or system.failure is not None:
                 continue
             for policy in list(system.machine.policies.values()):
                 with suppress(ApiError):
                     await self._copy(policy.record)
 
-    async def copy_stored(self, record: PolicyRecord) -> None:
+    async def _copy_stored(self, record: PolicyRecord) -> None:
         """Copy a policy that the system group has just stored. Raises `OutcomeUnknown` if a shard
         refuses it: any other error would mean that the PUT had no effect."""
         try:
@@ -181,7 +168,7 @@ class PolicyCopier:
     async def _copy(self, record: PolicyRecord) -> None:
         copies = [
             self._copy_to(replica, record)
-            for replica in self._shards.replicas()
+            for replica in self.shards.replicas()
             if replica.leads and _lacks(replica, record)
         ]
         await gather_all(copies)
@@ -189,7 +176,7 @@ class PolicyCopier:
     async def _copy_to(self, replica: Replica, record: PolicyRecord) -> None:
         async def attempt() -> None:
             present = replica.machine.policies.get(record.name)
-            command = await counted_copy(record, present.sizes if present else (), self._now_ms())
+            command = await counted_copy(record, present.sizes if present else (), self.now_ms())
             try:
                 proposal = replica.propose(command)
             except NotShardLeader:

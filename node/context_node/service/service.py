@@ -11,32 +11,23 @@ from context_node.contexts.shard.commands import Defaults, Rules
 from context_node.health.conditions import Readiness
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.appends.appends import Appends
-from context_node.service.appends.branches import Branches
-from context_node.service.appends.deltas import Deltas
-from context_node.service.appends.open_forms import OpenForms
-from context_node.service.appends.steps import Steps
-from context_node.service.base.history import HistoryReader
-from context_node.service.base.preparation import MessagePreparer
-from context_node.service.base.proposals import Proposer
-from context_node.service.base.routing import OperationRouter
-from context_node.service.contexts.patched_metadata import MetadataPatches
-from context_node.service.contexts.previews import Previews
-from context_node.service.contexts.workers import Workers
+from context_node.service.appends.deltas import Deltas, OpenRevisions
+from context_node.service.contexts.compactions import Compactions
 from context_node.service.contexts.writes import Writes
 from context_node.service.files.files import Files
-from context_node.service.files.inlining import Inlining
+from context_node.service.history import HistoryReader
 from context_node.service.policies import NamedPolicies
+from context_node.service.preparation import MessagePreparer
 from context_node.service.privacy.audit import Audit
 from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.privacy.selections import Selections
 from context_node.service.reads.lists import Lists
 from context_node.service.reads.reads import Reads
-from context_node.service.reads.totals import TotalsReads
+from context_node.service.routing import OperationRouter, Proposer
 from context_node.service.search.recalls import Recaller
 from context_node.service.search.searcher import Searcher
 from context_node.service.search.searches import Searches
 from context_node.service.streams.streams import StreamReads
-from context_node.service.transfer.backup_restores import BackupRestores
 from context_node.service.transfer.backups import Backups
 from context_node.service.transfer.forks import Forks
 from context_node.service.transfer.loads import Loads
@@ -77,7 +68,7 @@ class ServiceParts:
     histories: HistoryReader
     preparer: MessagePreparer
     cache: WindowCache
-    open_forms: OpenForms
+    open_revisions: OpenRevisions
     leases: Leases
     searcher: Searcher
     recaller: Recaller
@@ -119,19 +110,17 @@ class Service:
             now_ms=now_ms,
             random_bytes=parts.random_bytes,
         )
-        self.previews = Previews(
+        self.compactions = Compactions(
             writes=self.writes,
             shards=shards,
             router=router,
-            histories=histories,
+            loader=loader,
+            leases=parts.leases,
             proposer=proposer,
             preparer=preparer,
             rules=rules,
+            now_ms=now_ms,
         )
-        self.patches = MetadataPatches(
-            shards=shards, router=router, histories=histories, rules=rules, now_ms=now_ms
-        )
-        self.workers = Workers(router=router, leases=parts.leases)
         self.policies = NamedPolicies(
             shards=shards, router=router, defaults=parts.defaults, now_ms=now_ms
         )
@@ -145,7 +134,6 @@ class Service:
         )
         self.reads = Reads(shards=shards, router=router, histories=histories)
         self.lists = Lists(shards=shards, router=router)
-        self.totals = TotalsReads(shards=shards, router=router)
         self.streams = StreamReads(
             windows=self.windows,
             shards=shards,
@@ -162,6 +150,7 @@ class Service:
             embeddings=parts.embeddings,
         )
         self.appends = Appends(
+            windows=self.windows,
             shards=shards,
             router=router,
             histories=histories,
@@ -180,17 +169,7 @@ class Service:
             router=router,
             proposer=proposer,
             preparer=preparer,
-            open_forms=parts.open_forms,
-            rules=rules,
-            now_ms=now_ms,
-        )
-        self.steps = Steps(appends=self.appends, windows=self.windows, shards=shards, router=router)
-        self.branches = Branches(
-            shards=shards,
-            router=router,
-            loader=loader,
-            proposer=proposer,
-            preparer=preparer,
+            open_revisions=parts.open_revisions,
             rules=rules,
             now_ms=now_ms,
         )
@@ -202,7 +181,6 @@ class Service:
             now_ms=now_ms,
             random_bytes=parts.random_bytes,
         )
-        self.inlining = Inlining(files=self.files)
         self.erasures = MessageErasures(
             files=self.files,
             shards=shards,
@@ -216,23 +194,18 @@ class Service:
             writes=self.writes, files=self.files, shards=shards, router=router
         )
         self.audit = Audit(shards=shards, router=router, now_ms=now_ms)
+        self.loads = Loads(shards=shards, router=router, rules=rules, now_ms=now_ms)
         self.backups = Backups(
+            loads=self.loads,
+            erasures=self.erasures,
+            writes=self.writes,
+            policies=self.policies,
             shards=shards,
             router=router,
             histories=histories,
             bucket=parts.bucket,
             worker=parts.worker,
             cluster_id=parts.cluster_id,
-            now_ms=now_ms,
-        )
-        self.loads = Loads(shards=shards, router=router, rules=rules, now_ms=now_ms)
-        self.backup_restores = BackupRestores(
-            loads=self.loads,
-            erasures=self.erasures,
-            writes=self.writes,
-            shards=shards,
-            router=router,
-            defaults=parts.defaults,
             now_ms=now_ms,
         )
         self.forks = Forks(

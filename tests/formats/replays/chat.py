@@ -15,10 +15,8 @@ from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY, parse_
 from context_node.contexts.shard.commands import AppendMessages, Defaults, RewriteWindow
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.http.handlers.new_messages import new_messages
-from context_node.service.base.models import defaults_for
-from context_node.service.base.preambles import preamble_change
-from context_node.service.base.preparation import prepare_all
-from context_node.service.windows.sources import Source
+from context_node.service.preparation import defaults_for, preamble_change, prepare_all
+from context_node.service.windows.window_reads import WindowView
 from formats.validators import Submission
 from support.contexts.rendered_windows import window_as
 from support.contexts.window_messages import RULES
@@ -91,7 +89,7 @@ class Chat(StoredShard):
         meta, plan = context.meta, self.machine.live_plan(context, RULES.window_items_max)
         window = context.window
         position = meta.version, meta.last_seq, meta.head_seq, context.epoch, context.sealed_count
-        return Source(meta, context.preamble, plan, window, window, *position).render()
+        return WindowView(meta, context.preamble, plan, window, window, *position).render()
 
     def asked(self, format: str, model: str | None) -> Submission:
         """The window as a provider's client gets it."""

@@ -10,7 +10,7 @@ COLD = "context_node.archive.cold"
 ARCHIVE_MARKS = "context_node.contexts.apply.archive_positions"
 CHANGES = "context_node.contexts.shard.changes"
 CONTEXT = "context_node.contexts.shard.context"
-HISTORY = "context_node.service.base.history"
+HISTORY = "context_node.service.history"
 STORING = "context_node.storage.state.rows"
 
 _WRITE = "            await self._archive.write(replica.shard, led.term, batch.messages, batch.contexts)\n"

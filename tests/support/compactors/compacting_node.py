@@ -103,8 +103,8 @@ async def compacting_node(
     options = CompactorOptions(keys_dir, backoff_s=backoff_s)
     compactors = Compactors(
         node.runs,
-        node.service.writes.compact,
-        node.service.inlining.with_files,
+        node.service.compactions.compact,
+        node.service.files.with_files,
         options,
         now_ms=now_ms,
         jitter=lambda: 0.5,

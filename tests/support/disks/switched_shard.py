@@ -1,13 +1,13 @@
 """Switches the branches of a `StoredShard`, with the windows that the service reads for that."""
 
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterable
 from typing import Any, TypeVar, cast
 
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.shard.commands import NewHead, StoredMessage, SwitchBranch
 from context_node.contexts.shard.context import Context
-from context_node.service.appends.branches import read_new_head
-from context_node.service.base.history import HistoryReader
+from context_node.contexts.window.ranges import Range
+from context_node.service.history import HistoryReader
 from context_node.service.windows.loader import WindowLoader
 from context_node.storage.state.rows import RewriteRow
 from support.contexts.window_messages import RULES
@@ -29,9 +29,10 @@ class _Leader(HistoryReader):
         self._shard.flush()
 
     async def stored_messages(
-        self, replica: object, context: Context, first: int, last: int
+        self, replica: object, context: Context, ranges: Iterable[Range]
     ) -> list[StoredMessage]:
-        return [StoredMessage(*row) for row in self._shard.history_rows(context, first, last)]
+        rows = self._shard.history_rows
+        return [StoredMessage(*row) for span in ranges for row in rows(context, *span)]
 
     def rewrites(self, ordinal: int, first: int, last: int) -> list[RewriteRow]:
         rows = self._shard.rewrites
@@ -62,7 +63,8 @@ def new_head(shard: StoredShard, context_id: str, seq: int) -> NewHead:
         return NewHead(0)
     leader: Any = _Leader(shard)
     shard.flush()
-    return _run(read_new_head(leader.loader, leader, context, seq))
+    loader: WindowLoader = leader.loader
+    return _run(loader.new_head(leader, context, seq))
 
 
 def switch(shard: StoredShard, seq: int, context_id: str = "c") -> CommandResult:

@@ -330,15 +330,15 @@ async def random_write(
             context_id, PatchMetadata({"k": rng.randint(0, 9)}, key=f"patch-{rng.randint(0, 5)}")
         ),
         lambda: service.writes.report_usage(context_id, Usage(rng.randint(0, 900))),
-        lambda: service.writes.compact(
+        lambda: service.compactions.compact(
             context_id, Compact([short], covers=(seq, seq + rng.randint(0, 3)))
         ),
-        lambda: service.writes.compact(context_id, Compact(rebuild=True)),
-        lambda: service.writes.compact(context_id, Compact([short])),
+        lambda: service.compactions.compact(context_id, Compact(rebuild=True)),
+        lambda: service.compactions.compact(context_id, Compact([short])),
         lambda: service.writes.pin(context_id, seq, rng.random() < 0.7),
         lambda: service.erasures.erase_message(context_id, seq),
-        lambda: service.branches.switch_branch(context_id, ChooseBranch("through", seq)),
-        lambda: service.branches.switch_branch(context_id, ChooseBranch("before", seq)),
+        lambda: service.writes.switch_branch(context_id, ChooseBranch("through", seq)),
+        lambda: service.writes.switch_branch(context_id, ChooseBranch("before", seq)),
         lambda: service.appends.append(context_id, Append([short], replaces=seq)),
         lambda: service.appends.append(context_id, Append([message("Which pair?")], recall=True)),
         lambda: service.writes.delete_context(context_id),

@@ -8,7 +8,9 @@ from contextlib import AsyncExitStack
 from typing import Any, ClassVar
 
 from context_node.security.cluster_secrets import ClusterSecrets
-from context_node.transport.mesh import PeerIdentity, Transport, TransportLimits
+from context_node.transport.frames import TransportLimits
+from context_node.transport.handshake import PeerIdentity
+from context_node.transport.mesh import Transport
 from support.machine.waiting import until
 
 SECRET = "sixteen bytes or more"

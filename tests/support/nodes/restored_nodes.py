@@ -56,9 +56,9 @@ async def restore(
 ) -> None:
     """Restore a backup as the command does, but send every part, also those that a shard has."""
     plan = await plan_restore(destination, manifest, service.shard_map().shards)
-    await service.backup_restores.begin_restore(restore_id(manifest), plan.policies)
+    await service.backups.begin_restore(restore_id(manifest), plan.policies)
     async for shard, part in plan.parts(part_bytes):
-        await service.backup_restores.restore_part(shard, part)
+        await service.backups.restore_part(shard, part)
 
 
 async def outcome(call: Awaitable[Any]) -> Any:
@@ -80,7 +80,7 @@ async def random_step(service: Service, seed: int) -> Any:
         return await outcome(service.forks.fork_context(context_id, fork, f"fork-{seed}"))
     if kind > 0.9:
         patch = PatchMetadata({rng.choice("ab"): rng.choice((None, seed, {str(number): seed}))})
-        return await outcome(service.patches.patch_message_metadata(context_id, number, patch))
+        return await outcome(service.writes.patch_message_metadata(context_id, number, patch))
     if kind < 0.16:
         call = {"type": "tool_call", "tool_call_id": f"c{seed}", "name": "find", "input": {}}
         result = {"type": "tool_result", "tool_call_id": f"c{seed}", "output": "word " * 40}

@@ -43,10 +43,14 @@ async def attach(leader: NodeLife, context_id: str, *contents: bytes, **fields: 
         accepted(await replica.propose(command(context_id, *contents, **fields)))
 
 
+async def read_file(service: Service, context_id: str, name: bytes, *span: int) -> bytes:
+    return b"".join([piece async for piece in service.files.file_pieces(context_id, name, *span)])
+
+
 async def readable(service: Service, context_id: str, *contents: bytes) -> list[bytes]:
     """Those of the contents that a context has. Checks their bytes."""
     found = await service.files.find_files(context_id, [digest(one) for one in contents])
-    read = [await service.files.read_file(context_id, file.digest) for file in found]
+    read = [await read_file(service, context_id, file.digest) for file in found]
     assert [digest(one) for one in read] == [file.digest for file in found]
     return read
 

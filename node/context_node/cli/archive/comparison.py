@@ -13,7 +13,7 @@ from context_node.archive.reader import ArchiveReader, MessageRow
 from context_node.cli.remote.client import HISTORY_RETRY_S, context_path, lines
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import file_keys, split_at_stubs, written
-from context_node.service.contexts.patched_metadata import patched_body
+from context_node.service.history import patched_body
 from contextstore import AsyncStore, Unavailable
 
 EXPORT = "/export?media=reference"

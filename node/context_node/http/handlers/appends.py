@@ -70,7 +70,7 @@ async def append_messages(
         if read is None:
             result = await service.appends.append(context_id, operation)
             return _response(call, result, operation.batch, is_repaired)
-        step = await service.steps.step(context_id, operation, read, limits.request_timeout_s / 2)
+        step = await service.appends.step(context_id, operation, read, limits.request_timeout_s / 2)
     response = _response(call, step.appended, operation.batch, is_repaired)
     error: ApiError | ErrorResult | None = step.error
     if (window := step.window) is not None:

@@ -23,7 +23,7 @@ from context_node.http.schema.responses import CompactionsResponse
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import file_keys, inline_bytes
 from context_node.security.key_format import Scope
-from context_node.service.files.inlining import RANGE_FILE_BYTES_MAX
+from context_node.service.files.files import RANGE_FILE_BYTES_MAX
 from context_node.service.service import Service
 
 routes = Routes("Policies", is_waiting=True, errors=(404,))
@@ -52,7 +52,7 @@ async def take_compactions(call: Call, query: CompactionsQuery) -> web.Response:
     # The response must leave before the request's own timeout.
     wait_s = min(float(query.wait_s), call.limits.request_timeout_s * 0.8)
     operation = TakeRanges(query.limit, wait_s, query.policy, call.identity.prefix)
-    taken = await _while_connected(call, call.service.workers.take_ranges(operation))
+    taken = await _while_connected(call, call.service.compactions.take_ranges(operation))
     call.environment.access.check_still_allowed(call.identity, Scope.READ)
     pieces, keys = await asyncio.to_thread(_encode_ranges, taken, query.format, query.model)
     call.headers["Cache-Control"] = "no-store"

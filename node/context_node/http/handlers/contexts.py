@@ -110,7 +110,8 @@ async def create_context(call: Call, body: ContextBody, key: str | None) -> Cont
     # Generated ids sort by time. With an idempotency key, the id is derived from that key and the
     # caller, so a retry gets the same context.
     identity, operation = call.identity, _put(call, body, key)
-    view = await call.service.writes.create_context(operation, identity.key_id, identity.prefix)
+    context_id = call.service.writes.new_id(identity.prefix, identity.key_id, key)
+    view = (await call.service.writes.put_context(context_id, operation)).view
     call.report_created(view.id)
     return shown_context(call, view)
 
@@ -156,7 +157,7 @@ async def switch_branch(
             operation = ChooseBranch("through", name, *options)
         case _:
             raise InvalidRequest("Give exactly one of head, before and through.", field="head")
-    return shown_context(call, await call.service.branches.switch_branch(context_id, operation))
+    return shown_context(call, await call.service.writes.switch_branch(context_id, operation))
 
 
 def _put(call: Call, body: ContextBody, key: str | None) -> PutContext:

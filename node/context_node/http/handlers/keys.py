@@ -25,7 +25,7 @@ async def list_keys(call: Call) -> KeysResponse:
 
 
 async def _describe(environment: Environment, identities: list[Identity]) -> list[KeyResponse]:
-    totals = await environment.service.totals.totals([identity.prefix for identity in identities])
+    totals = await environment.service.lists.totals([identity.prefix for identity in identities])
     rates, keys = environment.admission.rates, []
     for identity, used in zip(identities, totals, strict=True):
         counts = [each.get(identity.key_id, KeyCounts()) for each in (rates.counts, rates.reported)]

@@ -22,7 +22,7 @@ from context_node.http.calls import Call, pre_encoded
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import SIGN, file_keys, inline_bytes, may_have_files
 from context_node.service.service import Service
-from context_node.service.streams.message_frames import shown
+from context_node.service.streams.subscriptions import shown
 
 logger = logging.getLogger("contextstore.http")
 
@@ -109,7 +109,7 @@ async def inline_response(
     call: Call, pieces: Iterable[tuple[str, bytes]], keys: Collection[str]
 ) -> web.Response:
     """A response with JSON that has stubs, but no keys. Raises as `Service.inline_files`."""
-    return call.respond(_sent(call, await call.service.inlining.inline_files(pieces, keys)))
+    return call.respond(_sent(call, await call.service.files.inline_files(pieces, keys)))
 
 
 async def with_media(
@@ -117,7 +117,7 @@ async def with_media(
 ) -> AsyncIterator[bytes]:
     """One JSON value as a client gets it, in pieces. Raises as `Service.inline_files`."""
     json = await _for_clients(json, keys, context_id, media)
-    return await service.inlining.inline_files([(context_id, json)], keys)
+    return await service.files.inline_files([(context_id, json)], keys)
 
 
 async def exported(

@@ -246,7 +246,7 @@ def _encode_page(page: Page, format: str) -> bytes:
 
 
 async def _patch(call: Call, context_id: str, seq: int, patch: PatchMetadata) -> web.Response:
-    metadata = await call.service.patches.patch_message_metadata(context_id, seq, patch)
+    metadata = await call.service.writes.patch_message_metadata(context_id, seq, patch)
     if not call.may_read:
         metadata = b"{}"  # It is content, and an empty patch would return it.
     json = msgspec.json.encode(MessageMetadataResponse(seq, pre_encoded(metadata)))

@@ -104,7 +104,7 @@ async def preview_policy(call: Call) -> web.Response:
     )
     messages = await upload.read_messages(body.messages or (), None, "messages", limits)
     operation = PreviewPolicy(settings, messages, body.include_window is True)
-    preview = await call.service.previews.preview_policy(body.context or "", operation)
+    preview = await call.service.compactions.preview_policy(body.context or "", operation)
     before, after = with_window(preview.before), with_window(preview.after)
     json = msgspec.json.encode(msgspec.structs.replace(preview, before=before, after=after))
     if upload.contents:

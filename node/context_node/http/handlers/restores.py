@@ -30,7 +30,7 @@ Erasures = Annotated[list[tuple[str, int]], msgspec.Meta(max_length=1_000)]
 @routes.add("GET", RESTORE, ADMIN, errors=())
 async def get_restore(call: Call) -> ClusterRestore:
     """Show how far a backup is restored."""
-    return await call.service.backup_restores.get_restore()
+    return await call.service.backups.get_restore()
 
 
 @routes.add("PUT", RESTORE, ADMIN)
@@ -43,7 +43,7 @@ async def begin_restore(call: Call, body: tuple[str, list[PolicyRecord], bool]) 
         raise InvalidRequest("The name of the backup is empty or too long.", field="body")
     for record in policies:
         valid_id(record.name, ID_BYTES_MAX, "policy name")
-    restores = call.service.backup_restores
+    restores = call.service.backups
     # The shards stay open during a restore from the archive, which loads one context at a time.
     return await (restores.begin_restore if is_backup else restores.add_policies)(backup, policies)
 
@@ -58,7 +58,7 @@ async def restore_part(call: Call, body: tuple[int, LoadPart]) -> None:
     for batch in part.batches:
         if batch.end is not None:
             valid_id(batch.end.id, ID_BYTES_MAX)
-    await call.service.backup_restores.restore_part(shard, part)
+    await call.service.backups.restore_part(shard, part)
 
 
 @routes.add("PATCH", RESTORE, ADMIN, is_repeated=True)
@@ -67,7 +67,7 @@ async def repeat_erasures(call: Call, body: tuple[int, str, Erasures]) -> None:
 
     The binary format of the body changes with the command. May be repeated."""
     _check_shard(call, body[0])
-    await call.service.backup_restores.repeat_erasures(*body, call.actor("restore"))
+    await call.service.backups.repeat_erasures(*body, call.actor("restore"))
 
 
 @routes.add("POST", CONTEXT + "/restore", ADMIN, errors=(409, 422), is_repeated=True)

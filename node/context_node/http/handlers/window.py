@@ -110,10 +110,10 @@ async def compact_context(
     if body.dry_run:
         require(call.identity, Scope.READ, "A dry run shows the window, so it also")
         has_window = body.include_window is True
-        change = await call.service.previews.preview_compact(context_id, operation, has_window)
+        change = await call.service.compactions.preview_compact(context_id, operation, has_window)
         json = msgspec.json.encode(with_window(change))
         return await media_response(call, context_id, json, window_keys(change))
-    result = await call.service.writes.compact(context_id, operation)
+    result = await call.service.compactions.compact(context_id, operation)
     return VersionResponse(result.version, is_repaired or UNSET)
 
 

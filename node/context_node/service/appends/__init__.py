@@ -1,1 +1,1 @@
-"""Appends, deltas of streaming messages, steps, and switches of the branch."""
+"""Appends, steps, and deltas of streaming messages."""

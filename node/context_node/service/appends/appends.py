@@ -1,10 +1,13 @@
-"""Appends messages: counts their tokens, and proposes them as one command.
+"""Appends messages: counts their tokens, and proposes them as one command. An agent's step is an
+append and then a read of the window, as one operation.
 
 Messages that a read has returned may be appended as they are. Their `parent` counts where the copy
 keeps their numbering, as that of an export does. The copy of a single branch has other seqs, and is
 a plain history.
 """
 
+import asyncio
+import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,9 +15,11 @@ from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, TypeVar, cast
 
+import msgspec
 from msgspec.structs import replace
 
 from context_node.contexts.api.errors import (
+    ApiError,
     InvalidRequest,
     MessageNotFound,
     OutcomeUnknown,
@@ -24,8 +29,9 @@ from context_node.contexts.api.errors import (
     VersionGone,
     accepted,
 )
-from context_node.contexts.api.requests import Append, NewMessage
-from context_node.contexts.api.results import Appended
+from context_node.contexts.api.requests import Append, NewMessage, ReadWindow
+from context_node.contexts.api.results import Appended, ErrorResult
+from context_node.contexts.api.views import WindowJson
 from context_node.contexts.apply.checks import model_basis, window_basis
 from context_node.contexts.shard.commands import (
     AppendMessages,
@@ -45,25 +51,40 @@ from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
 from context_node.messages.parts import encode_json
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
-from context_node.service.appends.branches import read_new_head
 from context_node.service.appends.eviction_orders import eviction_order, may_overflow
-from context_node.service.base.cut_counts import count_open_cuts
-from context_node.service.base.history import HistoryReader
-from context_node.service.base.lookups import find_seq
-from context_node.service.base.models import defaults_for
-from context_node.service.base.preambles import count_policy
-from context_node.service.base.preparation import MessagePreparer
-from context_node.service.base.proposals import Proposer
-from context_node.service.base.routing import On, OperationRouter, write
+from context_node.service.history import HistoryReader
+from context_node.service.lookups import find_seq, require_context
+from context_node.service.preparation import (
+    MessagePreparer,
+    count_open_cuts,
+    count_policy,
+    defaults_for,
+)
+from context_node.service.routing import On, Operations, Proposer, write
 from context_node.service.search.recalls import Recaller
 from context_node.service.windows.loader import WindowLoader
-from context_node.service.windows.past_windows import read_past_window
+from context_node.service.windows.past_windows import PastWindows
+from context_node.service.windows.window_reads import WindowReads
 
 if TYPE_CHECKING:
     from context_node.embeddings.embeddings import Embeddings
 
+
+logger = logging.getLogger("contextstore.service")
+
+FORWARDED_BYTES_MAX = 32 << 20
+"""Size of the largest window of a step in a cluster: half of a frame between nodes. A response that
+does not fit a frame would hide that the append has succeeded."""
+
 Command = TypeVar("Command", bound=AppendMessages | GrowMessage)
+
+
+class Stepped(msgspec.Struct, frozen=True, array_like=True):
+    """The result of an append, and the window after it or the reason why there is none."""
+
+    appended: Appended
+    window: WindowJson | None = None
+    error: ErrorResult | None = None
 
 
 @dataclass(slots=True)
@@ -77,11 +98,10 @@ class Retry:
 
 
 @dataclass(kw_only=True, eq=False)
-class Appends:
-    """The append operation."""
+class Appends(Operations):
+    """The operations that append whole messages."""
 
-    shards: ShardDirectory
-    router: OperationRouter | None
+    windows: WindowReads
     histories: HistoryReader
     loader: WindowLoader
     proposer: Proposer
@@ -100,9 +120,40 @@ class Appends:
         `if_seq`, `MessageNotFound` for `parent` and `replaces`,
         `IdempotencyConflict`, and `OutcomeUnknown` if they may still be appended.
         """
-        return await self.append_on(self.shards.replica_for(context_id), context_id, request)
+        return await self._append(self.shards.replica_for(context_id), context_id, request)
 
-    async def append_on(self, replica: Replica, context_id: str, request: Append) -> Appended:
+    @write(On.SHARD_LEADER)
+    async def step(
+        self, context_id: str, request: Append, read: ReadWindow, timeout_s: float
+    ) -> Stepped:
+        """Append, and read the window. Raises only the errors of `append`. The window is given up
+        `timeout_s` after the call, so that the caller learns of the append in time."""
+        if self.router is not None:
+            timeout_s = min(timeout_s, self.router.wait_s_max)
+        until_s = asyncio.get_running_loop().time() + timeout_s
+        replica = self.shards.replica_for(context_id)
+        appended = await self._append(replica, context_id, request)
+        error: ApiError
+        try:
+            # No read barrier: the replica has applied the append, and all writes before it (H5).
+            async with asyncio.timeout_at(until_s):
+                window = await self.windows.read_on(replica, context_id, read)
+            if self.router is None or sum(map(len, window.pieces or ())) <= FORWARDED_BYTES_MAX:
+                return Stepped(appended, window)
+            error = Unavailable("The window is too large for this response; read it with GET.")
+        except ApiError as failure:
+            error = failure
+        except TimeoutError:
+            error = Unavailable("The window was not rendered in time; read it with GET.")
+        except Exception:
+            logger.exception(
+                "the window of an append was not rendered",
+                extra={"event": "window_failed", "context_id": context_id},
+            )
+            error = Unavailable("The window was not rendered; read it with GET.")
+        return Stepped(appended, error=ErrorResult(error.code, error.message, dict(error.details)))
+
+    async def _append(self, replica: Replica, context_id: str, request: Append) -> Appended:
         starts = _branch_starts(request.messages) if request.batch else []
         if not starts:
             return await self._append_branch(replica, context_id, request)
@@ -164,15 +215,15 @@ class Appends:
                 replica, context_id, self.preparer, self.now_ms(), self.rules, only_id
             )
         command = AppendMessages(
-            context_id,
-            self.now_ms(),
-            self.rules,
-            messages,
-            request.batch,
-            request.if_version,
-            request.if_seq,
-            create,
-            _key_use(request, messages),
+            context_id=context_id,
+            at_ms=self.now_ms(),
+            rules=self.rules,
+            messages=messages,
+            batch=request.batch,
+            if_version=request.if_version,
+            if_seq=request.if_seq,
+            create=create,
+            key=_key_use(request, messages),
             basis=model_basis(config),
         )
         if _may_name_parent(request, context):
@@ -184,10 +235,7 @@ class Appends:
             self.recaller.counts.add(appended.recall)
         if create is None:
             return appended
-        context = replica.context(context_id)
-        if context is None:
-            raise not_found(context_id)
-        config = context.meta.config
+        config = require_context(replica, context_id).meta.config
         return replace(appended, budget=(config.token_budget, config.tokenizer))
 
     async def _find_config(
@@ -223,10 +271,10 @@ class Appends:
         if (seq := await self._find_parent(replica, context, request)) is None:
             return command
         first_id = request.messages[0].id
-        # A client's retry and the next form of the open message switch nothing.
+        # A client's retry and the next revision of the open message switch nothing.
         if not retry.is_needed and first_id and id_rows(context, [first_id], replica.store):
             return replace(command, parent=NewHead(seq))
-        return replace(command, parent=await read_new_head(self.loader, replica, context, seq))
+        return replace(command, parent=await self.loader.new_head(replica, context, seq))
 
     async def _find_parent(self, replica: Replica, context: Context, request: Append) -> int | None:
         """The message that the first one of the request follows; None for the head."""
@@ -241,7 +289,7 @@ class Appends:
         if answered is not None and answered < meta.tree.switched_version:
             # An answer stays with its question, although the user has left that branch.
             with suppress(VersionGone):
-                past = await read_past_window(self.histories, replica, context, answered)
+                past = await PastWindows(self.histories, replica, context).at_version(answered)
                 if past.head_seq and past.head_seq not in meta.branch:
                     return past.head_seq
         return None

@@ -1,1 +1,1 @@
-"""Writes to a context other than appends: settings, compactions, pins, forks and metadata."""
+"""Writes to a context other than appends: settings, compactions, pins, branches and metadata."""

@@ -6,36 +6,45 @@ the log (W5). Everything is validated before it is proposed (S1). The result com
 applying, never from an earlier read.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
 from typing import cast
 
+import msgspec
 from msgspec.structs import replace
 
+from context_node.admission.scheduler import gather_all
 from context_node.contexts.api.errors import (
+    ContextNotFound,
     PolicyDeleted,
     Unprocessable,
+    VersionConflict,
     accepted,
 )
-from context_node.contexts.api.requests import Compact, PatchMetadata, PutContext, Usage
+from context_node.contexts.api.patched_metadata import overlaid
+from context_node.contexts.api.requests import (
+    ChooseBranch,
+    PatchMetadata,
+    PutContext,
+    Usage,
+)
 from context_node.contexts.api.results import Put, Rewritten
 from context_node.contexts.api.views import ContextView, StoredContext
-from context_node.contexts.apply.checks import conflict, model_basis, version_basis, window_basis
+from context_node.contexts.apply.checks import check_seq, model_basis, version_basis, window_basis
 from context_node.contexts.apply.returning import check_may_pin
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
-from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import (
     Basis,
     Defaults,
+    PatchMessageMetadata,
     PatchMetadataCommand,
     PinMessage,
     Purge,
     PutConfig,
-    RebuildWindow,
     ReportUsage,
-    RewriteWindow,
     Rules,
+    SwitchBranch,
     Tombstone,
     key_use,
 )
@@ -47,21 +56,33 @@ from context_node.contexts.shard.context import (
     calibration_max,
 )
 from context_node.contexts.shard.policies import changed_config, changed_metadata, first_config
-from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import not_found
-from context_node.contexts.window.items import MARKER, SYSTEM_ROLES
-from context_node.messages.parts import encode_json, shown_part
+from context_node.contexts.window.items import MARKER, Item
+from context_node.messages.parts import (
+    CALL_AND_RESULT,
+    HOSTED,
+    RESULT,
+    PartInfo,
+    encode_json,
+)
 from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
-from context_node.service.base.cut_counts import count_open_cuts
-from context_node.service.base.lookups import describe_context, find_context, find_view
-from context_node.service.base.models import defaults_for
-from context_node.service.base.preambles import count_policy, preamble_change
-from context_node.service.base.preparation import MessagePreparer
-from context_node.service.base.proposals import Proposer
-from context_node.service.base.routing import On, OperationRouter, write
-from context_node.service.contexts.calibration import may_be_a_sum
+from context_node.service.history import patched_rows
+from context_node.service.lookups import (
+    describe_context,
+    find_context,
+    find_seq,
+    find_view,
+    require_context,
+)
 from context_node.service.policies import check_numbers, policy_spec
+from context_node.service.preparation import (
+    MessagePreparer,
+    count_open_cuts,
+    count_policy,
+    defaults_for,
+    preamble_change,
+)
+from context_node.service.routing import On, Operations, Proposer, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.tokens import find_rates
 
@@ -70,13 +91,18 @@ USAGE_TOLERANCE_MIN = 50
 So most reports cost no write."""
 
 
+GENERATED_ID_BYTES = 30
+"""Length of `random_id` and `derived_id`."""
+
+SUM_RATIO_MIN = 1.7
+"""Two passes cost at least twice the window, which the store may have counted too high."""
+
+
 @dataclass(kw_only=True, eq=False)
-class Writes:
+class Writes(Operations):
     """The write operations on contexts, except `Appends`. Each raises an `ApiError`;
     `OutcomeUnknown` means that the write may still take effect."""
 
-    shards: ShardDirectory
-    router: OperationRouter | None
     loader: WindowLoader
     proposer: Proposer
     preparer: MessagePreparer
@@ -147,32 +173,26 @@ class Writes:
         metadata = None if request.metadata is None else encode_json(request.metadata)
         defaults = request.default_metadata
         return PutConfig(
-            context_id,
-            self.now_ms(),
-            self.rules,
-            defaults_for(request.model, self.defaults, request.model_family),
-            request.token_budget,
-            request.trigger_ratio,
-            request.target_ratio,
-            spec,
-            request.tokenizer,
-            metadata,
+            context_id=context_id,
+            at_ms=self.now_ms(),
+            rules=self.rules,
+            defaults=defaults_for(request.model, self.defaults, request.model_family),
+            token_budget=request.token_budget,
+            trigger_ratio=request.trigger_ratio,
+            target_ratio=request.target_ratio,
+            policy=spec,
+            tokenizer=request.tokenizer,
+            metadata=metadata,
             key=key_use(request.key, encode_json(replace(request, key=None))),
             sets_model=request.model is not None,
             default_metadata=encode_json(defaults) if defaults else None,
             retention=request.retention,
         )
 
-    async def create_context(
-        self, request: PutContext, owner: str, prefix: str = ""
-    ) -> ContextView:
-        """Create a context with `prefix` and a generated id that sorts by time. With an idempotency
+    def new_id(self, prefix: str, owner: str, key: str | None) -> str:
+        """An id for a new context: `prefix`, and a part that sorts by time. With an idempotency
         key the id is derived from that key and from `owner`, the id of the API key, so a retry gets
         the same context."""
-        return (await self.put_context(self.new_id(prefix, owner, request.key), request)).view
-
-    def new_id(self, prefix: str, owner: str, key: str | None) -> str:
-        """The id that `create_context` generates."""
         if key is None:
             return prefix + random_id(self.now_ms(), self.random_bytes(10))
         return prefix + derived_id(owner, key)
@@ -189,6 +209,35 @@ class Writes:
         return find_view(replica, context_id)
 
     @write(On.SHARD_LEADER)
+    async def patch_message_metadata(
+        self, context_id: str, seq: int, request: PatchMetadata
+    ) -> bytes:
+        """Merge a patch into the metadata of a message (RFC 7396). Returns all of it, as JSON.
+
+        Raises `MessageNotFound`, `TooLarge`, `ContextTombstoned`, and `ArchiveUnavailable` for a
+        trimmed message."""
+        replica, context = await find_context(self.shards, context_id)
+        check_seq(context.meta, seq)
+        rows = await self.loader.histories.read(replica, context, [(seq, seq)], bytes_max=1)
+        if not rows:
+            raise not_found(context_id)  # it was purged during the read
+        appended = msgspec.json.decode(rows[0][1])["metadata"]
+        patch = encode_json(request.patch)
+        command = PatchMessageMetadata(
+            context_id=context_id,
+            at_ms=self.now_ms(),
+            rules=self.rules,
+            incarnation=context.meta.incarnation,
+            seq=seq,
+            appended=encode_json(appended),
+            patch=patch,
+            key=key_use(request.key, b"message %d %b" % (seq, patch)),
+        )
+        accepted(await replica.propose(command))
+        row = patched_rows(replica, context, seq, seq).get(seq)
+        return encode_json(appended if row is None else overlaid(appended, row.members))
+
+    @write(On.SHARD_LEADER)
     async def report_usage(self, context_id: str, request: Usage) -> ContextView:
         """Correct the size of the context's windows by a provider's count. A report that says
         nothing new writes nothing, and neither does one that is not credible for one window."""
@@ -203,7 +252,7 @@ class Writes:
             or not request.input_tokens
             or extra > calibration_max(context.meta) + tolerance
             or all(abs(known - extra) <= tolerance for known in context.meta.window.extras)
-            or may_be_a_sum(request.input_tokens, used, context.window.newest_first())
+            or _may_be_a_sum(request.input_tokens, used, context.window.newest_first())
         ):
             return describe_context(replica, context)
         content = encode_json([request.input_tokens, request.used_tokens])
@@ -219,8 +268,7 @@ class Writes:
         replica = self.shards.replica_for(context_id)
 
         async def attempt() -> None:
-            preparer = self.preparer
-            await count_open_cuts(replica, context_id, preparer, self.now_ms(), self.rules)
+            await count_open_cuts(replica, context_id, self.preparer, self.now_ms(), self.rules)
             accepted(await replica.propose(Tombstone(context_id, self.now_ms(), self.rules)))
 
         await self.proposer.repeat(context_id, attempt)
@@ -243,92 +291,6 @@ class Writes:
         )
 
     @write(On.SHARD_LEADER)
-    async def compact(self, context_id: str, request: Compact) -> Rewritten:
-        """Replace the window, or a range of it, by the request's messages, or rebuild it from the
-        history."""
-
-        async def attempt() -> Rewritten:
-            replica, command = await self.rewrite_command(context_id, request)
-            return cast(Rewritten, accepted(await replica.propose(command)))
-
-        return await self.proposer.repeat(context_id, attempt)
-
-    async def rewrite_command(
-        self, context_id: str, request: Compact
-    ) -> tuple[Replica, RewriteWindow | RebuildWindow]:
-        """The command for `compact`, and the replica that takes it."""
-        replica, context = await find_context(self.shards, context_id)
-        if request.rebuild:
-            return replica, await self._rebuild_command(replica, context, request)
-        messages = [
-            replace(message, parts=[shown_part(part) for part in message.parts])
-            for message in request.replacement
-        ]
-        if request.covers is not None:
-            # A range never includes the system messages at the beginning, so a system message in
-            # the replacement stands for user messages.
-            messages = [
-                replace(message, role="user") if message.role in SYSTEM_ROLES else message
-                for message in messages
-            ]
-        config = context.meta.config
-        prepared_messages = await self.preparer.make(messages, config.tokenizer, model=config.model)
-        _check_replaced_files(context, request, prepared_messages)
-        digests = b"".join(prepared.digest for prepared in prepared_messages)
-        key = key_use(
-            request.key,
-            encode_json(
-                [request.covers, request.through_seq, request.if_version, request.replace_system]
-            )
-            + digests,
-        )
-        command = RewriteWindow(
-            context_id,
-            self.now_ms(),
-            self.rules,
-            prepared_messages,
-            request.covers,
-            request.through_seq,
-            request.if_version,
-            key,
-            request.replace_system,
-            model_basis(config),
-        )
-        # Last, because the context may be purged while the messages are counted.
-        present = replica.context(context_id)
-        if present is None:
-            raise not_found(context_id)
-        if request.if_incarnation not in (None, present.meta.incarnation):
-            raise conflict(present, "The context was purged, and another one has its id now.")
-        return replica, command
-
-    async def _rebuild_command(
-        self, replica: Replica, context: Context, request: Compact
-    ) -> RebuildWindow:
-        await replica.stored()
-        # Look the context up after the wait: the command must describe the history that is read
-        # below.
-        present = replica.context(context.id)
-        if present is None:
-            raise not_found(context.id)
-        # Fixed here, as more messages may be appended while the archive is read.
-        # Without the open message, which may change before the command is applied.
-        basis, through_seq = window_basis(present), present.meta.sealed_seq
-        sealed = Branch(present.meta.branch.between(1, through_seq))
-        messages = await self.loader.newest(replica, present, sealed)
-        key = key_use(request.key, encode_json(["rebuild", request.if_version]))
-        return RebuildWindow(
-            context.id,
-            self.now_ms(),
-            self.rules,
-            tuple(messages),
-            through_seq,
-            request.if_version,
-            key,
-            basis,
-        )
-
-    @write(On.SHARD_LEADER)
     async def pin(self, context_id: str, seq: int, pinned: bool) -> Rewritten:
         """Pin or unpin a message. A pinned message that is no longer in the window returns to it,
         together with its unit."""
@@ -339,9 +301,7 @@ class Writes:
         await replica.read_barrier()
         if pinned:
             await replica.stored()
-        context = replica.context(context_id)
-        if context is None:
-            raise not_found(context_id)
+        context = require_context(replica, context_id)
         check_may_pin(context.meta, seq)
         command = PinMessage(context_id, self.now_ms(), self.rules, seq, pinned)
         if pinned and not any(item.is_message(seq) for item in context.window.items):
@@ -350,28 +310,60 @@ class Writes:
             command = replace(command, restored=unit, basis=basis)
         return cast(Rewritten, accepted(await replica.propose(command)))
 
+    @write(On.SHARD_LEADER)
+    async def switch_branch(self, context_id: str, request: ChooseBranch) -> ContextView:
+        """Make another branch the active one. Raises `MessageNotFound`, `ContextTombstoned`,
+        `VersionConflict` for `if_version` and `if_seq`, and `ArchiveUnavailable`."""
+        return await self.proposer.repeat(context_id, lambda: self._switch(context_id, request))
+
+    async def _switch(self, context_id: str, request: ChooseBranch) -> ContextView:
+        replica, context = await find_context(self.shards, context_id)
+        basis, seq = window_basis(context), _chosen_seq(replica, context, request)
+        head = await self.loader.new_head(replica, context, seq)
+        if head.extents is not None:
+            await count_open_cuts(replica, context_id, self.preparer, self.now_ms(), self.rules)
+        command = SwitchBranch(
+            context_id,
+            self.now_ms(),
+            self.rules,
+            head,
+            if_version=request.if_version,
+            if_seq=request.if_seq,
+            key=key_use(request.key, encode_json(replace(request, key=None))),
+            basis=basis,
+        )
+        accepted(await replica.propose(command))
+        return find_view(replica, context_id)
+
+
+async def purge_all(replica: Replica, commands: Sequence[Purge]) -> list[str]:
+    """Propose many purges in one shard. Returns the ids that they have purged: a context may be
+    gone already, or a condition may fail. Raises an `ApiError` if any other context may be left,
+    after all proposals have ended."""
+
+    async def purge(command: Purge) -> bool:
+        try:
+            accepted(await replica.propose(command))
+        except (ContextNotFound, VersionConflict):
+            return False
+        return True
+
+    results = await gather_all(map(purge, commands))
+    return [one.context_id for one, is_purged in zip(commands, results, strict=True) if is_purged]
+
+
+def _chosen_seq(replica: Replica, context: Context, request: ChooseBranch) -> int:
+    tree = context.meta.tree
+    seq = find_seq(replica, context, request.message, lowest=int(request.relation == "before"))
+    if request.relation == "before":
+        return tree.parent(seq)
+    return tree.newest_leaf(seq, context.meta.last_seq) if request.relation == "through" else seq
+
 
 def _counts_differ(old: Config, new: Config) -> bool:
     """Whether the same message costs something else under the two configurations."""
     old_rates, new_rates = (find_rates(each.tokenizer, each.model) for each in (old, new))
     return old.tokenizer != new.tokenizer or old_rates != new_rates
-
-
-def _check_replaced_files(
-    context: Context, request: Compact, replacement: Sequence[PreparedMessage]
-) -> None:
-    """A summary holds no files. Those of the messages that it covers last as long as it does."""
-    first, last = request.covers or (1, request.through_seq or context.meta.last_seq)
-    for file in (file for message in replacement for file in message.files):
-        held = context.files.get(file.digest)
-        seqs = held.seqs if held else ()
-        if not any(first <= seq <= last and seq in context.meta.branch for seq in seqs):
-            raise Unprocessable(
-                "A replacement can have a large file only if a message that it replaces has it;"
-                " append the file in a message.",
-                field="replacement",
-                sha256=file.digest.hex(),
-            )
 
 
 def _changes_nothing(context: Context, command: PutConfig, replica: Replica) -> bool:
@@ -382,9 +374,6 @@ def _changes_nothing(context: Context, command: PutConfig, replica: Replica) -> 
         return False
     return changed_config(meta.config, command, replica.machine.policies) == meta.config
 
-
-GENERATED_ID_BYTES = 30
-"""Length of `random_id` and `derived_id`."""
 
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"
 """Crockford's base 32 in lower case. Its text sorts like the numbers."""
@@ -403,3 +392,32 @@ def derived_id(owner: str, key: str) -> str:
     """The id for an API key's id and an idempotency key; the same for every retry."""
     both = f"{len(owner)}:{owner}{key}".encode()
     return f"ctx_{_base32(int.from_bytes(blake2b(both, digest_size=16).digest(), 'big') >> 3, 25)}k"
+
+
+def _may_be_a_sum(input_tokens: int, used_tokens: int, newest_first: Iterable[Item]) -> bool:
+    """Whether a report of `input_tokens` for a window of `used_tokens` may be of several passes.
+
+    An answer can take several passes of the model, and its usage then adds them up. Some usage says
+    so (`formats.usage`). That of OpenAI's hosted tools, of Anthropic's code execution and the AI
+    SDK's `totalUsage` does not, so the window is asked too. Taken for one window, such a sum would
+    evict most of it.
+
+    A true count is as high if the app's tools cost as much as the window. Ignoring it does no harm:
+    later reports are taken, when the window is larger.
+    """
+    parts = list(_last_turn(newest_first))
+    if any(part.kind == HOSTED for part in parts):
+        return True
+    has_steps = any(part.kind in (RESULT, CALL_AND_RESULT) for part in parts)
+    return has_steps and input_tokens >= SUM_RATIO_MIN * used_tokens
+
+
+def _last_turn(newest_first: Iterable[Item]) -> Iterator[PartInfo]:
+    """The parts behind the last question that has an answer, newest first."""
+    is_answered = False
+    for item in newest_first:
+        if item.role != "user" or item.is_results_alone():
+            is_answered = True
+            yield from item.parts
+        elif is_answered:
+            return

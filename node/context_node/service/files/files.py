@@ -2,18 +2,34 @@
 
     async with service.files.upload(context_id, {digest: content}):
         await service.appends.append(context_id, request)  # its messages name the files
-    content = await service.files.read_file(context_id, digest)
+    async for piece in await service.files.inline_files([(context_id, json)], keys):
+        ...  # the JSON, with the contents of files in place of their stubs
 
 A content goes through the shard's log in chunks, slowly enough that other writes do not notice.
+It is read from where it is: memory, the state database, or the object storage that the setting
+`files_url` names. While a response with files is sent, only a few pieces of them are in memory at a
+time, and one slice of base64. Nothing keeps it.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Callable,
+    Container,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from typing import Final
 
-from context_node.admission.scheduler import next_slice
+import msgspec
+
+from context_node.admission.scheduler import gather_all, in_thread, next_slice
 from context_node.backup.destination import Destination
+from context_node.backup.errors import BackupError
 from context_node.contexts.api.errors import (
     ApiError,
     ContextNotFound,
@@ -30,14 +46,22 @@ from context_node.contexts.shard.file_state import (
     EndUpload,
     StoreChunk,
     Upload,
+    chunk_count,
     split_chunks,
 )
 from context_node.contexts.window.items import FileRef
+from context_node.messages.file_members import for_clients
+from context_node.messages.file_stubs import (
+    Speller,
+    Stub,
+    file_keys,
+    inline_bytes,
+    may_have_files,
+    split_at_stubs,
+)
 from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
-from context_node.service.base.lookups import find_context
-from context_node.service.base.routing import On, OperationRouter, read, write
-from context_node.service.files.contents import read_content
+from context_node.service.lookups import find_context
+from context_node.service.routing import On, Operations, read, write
 
 UNSTORED_BYTES_MAX = 4 << 20
 """Size of a shard's changes in memory at which a chunk waits for their flush."""
@@ -53,20 +77,30 @@ PIECE_BYTES = 8 * CHUNK_BYTES
 """Maximum size of one read of a content."""
 
 
+READ_TIMEOUT_S: Final = 10.0
+
+
+AHEAD_FILES_MAX = 4
+"""The beginnings of so many files are read together, because object storage responds slowly."""
+
+RANGE_FILE_BYTES_MAX = 64 << 20
+"""Size of the base64 of a range above which a webhook or a plugin gets references."""
+
+_messages = msgspec.json.Decoder(list[msgspec.Raw]).decode
+
+_Piece = bytes | tuple[str, Stub]
+
+
 @dataclass(kw_only=True, eq=False)
-class Files:
+class Files(Operations):
     """The operations on files. A digest is a SHA-256 of 32 bytes."""
 
-    shards: ShardDirectory
-    router: OperationRouter | None
     bucket: Destination | None
     upload_bytes_per_second: int
     """Rate at which the node proposes chunks of files, for all uploads and shards together."""
     now_ms: Callable[[], int]
     random_bytes: Callable[[int], bytes]
-
-    def __post_init__(self) -> None:
-        self._next_chunk_at_s = 0.0
+    _next_chunk_at_s: float = 0.0
 
     @asynccontextmanager
     async def upload(
@@ -115,17 +149,11 @@ class Files:
             if (held := context.files.get(digest)) is not None
         ]
 
-    async def read_file(
-        self, context_id: str, digest: bytes, start: int = 0, stop: int | None = None
-    ) -> bytes:
-        """The bytes [start, stop) of a file of a context; `stop` may be beyond its end. Raises
-        `FileNotFound` and `Unavailable`."""
-        return b"".join([one async for one in self.file_pieces(context_id, digest, start, stop)])
-
     async def file_pieces(
         self, context_id: str, digest: bytes, start: int = 0, stop: int | None = None
     ) -> AsyncIterator[bytes]:
-        """`read_file` in pieces of at most `PIECE_BYTES`."""
+        """The bytes [start, stop) of a file of a context, in pieces of at most `PIECE_BYTES`.
+        `stop` may be beyond its end. Raises `FileNotFound` and `Unavailable`."""
         while stop is None or start < stop:
             size = PIECE_BYTES if stop is None else min(PIECE_BYTES, stop - start)
             piece = await self.file_piece(context_id, digest, start, size)
@@ -153,6 +181,66 @@ class Files:
             if is_current:
                 raise Unavailable("The content of the file is missing; retry.", retry_after_s=1)
         raise file_not_found(digest)
+
+    async def inline_files(
+        self, pieces: Iterable[tuple[str, bytes]], keys: Container[str]
+    ) -> AsyncIterator[bytes]:
+        """JSON with the files of the stubs that have one of the keys. Each piece has the id of its
+        context. Raises `Unavailable` if the first files cannot be read. For later ones the iterator
+        raises an `ApiError`."""
+        groups = _groups(
+            each if isinstance(each, bytes) else (context_id, each)
+            for context_id, piece in pieces
+            for each in split_at_stubs(piece, keys)
+        )
+        first = next(groups)
+        return self._with_contents(first, await self._beginnings(first), groups)
+
+    async def with_files(self, context_id: str, messages: bytes) -> bytes:
+        """A JSON array of stored messages as a client gets it. Raises as `inline_files`."""
+        if not may_have_files(messages):
+            return messages
+        keys = file_keys(map(bytes, _messages(messages)))
+        if inline_bytes(messages, keys) > RANGE_FILE_BYTES_MAX:
+            messages = await in_thread(for_clients, messages, keys, context_id)
+        pieces = await self.inline_files([(context_id, for_clients(messages, keys))], keys)
+        return await in_thread(b"".join, [piece async for piece in pieces])
+
+    async def _with_contents(
+        self, group: list[_Piece], beginnings: list[bytes], later: Iterator[list[_Piece]]
+    ) -> AsyncIterator[bytes]:
+        while group:
+            for piece in group:
+                if isinstance(piece, bytes):
+                    yield piece
+                else:
+                    async for text in self._spelled_file(*piece, beginnings.pop(0)):
+                        yield text
+            group = next(later, [])
+            beginnings = await self._beginnings(group)
+
+    async def _spelled_file(
+        self, context_id: str, stub: Stub, content: bytes
+    ) -> AsyncIterator[bytes]:
+        speller = Speller(stub.spelling)
+        pieces = self.file_pieces(context_id, stub.digest, len(content), stub.size_bytes)
+        while content:
+            for text in speller.add(content):
+                yield text
+                await next_slice()
+            content = await anext(pieces, b"")
+        yield speller.end()
+
+    async def _beginnings(self, group: Sequence[_Piece]) -> list[bytes]:
+        """The first piece of each file."""
+        files = [piece for piece in group if not isinstance(piece, bytes)]
+        reads = [self.file_piece(name, stub.digest, 0, PIECE_BYTES) for name, stub in files]
+        try:
+            return await gather_all(reads)
+        except FileNotFound:
+            raise Unavailable(
+                "A message was erased or replaced during the read; retry.", retry_after_s=1
+            ) from None
 
     async def _send_chunks(
         self, context_id: str, upload: bytes, digest: bytes, content: bytes, start: int
@@ -186,7 +274,9 @@ class Files:
         try:
             for _, number, chunk in split_chunks(digest, start, data):
                 await self.pace(len(chunk))
-                command = StoreChunk(self.now_ms(), upload, context_id, digest, size, number, chunk)
+                command = StoreChunk(
+                    self.now_ms(), upload, context_id, digest, size, number=number, data=chunk
+                )
                 results.append(self.shards.replica_for(context_id).propose(command))
         finally:
             outcomes = asyncio.gather(*results, return_exceptions=True)
@@ -225,3 +315,56 @@ def file_not_found(digest: bytes) -> FileNotFound:
     return FileNotFound(
         "No message of this context has a file with this SHA-256.", sha256=digest.hex()
     )
+
+
+async def read_content(
+    replica: Replica, bucket: Destination | None, digest: bytes, start: int, stop: int
+) -> bytes | None:
+    """The bytes [start, stop) of a content, within its size; None if it is gone. Chunks are read
+    without a pause, so ask for about a megabyte at most. Raises `Unavailable`."""
+    if start >= stop:
+        return b""
+    pending, stored = replica.machine.changes.files, replica.store.files
+    first, chunks = start // CHUNK_BYTES, []
+    for number in range(first, chunk_count(stop)):
+        chunk = pending.chunks.get((digest, number)) or stored.chunk(digest, number)
+        if chunk is None:
+            break
+        chunks.append(chunk)
+    else:
+        return b"".join(chunks)[start - first * CHUNK_BYTES : stop - first * CHUNK_BYTES]
+    names = [name for moved, name in pending.objects if moved == digest]
+    name = names[-1] if names else stored.object_name(digest)
+    return None if name is None else await _read_object(bucket, name, start, stop)
+
+
+async def _read_object(
+    bucket: Destination | None, name: str, start: int, stop: int
+) -> bytes | None:
+    """The bytes [start, stop) of an object; None if there is none. Raises `Unavailable`."""
+    if bucket is None:
+        raise Unavailable(
+            "This file is in object storage, but this node has none; start it with files_url.",
+            retry_after_s=5,
+        )
+    try:
+        async with asyncio.timeout(READ_TIMEOUT_S):
+            data = await bucket.get(name, stop, start)
+    except (BackupError, TimeoutError) as error:
+        raise Unavailable(
+            "The object storage of files cannot be read; retry shortly.", retry_after_s=5
+        ) from error
+    return data if data is not None and len(data) == stop - start else None
+
+
+def _groups(pieces: Iterable[_Piece]) -> Iterator[list[_Piece]]:
+    """The pieces in groups of at most `AHEAD_FILES_MAX` files. There is at least one."""
+    group: list[_Piece] = []
+    count = 0
+    for piece in pieces:
+        count += not isinstance(piece, bytes)
+        if count > AHEAD_FILES_MAX:
+            yield group
+            group, count = [], 1
+        group.append(piece)
+    yield group

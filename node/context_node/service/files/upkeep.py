@@ -4,15 +4,20 @@ Contents always arrive through the log. The leader of a shard then copies each t
 storage and logs its name, and only then do replicas delete its chunks. So an append never waits
 for the object storage, and a broken upload never reaches it.
 
+An object is named CLUSTER/SHARD/SHA256-TERM-RANDOM. No name is used twice, so a late delete of a
+former leader never hits an object that is needed again.
+
 Invariant: an object is deleted only if the log will never need it.
 """
 
 import asyncio
 import logging
+import re
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import sha256
+from typing import Final
 
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupError, BackupFailed
@@ -21,9 +26,7 @@ from context_node.contexts.shard.file_state import EndUpload, MoveFile
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.service.files.bucket import object_name, parse_name
-from context_node.service.files.contents import read_content
-from context_node.service.files.files import PIECE_BYTES
+from context_node.service.files.files import PIECE_BYTES, read_content
 from context_node.storage.errors import StorageError
 
 logger = logging.getLogger("contextstore.files")
@@ -41,6 +44,10 @@ SECOND_SEARCH_S = 120.0
 SEARCH_INTERVAL_S = 3_600.0
 """A leader searches for orphans when its term begins, again after `SECOND_SEARCH_S` for late puts
 of its predecessor, and then at this interval."""
+
+
+_NAME: Final = re.compile(r".*/(?P<digest>[0-9a-f]{64})-(?P<term>[0-9]+)-[0-9a-f]+\Z")
+"""What the name of an object says: its content, and the term of the leader that wrote it."""
 
 
 class IdleUploads:
@@ -80,24 +87,17 @@ class _Led:
     """The database had nothing to move at this entry."""
 
 
+@dataclass(eq=False)
 class FileMover:
     """Moves contents to the object storage, and deletes objects that no file needs."""
 
-    def __init__(
-        self,
-        shards: ShardDirectory,
-        bucket: Destination,
-        cluster_id: Callable[[], str],
-        now_ms: Callable[[], int],
-        random_bytes: Callable[[int], bytes],
-    ) -> None:
-        self._shards = shards
-        self._bucket = bucket
-        self._cluster_id = cluster_id
-        self._now_ms = now_ms
-        self._random_bytes = random_bytes
-        self._led: dict[int, _Led] = {}
-        self._round = asyncio.Lock()
+    shards: ShardDirectory
+    bucket: Destination
+    cluster_id: Callable[[], str]
+    now_ms: Callable[[], int]
+    random_bytes: Callable[[int], bytes]
+    _led: dict[int, _Led] = field(default_factory=dict)
+    _round: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def run(self) -> None:
         while True:
@@ -106,7 +106,7 @@ class FileMover:
 
     async def round(self) -> bool:
         """Give each shard a turn. Returns False after a failure of the object storage."""
-        replicas = iter([one for one in self._shards.all() if one.shard != SYSTEM_SHARD])
+        replicas = iter([one for one in self.shards.all() if one.shard != SYSTEM_SHARD])
         errors: list[BackupError] = []
 
         async def take_turns() -> None:
@@ -133,7 +133,7 @@ class FileMover:
         # Every replica deletes what it has dropped, in case the leader fails first.
         dropped = replica.store.dropped_objects
         for name in list(dropped):
-            await self._bucket.delete(name)
+            await self.bucket.delete(name)
             with suppress(ValueError):
                 dropped.remove(name)
         if not replica.leads or replica.machine.restore.is_running:
@@ -165,17 +165,17 @@ class FileMover:
         pieces, hashed = [], sha256()
         for start in range(0, size, PIECE_BYTES):
             stop = min(size, start + PIECE_BYTES)
-            piece = await read_content(replica, self._bucket, digest, start, stop)
+            piece = await read_content(replica, self.bucket, digest, start, stop)
             if piece is None:
                 return True  # It has lost its last holder.
             pieces.append(piece)
             await asyncio.to_thread(hashed.update, piece)
         if hashed.digest() != digest:
             return False
-        name = object_name(self._folder(replica), digest, term, self._random_bytes(6))
-        await self._bucket.put(name, await asyncio.to_thread(b"".join, pieces))
+        name = object_name(self._folder(replica), digest, term, self.random_bytes(6))
+        await self.bucket.put(name, await asyncio.to_thread(b"".join, pieces))
         if replica.leads and replica.group.status().term == term:
-            accepted(await replica.propose(MoveFile(self._now_ms(), digest, name)))
+            accepted(await replica.propose(MoveFile(self.now_ms(), digest, name)))
         else:
             replica.store.dropped_objects.append(name)
         return True
@@ -183,16 +183,20 @@ class FileMover:
     async def _delete_orphans(self, replica: Replica, term: int) -> None:
         """Delete the objects of this and earlier terms that the shard does not name. A name is
         proposed only in its own term, so none of them can follow the empty command here."""
-        accepted(await replica.propose(EndUpload(self._now_ms(), b"", "")))
+        accepted(await replica.propose(EndUpload(self.now_ms(), b"", "")))
         await replica.stored()
-        async for file in self._bucket.files(self._folder(replica)):
-            name = parse_name(file.path)
+        async for file in self.bucket.files(self._folder(replica)):
+            name = _NAME.match(file.path)
             if not replica.is_healthy:
                 return
-            if name is None or name.term > term:
+            if name is None or int(name["term"]) > term:
                 continue
-            if replica.store.files.object_name(name.digest) != file.path:
-                await self._bucket.delete(file.path)
+            if replica.store.files.object_name(bytes.fromhex(name["digest"])) != file.path:
+                await self.bucket.delete(file.path)
 
     def _folder(self, replica: Replica) -> str:
-        return f"{self._cluster_id()}/{replica.shard}"
+        return f"{self.cluster_id()}/{replica.shard}"
+
+
+def object_name(folder: str, digest: bytes, term: int, unique: bytes) -> str:
+    return f"{folder}/{digest.hex()}-{term}-{unique.hex()}"

@@ -10,9 +10,8 @@ from context_node.admission.scheduler import next_slice
 from context_node.contexts.api.errors import ApiError, accepted
 from context_node.contexts.shard.audit import AuditEvent, AuditFilter, NoteCall
 from context_node.replication.audit_log import log_event
-from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.service.base.routing import On, OperationRouter, read, write
+from context_node.service.routing import On, Operations, read, write
 from context_node.storage.state.audit import NumberedEvent, newest_first, read_events
 
 logger = logging.getLogger("contextstore.audit")
@@ -37,11 +36,9 @@ class AuditPage(NamedTuple):
 
 
 @dataclass(kw_only=True, eq=False)
-class Audit:
+class Audit(Operations):
     """The operations of the audit trail."""
 
-    shards: ShardDirectory
-    router: OperationRouter | None
     now_ms: Callable[[], int]
 
     async def record_call(self, event: AuditEvent) -> None:

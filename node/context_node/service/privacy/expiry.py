@@ -25,7 +25,7 @@ from context_node.contexts.shard.retention import (
 )
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
-from context_node.service.base.purges import purge_all
+from context_node.service.contexts.writes import purge_all
 from context_node.storage.errors import StorageError
 from context_node.storage.state import expiry
 from context_node.storage.state.rows import ContextRow
@@ -63,25 +63,19 @@ class _Progress:
     """By duration: the last context that was read."""
 
 
+@dataclass(eq=False)
 class Expiry:
     """`default` is the retention of the cluster; empty without one."""
 
-    def __init__(
-        self,
-        shards: ShardDirectory,
-        rules: Rules,
-        default: str,
-        *,
-        has_archive: bool,
-        now_ms: Callable[[], int],
-    ) -> None:
-        self._shards = shards
-        self._rules = rules
-        self._default = default
-        self._has_archive = has_archive
-        self._now_ms = now_ms
+    shards: ShardDirectory
+    rules: Rules
+    default: str
+    has_archive: bool
+    now_ms: Callable[[], int]
+
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._key_scan_s = rules.keys_ttl_ms / 1000 / KEY_SCANS_PER_TTL
+        self._key_scan_s = self.rules.keys_ttl_ms / 1000 / KEY_SCANS_PER_TTL
         self._progress: dict[int, _Progress] = {}
 
     async def run(self) -> None:
@@ -93,13 +87,11 @@ class Expiry:
     async def round(self) -> bool:
         """Take one step in each shard. Returns whether more is to be done."""
         has_more = False
-        for shard in range(self._shards.count):
-            replica = self._shards.held(shard)
+        for shard in range(self.shards.count):
+            replica = self.shards.held(shard)
             if replica is None or not replica.leads or replica.applied_term != replica.group.term:
                 continue
-            with suppress(
-                ApiError, StorageError
-            ):  # The next round, or the next leader, repeats it.
+            with suppress(ApiError, StorageError):  # The next round or leader repeats it.
                 if await self._step(replica):
                     has_more = True
                     await asyncio.sleep(STEP_PAUSE_S)
@@ -121,13 +113,13 @@ class Expiry:
             for name, policy in machine.policies.items()
             if policy.record.retention
         }
-        durations = {ms for one in (self._default, *named.values()) if (ms := retention_ms(one))}
+        durations = {ms for one in (self.default, *named.values()) if (ms := retention_ms(one))}
         is_used = bool(durations) or expiry.has_own_retention(replica.store)
-        if is_used or machine.retention.watched_at_ms or machine.retention.default != self._default:
+        if is_used or machine.retention.watched_at_ms or machine.retention.default != self.default:
             await self._watch(replica, is_used)
         if not is_used:
             return False
-        state, now_ms = machine.retention, self._now_ms()
+        state, now_ms = machine.retention, self.now_ms()
         if progress.settings != (settings := (named, state.default, state.held_at_ms)):
             progress.settings, progress.cursors = settings, {}
 
@@ -148,10 +140,10 @@ class Expiry:
 
     async def _watch(self, replica: Replica, is_used: bool) -> None:
         """Log this node's time and the cluster's retention, if that is due."""
-        state, now_ms = replica.machine.retention, self._now_ms()
+        state, now_ms = replica.machine.retention, self.now_ms()
         is_due = not is_used or abs(now_ms - state.watched_at_ms) >= WATCH_MS
-        if is_due or state.default != self._default:
-            accepted(await replica.propose(WatchRetention(now_ms, self._default, is_used)))
+        if is_due or state.default != self.default:
+            accepted(await replica.propose(WatchRetention(now_ms, self.default, is_used)))
 
     async def _purge(self, replica: Replica, rows: Sequence[ContextRow], now_ms: int) -> int:
         """Purge those of the contexts that have expired. Returns the number of candidates. Raises
@@ -160,12 +152,12 @@ class Expiry:
         for row in rows:
             meta = read_meta(row.record)
             if replica.machine.has_expired(meta, now_ms):
-                is_archived = self._has_archive or meta.archive.seq > 0
+                is_archived = self.has_archive or meta.archive.seq > 0
                 commands.append(
                     Purge(
                         row.id,
                         now_ms,
-                        self._rules,
+                        self.rules,
                         _RETENTION,
                         if_expired=True,
                         is_archived=is_archived,
@@ -183,8 +175,8 @@ class Expiry:
         if keys is None:
             progress.key_scan_at_s, progress.key_ordinal = self._loop.time() + self._key_scan_s, 0
             return False
-        now_ms = self._now_ms()
-        before_ms = now_ms - self._rules.keys_ttl_ms + 1
+        now_ms = self.now_ms()
+        before_ms = now_ms - self.rules.keys_ttl_ms + 1
         if keys.oldest_at_ms < before_ms:
             command = ForgetKeys(now_ms, before_ms, progress.key_ordinal, keys.last)
             accepted(await replica.propose(command))

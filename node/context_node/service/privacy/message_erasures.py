@@ -39,12 +39,10 @@ from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.list_filter import Family, ListFilter, family_of
 from context_node.contexts.shard.shard_state import not_found
 from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
-from context_node.service.base.lookups import find_context
-from context_node.service.base.proposals import Proposer
-from context_node.service.base.routing import On, OperationRouter, read, write
 from context_node.service.files.files import Files
+from context_node.service.lookups import find_context
 from context_node.service.reads.lists import find_positions, stored_meta
+from context_node.service.routing import On, Operations, Proposer, read, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.storage.state.applied_rows import AppliedRows
 
@@ -58,7 +56,7 @@ class Original(msgspec.Struct, frozen=True, array_like=True):
     """Names one message in all forks of a family."""
 
     root_id: str
-    mark: bytes
+    appender_id: bytes
     """See `appender_id`."""
     seq: int
 
@@ -74,12 +72,10 @@ class Holder(msgspec.Struct, frozen=True, array_like=True):
 
 
 @dataclass(kw_only=True, eq=False)
-class MessageErasures:
+class MessageErasures(Operations):
     """The erasure of single messages."""
 
     files: Files
-    shards: ShardDirectory
-    router: OperationRouter | None
     loader: WindowLoader
     proposer: Proposer
     rules: Rules
@@ -121,8 +117,8 @@ class MessageErasures:
         _, context = await find_context(self.shards, context_id)
         meta = context.meta
         check_seq(meta, seq)
-        mark = appender_id(context_id, meta.created_at_ms, meta.lineage, seq)
-        original = Original(family_of(context_id, meta).root_id, mark, seq)
+        appender = appender_id(context_id, meta.created_at_ms, meta.lineage, seq)
+        original = Original(family_of(context_id, meta).root_id, appender, seq)
         return original, _holder(context_id, meta, original)
 
     async def _holders(self, original: Original) -> list[Holder]:
@@ -234,7 +230,9 @@ def _is_copy(fork: Lineage, original: Original) -> bool:
     """Whether a fork has the message from one of its ancestors."""
     seq = original.seq
     return (
-        not fork.omits(seq) and seq <= fork.seq and appender_id("", 0, fork, seq) == original.mark
+        not fork.omits(seq)
+        and seq <= fork.seq
+        and appender_id("", 0, fork, seq) == original.appender_id
     )
 
 
@@ -247,7 +245,7 @@ def _holders_among(replica: Replica, ids: list[str], original: Original) -> list
             meta is not None
             and original.seq <= meta.last_seq
             and not meta.omits(original.seq)
-            and original.mark
+            and original.appender_id
             == appender_id(context_id, meta.created_at_ms, meta.lineage, original.seq)
         ):
             holders.append(_holder(context_id, meta, original))
@@ -255,7 +253,7 @@ def _holders_among(replica: Replica, ids: list[str], original: Original) -> list
 
 
 def _holder(context_id: str, meta: ContextMeta, original: Original) -> Holder:
-    is_appender = ancestor_id(context_id, meta.created_at_ms) == original.mark
+    is_appender = ancestor_id(context_id, meta.created_at_ms) == original.appender_id
     is_erased = original.seq in erased_seqs(meta.history.erasures)
     return Holder(context_id, meta.incarnation, is_appender, is_erased)
 

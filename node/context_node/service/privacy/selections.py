@@ -22,14 +22,12 @@ from context_node.contexts.shard.context import ContextMeta, read_meta
 from context_node.contexts.shard.index_terms import root_term, scalar_text
 from context_node.contexts.shard.list_filter import ListFilter
 from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import shard_for
-from context_node.service.base.lookups import stored_replica
-from context_node.service.base.purges import purge_all
-from context_node.service.base.routing import On, OperationRouter, read, write
-from context_node.service.contexts.writes import Writes
+from context_node.service.contexts.writes import Writes, purge_all
 from context_node.service.files.files import Files
+from context_node.service.lookups import stored_replica
 from context_node.service.reads.lists import find_positions
+from context_node.service.routing import On, Operations, read, write
 
 PAGE_CONTEXTS = 1_000
 """Maximum number of matches in a page. One call of an erasure takes about as many forks too."""
@@ -70,7 +68,7 @@ class Selected(msgspec.Struct, frozen=True, array_like=True):
     is_foreign: bool
     """Whether its metadata has another value than the selector: it is another user's fork."""
     root_id: str
-    mark: bytes
+    ancestor_id: bytes
     ancestors: tuple[bytes, ...]
     """The last three as in `Lineage`."""
 
@@ -94,26 +92,24 @@ class Selection:
 
 
 @dataclass(kw_only=True, eq=False)
-class Selections:
+class Selections(Operations):
     """The operations on all contexts of a selector. They fail while any shard is unavailable."""
 
     writes: Writes
     files: Files
-    shards: ShardDirectory
-    router: OperationRouter | None
 
     async def select(self, selector: Selector, start: PageStart = FIRST_PAGE) -> Selection:
         """A page of matches with their forks. Each context is in one page."""
         page = await self._matches(selector, start)
         forks = await self._forks(selector, page.contexts)
-        own = {one.mark for one in page.contexts}
-        matching = own | {one.mark for one in forks if one.is_match}
+        own = {one.ancestor_id for one in page.contexts}
+        matching = own | {one.ancestor_id for one in forks if one.is_match}
         # A fork belongs to the page of its nearest ancestor that matches.
         page.contexts += [
             one
             for one in forks
             if not one.is_match
-            and next(mark for mark in reversed(one.ancestors) if mark in matching) in own
+            and next(each for each in reversed(one.ancestors) if each in matching) in own
         ]
         return page
 
@@ -169,14 +165,14 @@ class Selections:
         shard: int,
         selector: Selector,
         roots: list[str],
-        marks: list[bytes],
+        ancestor_ids: list[bytes],
         after: int,
         is_erasing: bool,
     ) -> tuple[list[Selected], int | None]:
-        """The descendants of the contexts with these marks, among the next members of their
-        families after an ordinal. If more may follow, also the ordinal after which they do.
+        """The descendants of the contexts with these ancestor ids, among the next members of
+        their families after an ordinal. If more may follow, also the ordinal after which they do.
         `is_erasing` cancels the descendants that are still being copied."""
-        ancestors = set(marks)
+        ancestors = set(ancestor_ids)
         if is_erasing:
             await self.files.cancel_forks(
                 self.shards.replica(shard), lambda fork, _: not ancestors.isdisjoint(fork.ancestors)
@@ -230,14 +226,15 @@ class Selections:
     ) -> list[Selected]:
         """The other contexts that descend from `matches`: all, or for an erasure at least
         `enough`."""
-        roots, marks = sorted({one.root_id for one in matches}), [one.mark for one in matches]
+        roots = sorted({one.root_id for one in matches})
+        ancestor_ids = [one.ancestor_id for one in matches]
         known, forks = {(one.id, one.incarnation) for one in matches}, list[Selected]()
         for shard in range(self.shards.count if matches else 0):
             after: int | None = 0
             while after is not None and (enough is None or len(forks) < enough):
                 await next_slice()
                 found, after = await self.forks_in_shard(
-                    shard, selector, roots, marks, after, enough is not None
+                    shard, selector, roots, ancestor_ids, after, enough is not None
                 )
                 forks += [one for one in found if (one.id, one.incarnation) not in known]
         return forks
@@ -267,12 +264,12 @@ def _is_spelled(value: object, text: str) -> bool:
 def _selected(context_id: str, meta: ContextMeta, selector: Selector) -> Selected:
     lineage, values = meta.lineage, selector.compare(meta.metadata)
     return Selected(
-        context_id,
-        meta.incarnation,
-        meta.last_seq,
-        context_id.startswith(selector.prefix) and all(values),
-        False in values,
-        context_id if lineage is None else lineage.root_id,
-        ancestor_id(context_id, meta.created_at_ms),
-        () if lineage is None else lineage.ancestors,
+        id=context_id,
+        incarnation=meta.incarnation,
+        messages=meta.last_seq,
+        is_match=context_id.startswith(selector.prefix) and all(values),
+        is_foreign=False in values,
+        root_id=context_id if lineage is None else lineage.root_id,
+        ancestor_id=ancestor_id(context_id, meta.created_at_ms),
+        ancestors=() if lineage is None else lineage.ancestors,
     )

@@ -1,23 +1,29 @@
-"""Lists of contexts, over all shards.
+"""Lists contexts over all shards, and sums the contexts, messages and bytes under id prefixes.
 
 A page takes two steps. Each shard gives the positions of its first contexts, from its index. Then
 only those of the page are read. So a page costs the same if every shard could fill it.
 
 A list flushes nothing: contexts with pending changes come from memory, and their rows are ignored.
+
+A cursor is opaque. It contains the last position of its page and a hash of the query.
 """
 
 import asyncio
+from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterator
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
+from hashlib import blake2b
 from heapq import merge, nsmallest
 from itertools import groupby, islice, takewhile
 
 import msgspec
+from msgspec.structs import replace
 
-from context_node.admission.scheduler import next_slice
-from context_node.contexts.api.errors import ContextNotFound
+from context_node.admission.scheduler import gather_all, next_slice
+from context_node.contexts.api.errors import ApiError, ContextNotFound, InvalidRequest
 from context_node.contexts.api.requests import ListContexts
-from context_node.contexts.api.views import ContextPage, ContextView
+from context_node.contexts.api.views import ContextPage, ContextView, Totals
 from context_node.contexts.shard.context import ContextMeta, read_meta
 from context_node.contexts.shard.list_filter import (
     Family,
@@ -28,10 +34,18 @@ from context_node.contexts.shard.list_filter import (
     position,
 )
 from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
-from context_node.service.base.lookups import context_view, describe_context, find_context
-from context_node.service.base.routing import On, OperationRouter, read
-from context_node.service.reads.cursors import decode_cursor, encode_cursor
+from context_node.service.lookups import context_view, describe_context, find_context
+from context_node.service.routing import On, Operations, read
+from context_node.storage.errors import StorageError
+
+CURSOR_CHARS_MAX = 1024
+
+
+NODE_TIMEOUT_S = 0.5
+"""Maximum wait for another node. Writes with a storage limit wait as long."""
+
+ShardTotals = dict[int, tuple[int, list[Totals]]]
+"""By shard: the applied index of a replica, and its totals for each prefix."""
 
 
 class ShardList(msgspec.Struct, frozen=True, array_like=True):
@@ -43,16 +57,16 @@ class ShardList(msgspec.Struct, frozen=True, array_like=True):
 
 
 @dataclass(kw_only=True, eq=False)
-class Lists:
-    """The operations that list contexts."""
+class Lists(Operations):
+    """The operations that list contexts, or sum their sizes."""
 
-    shards: ShardDirectory
-    router: OperationRouter | None
+    _known_totals: dict[str, dict[int, tuple[int, Totals]]] = field(default_factory=dict)
+    """By prefix and shard: the highest applied index that this node has seen, with its totals."""
 
     async def list_contexts(self, request: ListContexts) -> ContextPage:
         """One page of the contexts of all shards, with all acknowledged writes (H5). Raises
         `InvalidRequest` for a cursor of another list."""
-        after, ancestor = decode_cursor(request), request.descends_from
+        after, ancestor = _decode_cursor(request), request.descends_from
         asked = ShardList(request, None if ancestor is None else await self.family(ancestor), after)
         indexes = await self.read_indexes()
         found: list[tuple[Position, int]] = []
@@ -75,7 +89,7 @@ class Lists:
         elif request.order == "-last_message_at":
             views.sort(key=lambda view: view.last_message_at or view.created_at, reverse=True)
         has_more = len(found) > len(page)
-        return ContextPage(views, encode_cursor(request, page[-1][0]) if has_more else None)
+        return ContextPage(views, _encode_cursor(request, page[-1][0]) if has_more else None)
 
     @read(On.SHARD_REPLICA)
     async def family(self, context_id: str) -> Family:
@@ -92,12 +106,7 @@ class Lists:
         shards = range(self.shards.count)
         if self.router is None:
             return [await self.read_index(shard) for shard in shards]
-        indexes = []
-        for result in await asyncio.gather(*map(self.read_index, shards), return_exceptions=True):
-            if isinstance(result, BaseException):
-                raise result
-            indexes.append(result)
-        return indexes
+        return await gather_all(map(self.read_index, shards))
 
     @read(On.SHARD_REPLICA)
     async def read_index(self, shard: int) -> int:
@@ -138,6 +147,47 @@ class Lists:
             await replica.read_barrier()
         replica.machine.check_serves()
         return replica
+
+    async def totals(self, prefixes: list[str]) -> list[Totals]:
+        """The totals for each prefix, with all acknowledged writes.
+
+        A shard whose leader does not respond counts as in this node's replica, or else as it last
+        did, so that its failure does not stop the writes to other shards."""
+        others = [] if self.router is None else self.router.other_leaders()
+        found = await asyncio.gather(*(self._ask_for_totals(node, prefixes) for node in others))
+        replicas = [one for one in self.shards.replicas() if not any(one.shard in f for f in found)]
+        for shards in (*found, await self._read_totals(replicas, prefixes)):
+            for shard, (index, totals) in shards.items():
+                for prefix, one in zip(prefixes, totals, strict=True):
+                    known = self._known_totals.setdefault(prefix, {})
+                    if shard not in known or known[shard][0] <= index:
+                        known[shard] = index, one
+        return [
+            sum((one for _, one in self._known_totals.get(prefix, {}).values()), Totals())
+            for prefix in prefixes
+        ]
+
+    @read(On.NODE)
+    async def totals_on(self, node: int, prefixes: list[str]) -> ShardTotals:
+        """The totals of the shards that one node leads."""
+        return await self._read_totals(
+            [one for one in self.shards.replicas() if one.leads], prefixes
+        )
+
+    async def _ask_for_totals(self, node: int, prefixes: list[str]) -> ShardTotals:
+        with suppress(ApiError, TimeoutError):
+            async with asyncio.timeout(NODE_TIMEOUT_S):
+                return await self.totals_on(node, prefixes)
+        return {}
+
+    async def _read_totals(self, replicas: list[Replica], prefixes: list[str]) -> ShardTotals:
+        found = {}
+        for replica in replicas:
+            if replica.is_healthy and not replica.is_installing:
+                with suppress(StorageError):
+                    found[replica.shard] = replica.applied_index, replica.totals(prefixes)
+            await next_slice()
+        return found
 
 
 def find_positions(
@@ -197,3 +247,38 @@ def stored_meta(replica: Replica, context_id: str) -> ContextMeta | None:
         return None
     row = replica.store.context_by_id(context_id)
     return None if row is None else read_meta(row.record)
+
+
+def _encode_cursor(request: ListContexts, last: Position) -> str:
+    """The cursor of the page after the position `last`."""
+    return urlsafe_b64encode(msgspec.msgpack.encode((_hash(request), *last))).decode().rstrip("=")
+
+
+def _decode_cursor(request: ListContexts) -> Position | None:
+    """The last position before the requested page; None for the first page. Raises
+    `InvalidRequest` if the cursor is damaged or belongs to another query."""
+    if request.cursor is None:
+        return None
+    text = request.cursor
+    try:
+        if len(text) > CURSOR_CHARS_MAX:
+            raise ValueError
+        data = urlsafe_b64decode(text + "=" * (-len(text) % 4))
+        query, rank, context_id = msgspec.msgpack.decode(data, type=tuple[bytes, int, str])
+        if not -(2**63) < rank < 2**63:
+            raise ValueError
+    except (ValueError, msgspec.DecodeError):
+        raise InvalidRequest(
+            "cursor is not valid; start again without it.", field="cursor"
+        ) from None
+    if query != _hash(request):
+        raise InvalidRequest(
+            "cursor belongs to a list with other filters or order; start again without it.",
+            field="cursor",
+        )
+    return 0 if request.order == "id" else rank, context_id
+
+
+def _hash(request: ListContexts) -> bytes:
+    query = msgspec.json.encode(replace(request, limit=0, cursor=None), order="sorted")
+    return blake2b(query, digest_size=6).digest()

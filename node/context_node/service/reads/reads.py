@@ -15,11 +15,9 @@ from context_node.contexts.shard.context import Context, ContextMeta
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.ranges import Range
 from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
-from context_node.service.base.history import HistoryReader
-from context_node.service.base.lookups import describe_context, find_context, find_seq
-from context_node.service.base.routing import On, OperationRouter, read
-from context_node.service.contexts.patched_metadata import with_patches
+from context_node.service.history import HistoryReader, with_patches
+from context_node.service.lookups import describe_context, find_context, find_seq
+from context_node.service.routing import On, Operations, read
 
 PAGE_BYTES_MAX = 16 << 20
 """Size of messages at which a page ends early. A page has at least one message."""
@@ -29,12 +27,10 @@ EXPORT_BYTES = 1 << 20
 
 
 @dataclass(kw_only=True, eq=False)
-class Reads:
+class Reads(Operations):
     """The read operations on contexts. Each raises `ContextNotFound` for an unknown context.
     `local`: see `find_context`."""
 
-    shards: ShardDirectory
-    router: OperationRouter | None
     histories: HistoryReader
 
     @read(On.SHARD_REPLICA)
@@ -97,24 +93,24 @@ class Reads:
         meta = context.meta
         tree, last_seq = meta.tree, meta.last_seq
         head_seq = meta.head_seq if branch == "all" else shown.head
-        rows = await self.histories.read_ranges(
+        rows = await self.histories.read(
             replica, context, ranges, bytes_max=PAGE_BYTES_MAX, descending=descending
         )
         if not rows:
             if ranges:
                 raise not_found(context.id)
-            return Page([], last_seq, None, head_seq, None, None, {})
+            return Page([], last_seq, None, head_seq, previous=None, next=None, siblings={})
         oldest, newest = sorted((rows[0][0], rows[-1][0]))
         older, newer = shown.before(oldest, 1), shown.after(newest, 1)
         following = older if descending else newer
         return Page(
-            [body for _, body in with_patches(replica, context, rows)],
-            last_seq,
-            following[0][0] if following else None,
-            head_seq,
-            oldest if older else None,
-            newest if newer else None,
-            tree.siblings(sorted([seq for seq, _ in rows]), meta.omits),
+            messages=[body for _, body in with_patches(replica, context, rows)],
+            last_seq=last_seq,
+            next_seq=following[0][0] if following else None,
+            head_seq=head_seq,
+            previous=oldest if older else None,
+            next=newest if newer else None,
+            siblings=tree.siblings(sorted([seq for seq, _ in rows]), meta.omits),
         )
 
     @read(On.SHARD_REPLICA)
@@ -150,7 +146,7 @@ class Reads:
         if context.meta.incarnation != incarnation:
             raise not_found(context_id)
         ranges = (Tree() if has_all else context.meta.tree).branch(last).between(first, last)
-        rows = await self.histories.read_ranges(replica, context, ranges, bytes_max=EXPORT_BYTES)
+        rows = await self.histories.read(replica, context, ranges, bytes_max=EXPORT_BYTES)
         if not rows:
             if replica.context(context_id) is context:
                 raise AssertionError(f"messages {first} to {last} are missing")

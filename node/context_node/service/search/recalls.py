@@ -11,8 +11,9 @@ import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import get_args
+from typing import Any, get_args
 
+import msgspec
 from msgspec.structs import replace
 
 from context_node import tokens
@@ -24,17 +25,18 @@ from context_node.contexts.apply.recalls import is_worth_a_block, question_posit
 from context_node.contexts.compaction.plan import Plan, free_tokens
 from context_node.contexts.shard.branches import Branch, count_in, seqs_in
 from context_node.contexts.shard.commands import AppendMessages, Candidates
-from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.context import BodyRow, Config, Context
 from context_node.contexts.shard.policies import recall_for
-from context_node.contexts.window.blocks import Quote
+from context_node.contexts.window.blocks import CLOSING, OPENING, Quote, quote_line
 from context_node.contexts.window.extents import Recalled, held_ranges
+from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES
 from context_node.contexts.window.ranges import merged
-from context_node.messages.texts import said_text
+from context_node.messages.texts import plain_text, said_text
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
-from context_node.service.base.history import HistoryReader
-from context_node.service.base.preparation import MessagePreparer
-from context_node.service.search.quotes import Quoter
+from context_node.search.snippets import excerpt
+from context_node.service.history import HistoryReader
+from context_node.service.preparation import MessagePreparer
 from context_node.service.search.searcher import Searcher
 
 logger = logging.getLogger("contextstore.recall")
@@ -57,6 +59,19 @@ READ_BYTES_MAX = 16 << 20
 
 INLINE_BYTES_MAX = 64 << 10
 """Messages of one read that have more bytes are quoted in a thread."""
+
+
+QUOTE_DIVISOR = 4
+"""One quote takes at most this fraction of a block, so that a long message leaves room for
+others."""
+
+QUOTE_TOKENS_MIN = 48
+
+QUOTE_TOKENS_MAX = 500
+"""The bounds of that fraction."""
+
+CHARS_PER_TOKEN_MAX = 6
+"""A longer text is cut before it is counted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,22 +102,60 @@ class RecallCounts:
         self.tokens += result.tokens
 
 
+class _Quoter:
+    """Quotes stored messages for one question, in a block of at most `block_tokens`. A quote is
+    plain text, cut to size and counted."""
+
+    def __init__(self, question: str, config: Config, block_tokens: int) -> None:
+        self._question = question
+        self._config = config
+        self._tokens_max = max(
+            QUOTE_TOKENS_MIN, min(QUOTE_TOKENS_MAX, block_tokens // QUOTE_DIVISOR)
+        )
+
+    def frame_tokens(self) -> int:
+        """The cost of a block without quotes."""
+        part = {"type": "text", "text": OPENING + CLOSING}
+        (count,) = tokens.count_parts(self._config.tokenizer, [part], self._config.model)
+        return MESSAGE_OVERHEAD_TOKENS + count
+
+    def quotes(self, rows: Sequence[BodyRow], scores: Mapping[int, float]) -> list[Quote]:
+        """The quotes of these messages. System messages have none, and neither have those without
+        text."""
+        made = (self._quote(msgspec.json.decode(body), scores[seq]) for seq, body in rows)
+        return [quote for quote in made if quote is not None]
+
+    def _quote(self, message: dict[str, Any], score: float) -> Quote | None:
+        seq, role = message["seq"], message["role"]
+        whole = "" if role in SYSTEM_ROLES else plain_text(message)
+        if not whole:
+            return None
+        text, chars = whole, CHARS_PER_TOKEN_MAX * self._tokens_max
+        while True:
+            text = excerpt(text, self._question, chars)
+            line = quote_line(seq, role, text)
+            count = self._count(line)
+            if count <= self._tokens_max or chars <= QUOTE_TOKENS_MIN // 4:
+                break
+            chars = min(chars, len(text)) * self._tokens_max * 9 // (10 * count)
+        day = message["inserted_at"].partition("T")[0] + "\n"
+        return Quote(
+            seq, score, line, count, day, day_tokens=self._count(day), is_excerpt=text is not whole
+        )
+
+    def _count(self, text: str) -> int:
+        return tokens.count_text(self._config.tokenizer, text)
+
+
+@dataclass(eq=False)
 class Recaller:
     """Finds candidates for blocks. `timeout_s` limits each search with its reads."""
 
-    def __init__(
-        self,
-        searcher: Searcher,
-        histories: HistoryReader,
-        preparer: MessagePreparer,
-        counts: RecallCounts,
-        timeout_s: float,
-    ) -> None:
-        self._searcher = searcher
-        self._histories = histories
-        self._preparer = preparer
-        self._timeout_s = timeout_s
-        self.counts = counts
+    searcher: Searcher
+    histories: HistoryReader
+    preparer: MessagePreparer
+    counts: RecallCounts
+    timeout_s: float
 
     async def with_candidates(
         self, replica: Replica, command: AppendMessages, request: Append
@@ -125,7 +178,7 @@ class Recaller:
             settings = replace(settings, ratio=0)
         question = said_text(request.messages[position].parts)
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with asyncio.timeout(self.timeout_s):
                 plan = replica.machine.live_plan(context, command.rules.window_items_max)
                 search = _describe(context, plan, command, question, settings)
                 found = await self._candidates(replica, context, search)
@@ -144,15 +197,15 @@ class Recaller:
         return replace(command, recall=found)
 
     async def _candidates(self, replica: Replica, context: Context, search: _Search) -> Candidates:
-        if not self._searcher.is_on:
+        if not self.searcher.is_on:
             return Candidates("search_off")
         shown = search.shown
         is_complete = len(shown) >= count_in(search.branch.ranges)
         if is_complete and search.free_tokens >= 0:
             return Candidates("not_needed")
         # A late model leaves half of the time for keywords.
-        scores, _, coverage = await self._searcher.scores(
-            replica, context, search.question, search.branch, self._timeout_s / 2
+        scores, _, coverage = await self.searcher.scores(
+            replica, context, search.question, search.branch, self.timeout_s / 2
         )
         # The open message may still change, and a quote never does.
         ranked = sorted(scores.keys() - {context.meta.open_seq}, key=lambda at: (-scores[at], -at))
@@ -164,7 +217,7 @@ class Recaller:
         found = replace(found, embeddings=coverage)
         if not is_wanted and search.free_tokens >= 0:
             return found
-        quoter = Quoter(search.question, context.meta.config, search.tokens_max)
+        quoter = _Quoter(search.question, context.meta.config, search.tokens_max)
         read = partial(self._quotes, replica, context, quoter, scores)
         quotes = await read(outside, search.tokens_max)
         if search.free_tokens < search.tokens_max:
@@ -187,7 +240,7 @@ class Recaller:
         self,
         replica: Replica,
         context: Context,
-        quoter: Quoter,
+        quoter: _Quoter,
         scores: Mapping[int, float],
         ranked: Sequence[int],
         tokens_min: int,
@@ -197,10 +250,10 @@ class Recaller:
         bytes_left = READ_BYTES_MAX
         for start in range(0, min(len(ranked), MESSAGES_MAX), MESSAGES_PER_READ):
             ranges = merged((seq, seq) for seq in ranked[start : start + MESSAGES_PER_READ])
-            rows = await self._histories.read_ranges(replica, context, ranges, bytes_max=bytes_left)
+            rows = await self.histories.read(replica, context, ranges, bytes_max=bytes_left)
             size = sum(len(body) for _, body in rows)
             if size > INLINE_BYTES_MAX or not tokens.is_loaded(context.meta.config.tokenizer):
-                made = await self._preparer.in_thread(partial(quoter.quotes, rows, scores))
+                made = await self.preparer.in_thread(partial(quoter.quotes, rows, scores))
             else:
                 made = quoter.quotes(rows, scores)
             for quote in sorted(made, key=lambda quote: (-quote.score, -quote.seq)):

@@ -4,31 +4,128 @@
     found.scores    # {41: 7.2, 42: 5.8}
 
 It sees every applied message, needs neither a flush nor the archive, and may be cancelled.
+
+The messages that have the words of a query are found in slices. Stored messages are in the shard's
+index. Pending ones are split into words for each search, so a search flushes nothing. Only messages
+of the given histories are counted: no result depends on other data.
 """
 
-from collections.abc import Mapping
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from context_node.admission.scheduler import next_slice
+from context_node.admission.scheduler import in_thread, next_slice
+from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.api.searches import Coverage
-from context_node.contexts.shard.branches import Branch
-from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.branches import Branch, count_in
+from context_node.contexts.shard.changes import SEQ_BITS, SEQ_MASK, rowid
+from context_node.contexts.shard.context import Context, ContextMeta, MessageRow
 from context_node.contexts.shard.erasures import erased_seqs
+from context_node.contexts.window.ranges import Range
+from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
 from context_node.search import ranking
-from context_node.search.words import query_words
-from context_node.service.search.word_matches import Searched, WordCounts, match_words
+from context_node.search.words import query_words, stems
+from context_node.service.lookups import same_context
 
-if TYPE_CHECKING:
-    from context_node.embeddings.embeddings import Embeddings
+ROWS_PER_WORD_MAX: Final = 10_000
+"""Of the stored messages with one word in one shard, only this many of the newest are read."""
+
+ROWS_PER_READ: Final = 1_000
+
+INLINE_BYTES_MAX: Final = 32 << 10
+"""A larger pending message is split into words in a thread."""
+
 
 RECALL_CANDIDATES: Final = 1_000
+
 RESULT_CANDIDATES: Final = 100
 """Only the messages with the highest sums of weights get a score of their own."""
 
+
 _SUMS_PER_SLICE: Final = 2_000
+
+
+class Searched:
+    """One branch of a context as it was when the search began, and what was found in it."""
+
+    def __init__(
+        self, ordinal: int, meta: ContextMeta, branch: Branch, tail: Sequence[MessageRow] = ()
+    ) -> None:
+        """`tail` are the context's pending messages."""
+        self.branch = branch
+        self.messages = count_in(branch.ranges)
+        self.seqs: dict[str, list[int]] = {}
+        """By stem, the messages that have it."""
+        self._ordinal = ordinal
+        tail_from = meta.last_seq - len(tail) + 1
+        self._pending = [(seq, row[1]) for seq, row in enumerate(tail, tail_from) if seq in branch]
+        self._pending_sizes: dict[int, int] = {}
+        self.stored: list[Range] = [
+            (rowid(ordinal, first), rowid(ordinal, last))
+            for first, last in branch.between(1, tail_from - 1)
+        ]
+        """The row ids of the other messages."""
+
+    async def match_pending(self, words: Mapping[str, str]) -> None:
+        for seq, body in self._pending:
+            self._pending_sizes[seq], found = (
+                await in_thread(_words_in, body, words)
+                if len(body) > INLINE_BYTES_MAX
+                else _words_in(body, words)
+            )
+            for stem in found:
+                self.seqs.setdefault(stem, []).append(seq)
+            await next_slice()
+
+    def match_stored(self, stem: str, row_ids: Sequence[int]) -> None:
+        """Take its own of these ascending row ids."""
+        for first, last in self.stored:
+            if own := row_ids[bisect_left(row_ids, first) : bisect_right(row_ids, last)]:
+                self.seqs.setdefault(stem, []).extend([at & SEQ_MASK for at in own])
+
+    async def summed(self, weights: Mapping[str, float]) -> dict[int, float]:
+        """By seq, the sum of the weights of a message's words."""
+        sums: dict[int, float] = {}
+        for stem, weight in weights.items():
+            seqs = self.seqs.get(stem, [])
+            for start in range(0, len(seqs), ROWS_PER_READ):
+                for seq in seqs[start : start + ROWS_PER_READ]:
+                    sums[seq] = sums.get(seq, 0.0) + weight
+                await next_slice()
+        return sums
+
+    async def sizes(self, replica: Replica, seqs: Iterable[int]) -> dict[int, int]:
+        """The number of words of these messages. An erased one has none."""
+        pending, wanted = self._pending_sizes, sorted(seqs)
+        found = {seq: pending[seq] for seq in wanted if seq in pending}
+        stored = [rowid(self._ordinal, seq) for seq in wanted if seq not in pending]
+        for start in range(0, len(stored), ROWS_PER_READ):
+            await pause(replica)
+            sizes = replica.store.search.sizes(stored[start : start + ROWS_PER_READ])
+            found.update([(at & SEQ_MASK, size) for at, size in sizes.items()])
+        return found
+
+
+@dataclass(slots=True)
+class WordCounts:
+    """How many `messages` were searched, and how many of them have each stem."""
+
+    messages: int = 0
+    matching: dict[str, float] = field(default_factory=dict)
+    """An estimate above `ROWS_PER_WORD_MAX`."""
+
+    def add(self, other: "WordCounts") -> None:
+        self.messages += other.messages
+        for stem, count in other.matching.items():
+            self.matching[stem] = self.matching.get(stem, 0) + count
+
+
+if TYPE_CHECKING:
+    from context_node.embeddings.embeddings import Embeddings
 
 
 class Matches(NamedTuple):
@@ -92,21 +189,43 @@ class Searcher:
         """The scores of the best `count` messages, without regard to their neighbours."""
         if not self.is_on:
             return Matches({}, {})
-        found = await self._keyword_scores(replica, searched, text, count)
+        weights = word_weights(await match_words(replica, [searched], query_words(text)))
+        sums = await best_sums(searched, weights, count)
+        scores = ranking.bm25(sums, await searched.sizes(replica, sums))
         if self._embeddings is None:
-            return found
+            return Matches(scores, weights)
         close, coverage = await self._embeddings.related(
             context.id, context.meta, searched.branch, text, wait_s
         )
-        scores = ranking.with_meanings(found.scores, close, searched.messages, closeness_min)
-        return Matches(scores, found.weights, coverage)
+        scores = ranking.with_meanings(scores, close, searched.messages, closeness_min)
+        return Matches(scores, weights, coverage)
 
-    async def _keyword_scores(
-        self, replica: Replica, searched: Searched, text: str, count: int
-    ) -> Matches:
-        weights = word_weights(await match_words(replica, [searched], query_words(text)))
-        sums = await best_sums(searched, weights, count)
-        return Matches(ranking.bm25(sums, await searched.sizes(replica, sums)), weights)
+
+async def match_words(
+    replica: Replica, histories: Sequence[Searched], words: Mapping[str, str]
+) -> WordCounts:
+    """Fill in the `seqs` of the histories. `words` is from `query_words`. Raises `Unavailable`."""
+    counts = WordCounts(sum([each.messages for each in histories]))
+    for history in histories:
+        await history.match_pending(words)
+    spans = _spans([span for each in histories for span in each.stored])
+    for stem, word in words.items():
+        row_ids, read_share = await _rows_with(replica, word, spans)
+        found = 0
+        for history in histories:
+            if row_ids:
+                history.match_stored(stem, row_ids)
+                await next_slice()
+            found += len(history.seqs.get(stem, ()))
+        counts.matching[stem] = found / read_share
+    return counts
+
+
+async def pause(replica: Replica) -> None:
+    """Let other requests run. Raises `Unavailable` if the replica has stopped since."""
+    await next_slice()
+    if replica.failure is not None:
+        raise Unavailable(replica.failure, retry_after_s=1)
 
 
 def word_weights(counts: WordCounts) -> dict[str, float]:
@@ -144,9 +263,53 @@ def _without_erased(
     replica: Replica, context: Context, scores: dict[int, float]
 ) -> dict[int, float]:
     """An erasure or a purge may have been applied between two slices."""
-    present = replica.context(context.id)
-    if present is None or present.ordinal != context.ordinal:
+    if (present := same_context(replica, context)) is None:
         return {}
     for seq in erased_seqs(present.meta.history.erasures):
         scores.pop(seq, None)
     return scores
+
+
+def _words_in(body: bytes, words: Mapping[str, str]) -> tuple[int, set[str]]:
+    """The number of words of a message, and which of these stems it has."""
+    found = stems(message_text(body))
+    return len(found), words.keys() & found
+
+
+def _spans(ranges: Iterable[Range]) -> list[Range]:
+    """One range for each ordinal, which covers all of its ranges; ascending."""
+    spans: list[Range] = []
+    for first, last in sorted(ranges):
+        if spans and spans[-1][0] >> SEQ_BITS == first >> SEQ_BITS:
+            first, last = spans[-1][0], max(last, spans.pop()[1])
+        spans.append((first, last))
+    return spans
+
+
+async def _rows_with(
+    replica: Replica, word: str, spans: Sequence[Range]
+) -> tuple[list[int], float]:
+    """The last row ids in the spans with this word, ascending, and the share of the spans that was
+    read for them.
+
+    A read goes on below its span, to the next row with the word. So a rare word skips most spans,
+    and a common one reads no more rows of other contexts than the spans have.
+    """
+    found: list[int] = []
+    firsts = [first for first, _ in spans]
+    upto = spans[-1][1] if spans else -1
+    while len(found) < ROWS_PER_WORD_MAX and (position := bisect_right(firsts, upto) - 1) >= 0:
+        first, last = spans[position][0], min(upto, spans[position][1])
+        limit = min(ROWS_PER_READ, last - first + 2)
+        await pause(replica)
+        row_ids = replica.store.search.rows_with(word, firsts[0], last, limit)
+        if position == 0:
+            found += row_ids
+        else:
+            found += [at for at in row_ids if at <= spans[bisect_right(firsts, at) - 1][1]]
+        upto = row_ids[-1] - 1 if len(row_ids) == limit else -1
+    if len(found) < ROWS_PER_WORD_MAX:
+        return found[::-1], 1.0
+    found = found[ROWS_PER_WORD_MAX - 1 :: -1]
+    read = count_in([(max(first, found[0]), last) for first, last in spans if last >= found[0]])
+    return found, read / count_in(spans)

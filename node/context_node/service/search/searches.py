@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from context_node.admission.scheduler import in_thread, next_slice
 from context_node.contexts.api.errors import ArchiveUnavailable, Unprocessable
@@ -30,17 +31,23 @@ from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.list_filter import ListFilter, Position
 from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
 from context_node.search import ranking
 from context_node.search.snippets import CHUNK_CHARS, snippet
 from context_node.search.words import query_words
-from context_node.service.base.history import HistoryReader
-from context_node.service.base.lookups import find_context
-from context_node.service.base.routing import On, OperationRouter, read
+from context_node.service.history import HistoryReader
+from context_node.service.lookups import find_context, same_context
 from context_node.service.reads.lists import Lists, find_positions
 from context_node.service.reads.reads import shown_branch
-from context_node.service.search.searcher import Searcher, best_sums, word_weights
-from context_node.service.search.word_matches import Searched, WordCounts, match_words, pause
+from context_node.service.routing import On, Operations, read
+from context_node.service.search.searcher import (
+    Searched,
+    Searcher,
+    WordCounts,
+    best_sums,
+    match_words,
+    pause,
+    word_weights,
+)
 
 if TYPE_CHECKING:
     from context_node.embeddings.embeddings import Embeddings
@@ -89,27 +96,15 @@ class _Chosen(NamedTuple):
     """A context of a search."""
 
     id: str
-    incarnation: int
-    last_message_at_ms: int
     searched: Searched
     meta: ContextMeta
 
 
-class _Header(msgspec.Struct):
-    role: str
-    inserted_at: str
-
-
-_decode_header = msgspec.json.Decoder(_Header).decode
-
-
 @dataclass(kw_only=True, eq=False)
-class Searches:
+class Searches(Operations):
     """The operations that search. Each raises `Unprocessable` on a node without the index."""
 
     lists: Lists
-    shards: ShardDirectory
-    router: OperationRouter | None
     histories: HistoryReader
     searcher: Searcher
     embeddings: "Embeddings | None"
@@ -237,14 +232,12 @@ class Searches:
                 continue
             with suppress(ArchiveUnavailable, TimeoutError):
                 async with asyncio.timeout_at(until if seq <= present.cold_seq else None):
-                    rows = await self.histories.read(replica, present, seq, seq, bytes_max=1)
+                    rows = await self.histories.read(replica, present, [(seq, seq)], bytes_max=1)
                 for _, body in rows:
-                    is_long = len(body) > CHUNK_CHARS
-                    hit = (
-                        await in_thread(_with_snippet, hit, body, weights)
-                        if is_long
-                        else _with_snippet(hit, body, weights)
-                    )
+                    if len(body) > CHUNK_CHARS:
+                        hit = await in_thread(_with_snippet, hit, body, weights)
+                    else:
+                        hit = _with_snippet(hit, body, weights)
             hits.append((context, hit))
         await pause(replica)
         return [hit for context, hit in hits if _holder(replica, context, hit.seq) is not None]
@@ -279,8 +272,7 @@ def _chosen(replica: Replica, context_id: str) -> _Chosen:
         row = replica.store.context_by_id(context_id)
         assert row is not None, "a list has just found it"
         ordinal, meta, tail = row.ordinal, read_meta(row.record), []
-    searched = Searched(ordinal, meta, meta.branch, tail)
-    return _Chosen(context_id, meta.incarnation, meta.last_message_at_ms, searched, meta)
+    return _Chosen(context_id, Searched(ordinal, meta, meta.branch, tail), meta)
 
 
 async def _candidates(
@@ -303,12 +295,13 @@ async def _candidates(
     ranked.sort(key=lambda each: -max(each[1].values()))  # Of equal ones the newer stay first.
     found = []
     for context, sums in ranked[: request.limit + SPARE_CANDIDATES]:
-        searched = context.searched
+        searched, meta = context.searched, context.meta
+        origin = context.id, meta.incarnation, meta.last_message_at_ms
         having = {stem: sums.keys() & seqs for stem, seqs in searched.seqs.items()}
         for seq, size in sorted((await searched.sizes(replica, sums)).items()):
             stems = [stem for stem in weights if seq in having.get(stem, ())]
             closeness = close.get(context.id, {}).get(seq, 0)
-            found.append(Candidate(*context[:3], seq, stems, size, closeness))
+            found.append(Candidate(*origin, seq, stems, size=size, closeness=closeness))
     return found
 
 
@@ -350,15 +343,13 @@ async def _best_candidates(
 
 def _holder(replica: Replica, context: Context, seq: int) -> Context | None:
     """The context as it is now; None if it was purged, or the message erased."""
-    present = replica.context(context.id)
-    if present is None or present.ordinal != context.ordinal:
+    if (present := same_context(replica, context)) is None:
         return None
     return None if seq in erased_seqs(present.meta.history.erasures) else present
 
 
 def _with_snippet(hit: Hit, body: bytes, weights: Mapping[str, float]) -> Hit:
-    header = _decode_header(body)
+    message = msgspec.json.decode(body)
+    role, inserted_at = message["role"], message["inserted_at"]
     text, highlights = snippet(message_text(body), weights)
-    return msgspec.structs.replace(
-        hit, role=header.role, snippet=text, highlights=highlights, inserted_at=header.inserted_at
-    )
+    return replace(hit, role=role, snippet=text, highlights=highlights, inserted_at=inserted_at)

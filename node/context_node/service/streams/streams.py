@@ -1,51 +1,79 @@
-"""Opens live streams of contexts: on this node if it has a replica, otherwise on the leader."""
+"""Opens live streams of contexts: on this node if it has a replica, otherwise on the leader.
 
-from collections.abc import Iterable
-from dataclasses import dataclass
-from functools import cached_property, partial
-from typing import Protocol
+In the second case the leader reads the stream, and this node fetches its frames. A stream has one
+request under way at a time, so frames arrive in order and once. A lost response ends the stream
+with an error; the client connects again with its cursor. A node closes a stream that is no longer
+fetched.
+"""
 
-from context_node.contexts.api.errors import CursorAhead
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from context_node.contexts.api.errors import ApiError, Overloaded, Unavailable
 from context_node.contexts.api.views import Frame
-from context_node.contexts.shard.context import BodyRow, Context
-from context_node.contexts.shard.erasures import erased_seqs
-from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
-from context_node.service.base.history import HistoryReader, has_grown, hot_history
-from context_node.service.base.lookups import find_context
-from context_node.service.base.routing import On, OperationRouter, read
-from context_node.service.contexts.patched_metadata import with_patches
-from context_node.service.streams.remote_subscriptions import (
-    Fetched,
-    RemoteSubscription,
-    SubscriptionServer,
-)
+from context_node.service.history import HistoryReader
+from context_node.service.lookups import find_context
+from context_node.service.routing import On, Operations, read
 from context_node.service.streams.subscriptions import BYTES_PER_PULL, Subscription
 from context_node.service.windows.window_reads import WindowReads
 
+FOLLOWED_MAX = 10_000
+"""Maximum number of streams that this node reads for other nodes."""
 
-class FrameSource(Protocol):
-    """The frames of one context: the replay, then one `context` frame, then live events."""
+FORGOTTEN_S = 120.0
+"""Time without a request after which a stream is closed: the node that fetched it is gone."""
+
+ASK_S = 20.0
+"""Maximum time that one request waits for a frame."""
+
+
+class RemoteSubscription:
+    """A subscription to a context on another node, used like `Subscription`. Single consumer.
+    `fetch` and `close` call that node's `StreamReads`."""
+
+    def __init__(
+        self, fetch: Callable[[float], Awaitable[list[Frame]]], close: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._fetch = fetch
+        self._close_there = close
+        self._ready: deque[Frame] = deque()
+        self._closing: asyncio.Task[None] | None = None
 
     async def next(self, timeout_s: float) -> Frame | None:
-        """The next frame; None if there is none, at the latest after `timeout_s` seconds."""
-        ...
+        """The next frame; None if there is none, at the latest after `timeout_s` seconds. Raises
+        `Unavailable` if the other node is lost."""
+        if not self._ready:
+            self._ready.extend(await self._fetch(timeout_s))
+        return self._ready.popleft() if self._ready else None
 
     def close(self) -> None:
-        """End the subscription."""
-        ...
+        """End the subscription. Idempotent."""
+        if self._closing is None:
+            self._closing = asyncio.get_running_loop().create_task(self._close())
+
+    async def _close(self) -> None:
+        with suppress(ApiError):  # the other node closes an abandoned stream itself
+            await self._close_there()
+
+
+FrameSource = Subscription | RemoteSubscription
+"""The frames of one context: the replay, then one `context` frame, then live events."""
 
 
 @dataclass(kw_only=True, eq=False)
-class StreamReads:
+class StreamReads(Operations):
     """The operations on streams."""
 
     windows: WindowReads
-    shards: ShardDirectory
-    router: OperationRouter | None
     histories: HistoryReader
     stream_lag_max: int
     """Number of messages that a stream may be behind; above it, it gets a gap."""
+    _followed: dict[int, tuple[Subscription, float]] = field(default_factory=dict)
+    """By handle, the subscriptions that other nodes fetch, each with the time of its last use."""
+    _last_handle: int = 0
 
     async def subscribe(self, context_id: str, cursor: int, format: str = "parts") -> FrameSource:
         """Follow the active branch of a context, beginning after the seq `cursor` (0: with the
@@ -61,90 +89,65 @@ class StreamReads:
             lambda: self.close_stream(node, handle),
         )
 
-    @cached_property
-    def _followed(self) -> SubscriptionServer:
-        return SubscriptionServer()
-
     @read(On.SHARD_LEADER)
     async def open_stream(self, context_id: str, cursor: int, format: str) -> tuple[int, int]:
         """Open a stream for another node. Returns the number of this node, and a handle."""
         assert self.router is not None
-        handle = await self._followed.open(
-            partial(self._subscribe_here, context_id, cursor, format)
-        )
-        return self.router.number, handle
+        self._close_abandoned()
+        if len(self._followed) >= FOLLOWED_MAX:
+            raise Overloaded(
+                "The node has too many streams; retry shortly.",
+                retry_after_s=1,
+                streams_max=FOLLOWED_MAX,
+            )
+        subscription = await self._subscribe_here(context_id, cursor, format)
+        self._last_handle += 1
+        self._followed[self._last_handle] = subscription, asyncio.get_running_loop().time()
+        return self.router.number, self._last_handle
 
     @read(On.NODE)
-    async def fetch_stream(self, node: int, handle: int, timeout_s: float) -> Fetched:
-        """See `SubscriptionServer.fetch`."""
-        return await self._followed.fetch(handle, timeout_s)
+    async def fetch_stream(self, node: int, handle: int, timeout_s: float) -> list[Frame]:
+        """The next frames of a stream, as soon as there is one. No frames after
+        `timeout_s` or `ASK_S`, whichever is less."""
+        if handle not in self._followed:
+            raise Unavailable(
+                "The node has closed that stream; connect again with your cursor.",
+                retry_after_s=1,
+            )
+        loop = asyncio.get_running_loop()
+        subscription = self._followed[handle][0]
+        self._followed[handle] = (subscription, loop.time())
+        frames: list[Frame] = []
+        size = 0
+        frame = await subscription.next(min(timeout_s, ASK_S))
+        while frame is not None:
+            frames.append(frame)
+            size += len(frame.data)
+            frame = subscription.next_now() if size < BYTES_PER_PULL else None
+        if handle in self._followed:
+            self._followed[handle] = (subscription, loop.time())
+        return frames
 
     @read(On.NODE)
     async def close_stream(self, node: int, handle: int) -> None:
-        """Close a stream of `open_stream`."""
-        self._followed.close(handle)
+        """Close a stream of `open_stream`, if it is open."""
+        if handle in self._followed:
+            self._followed.pop(handle)[0].close()
+
+    def _close_abandoned(self) -> None:
+        """Close the streams without a request for `FORGOTTEN_S`."""
+        until = asyncio.get_running_loop().time() - FORGOTTEN_S
+        for handle in [handle for handle, (_, asked) in self._followed.items() if asked < until]:
+            self._followed.pop(handle)[0].close()
 
     async def _subscribe_here(self, context_id: str, cursor: int, format: str) -> Subscription:
         replica, context = await find_context(self.shards, context_id)
-        last_seq = context.meta.last_seq
-        if cursor > last_seq:
-            raise CursorAhead(
-                f"The cursor {cursor} is beyond the newest message, {last_seq}.",
-                cursor=cursor,
-                last_seq=last_seq,
-            )
-        ordinal = context.ordinal
-        meta = context.meta
-        begin = meta.head_seq if cursor < 0 else cursor
-        if (
-            0 < cursor <= meta.history.grown_seq
-            and cursor in meta.branch
-            and _may_have_grown(replica, context, cursor)
-        ):
-            # The client may have an earlier form of this message.
-            begin = meta.tree.parent(cursor)
-
-        def read_hot(first: int, last: int) -> Iterable[BodyRow] | None:
-            present = replica.context(context_id)
-            if present is None or present.ordinal != ordinal:
-                return ()
-            if first <= present.cold_seq:
-                return None
-            return with_patches(replica, present, hot_history(replica, present, first, last))
-
-        async def read_cold(first: int, last: int) -> Iterable[BodyRow]:
-            present = replica.context(context_id)
-            if present is None or present.ordinal != ordinal:
-                return ()
-            rows = await self.histories.read(
-                replica, present, first, last, bytes_max=BYTES_PER_PULL
-            )
-            return with_patches(replica, present, rows)
-
-        def state() -> bytes:
-            present = replica.context(context_id)
-            return b"{}" if present is None else self.windows.window_state(replica, present)
-
-        subscription = Subscription(
+        return Subscription(
             replica,
-            context_id,
-            begin,
-            meta,
+            context,
+            cursor,
+            histories=self.histories,
             lag_max=self.stream_lag_max,
-            read=read_hot,
-            read_cold=read_cold,
-            state=state,
+            window_state=self.windows.window_state,
             format=format,
         )
-        # A client that connects again may have missed some.
-        for seq in sorted(erased_seqs(context.meta.history.erasures)):
-            if seq <= cursor:
-                subscription.report_erased(seq)
-        return subscription
-
-
-def _may_have_grown(replica: Replica, context: Context, seq: int) -> bool:
-    """Whether message `seq` was ever replaced. True if only the archive knows."""
-    return seq <= context.cold_seq or any(
-        has_grown(body) for _, body in hot_history(replica, context, seq, seq)
-    )

@@ -4,9 +4,9 @@ The consumer pulls: a subscription stores only the last seq that it returned, an
 following messages from memory or the database. So a slow consumer costs no memory.
 
 Messages come in order of seq. The newest one comes again whenever it has grown, as a delta if it
-was saved so; a slow consumer gets only its last form. If a live consumer falls more than `lag_max`
-messages behind, one `gap` frame replaces them. A frame about the window comes after the messages
-that caused it.
+was saved so; a slow consumer gets only its last revision. If a live consumer falls more than
+`lag_max` messages behind, one `gap` frame replaces them. A frame about the window comes after the
+messages that caused it.
 
 A subscription follows the active branch. After a switch, and for a cursor on another branch, a
 `branch` frame names the consumer's last message that stays, and the others of the branch follow.
@@ -14,16 +14,22 @@ A subscription follows the active branch. After a switch, and for a cursor on an
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Iterable
+from typing import Any
 
-from context_node.contexts.api.errors import Unavailable
+import msgspec
+
+from context_node import formats
+from context_node.contexts.api.errors import CursorAhead, Unavailable
 from context_node.contexts.api.views import Frame
 from context_node.contexts.shard.branches import count_in
-from context_node.contexts.shard.context import BodyRow, ContextMeta
+from context_node.contexts.shard.context import BodyRow, Context, ContextMeta
+from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.shard_state import Event
+from context_node.messages.file_stubs import SIGN, may_have_files
 from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
-from context_node.service.streams.message_frames import MessageFrames
+from context_node.service.history import HistoryReader, hot_history, with_patches
 
 MESSAGES_PER_PULL = 100
 BYTES_PER_PULL = 1 << 20
@@ -43,52 +49,47 @@ class Subscription:
     def __init__(
         self,
         replica: Replica,
-        context_id: str,
+        context: Context,
         cursor: int,
-        meta: ContextMeta,
         *,
+        histories: HistoryReader,
         lag_max: int,
-        read: Callable[[int, int], Iterable[BodyRow] | None],
-        read_cold: Callable[[int, int], Awaitable[Iterable[BodyRow]]],
-        state: Callable[[], bytes],
-        format: str = "parts",
+        window_state: Callable[[Replica, Context], bytes],
+        format: str,
     ) -> None:
-        """Begins with a replay of the messages after `cursor`. `meta` is that of the context.
-
-        `read` returns the messages of a range of seq, or None if the first of them is in the
-        archive; `read_cold` reads those. `state` returns the window's state as JSON. `format`
-        is that of deltas.
-        """
+        """Begins with a replay of the messages after `cursor` (-1: after the head), or with the
+        message at the cursor if it has grown. `window_state` returns the window's state as JSON.
+        `format` is that of deltas. Raises `CursorAhead`."""
+        meta, erased = context.meta, erased_seqs(context.meta.history.erasures)
         self._replica = replica
-        self._context_id = context_id
-        self._position = cursor
+        self._context_id, self._ordinal = context.id, context.ordinal
+        self._position = _first_position(replica, context, cursor)
         self._lag_max = lag_max
-        self._read = read
-        self._read_cold = read_cold
+        self._histories = histories
         self._cold: tuple[int, int] | None = None
         """The next range to read, if it begins in the archive."""
         self._reading_upto = 0
         """The last message of a read from the archive that is in progress."""
         self._grown_seq = 0
         """The last message that has grown during that read."""
-        self._state = state
-        self._frames = MessageFrames(format)
+        self._window_state = window_state
+        self._frames = _MessageFrames(format)
         self._is_live = False
         self._ready: deque[Frame] = deque()
         self._notices: deque[tuple[int, Frame]] = deque()
         self._patched: dict[int, bytes] = {}
         """By seq, the newest metadata that the consumer may lack."""
-        self._erased: deque[int] = deque()
+        self._erased = deque(sorted(seq for seq in erased if seq <= cursor))
+        """Erased messages that the consumer may have. One that connects again may have missed
+        their frames."""
         self._wake = asyncio.Event()
         self._tree, self._head = meta.tree, meta.head_seq
-        self._is_switched = cursor > 0 and cursor not in meta.branch
+        self._is_switched = self._position > 0 and self._position not in meta.branch
         """Whether a `branch` frame is due."""
         self._is_purged = False
         self._is_over = False
-        self.lagged = 0
-        """Number of gaps: how often the consumer fell too far behind."""
         self._error: Exception | None = None
-        replica.followed.setdefault(context_id, []).append(self)
+        replica.followed.setdefault(context.id, []).append(self)
 
     def notify(self, event: Event, meta: ContextMeta | None) -> None:
         """Note an event that the replica has just applied. `meta` is None after a purge. Copies no
@@ -101,7 +102,7 @@ class Subscription:
         if event.grown and not event.is_delta:
             self._frames.forget()  # The message may be quite another one.
         if event.grown and event.first_seq <= max(self._position, self._reading_upto):
-            # The consumer has an earlier form, or one is being read.
+            # The consumer has an earlier revision, or one is being read.
             self._go_back_before(event.first_seq)
             self._grown_seq = event.first_seq
         if event.kind == "metadata":
@@ -111,7 +112,7 @@ class Subscription:
         if event.kind == "message_erased":
             self._unread()
             self._patched.pop(event.first_seq, None)
-            self.report_erased(event.first_seq)
+            self._erased.append(event.first_seq)
         if event.kind in ("tombstoned", "purged"):
             self._is_purged = event.kind == "purged"
             self._notices.append(
@@ -122,21 +123,9 @@ class Subscription:
         if len(self._notices) > NOTICES_MAX:
             # Drop the oldest compaction: each contains the whole state of the window, so the next
             # one replaces it. Without compactions, drop the oldest frame.
-            del self._notices[
-                next(
-                    (
-                        at
-                        for at, (_, frame) in enumerate(self._notices)
-                        if frame.event == "compaction"
-                    ),
-                    0,
-                )
-            ]
+            events = [frame.event for _, frame in self._notices]
+            del self._notices[events.index("compaction") if "compaction" in events else 0]
         self._wake.set()
-
-    def report_erased(self, seq: int) -> None:
-        """Tell the consumer that a message which it may have is erased."""
-        self._erased.append(seq)
 
     def _unread(self) -> None:
         """Forget the messages that were read but not returned yet, and read them again."""
@@ -230,18 +219,36 @@ class Subscription:
         gap = {"from_seq": first, "to_seq": self._head}
         self._ready.append(Frame("gap", None, encode_json(gap)))
         self._position = self._head
-        self.lagged += 1
 
     def _pull(self, first: int, last: int) -> bool:
         upto = min(last, first + MESSAGES_PER_PULL - 1)
         if self._notices:
             upto = min(upto, max(self._notices[0][0], first))
-        rows = self._read(first, upto)
-        if rows is None:
+        if (context := self._context()) is None:
+            self._take((), upto)
+        elif first > context.cold_seq:
+            rows = hot_history(self._replica, context, first, upto)
+            self._take(with_patches(self._replica, context, rows), upto)
+        else:
             self._cold = (first, upto)
             return False
-        self._take(rows, upto)
         return True
+
+    async def _read_cold(self, first: int, last: int) -> Iterable[BodyRow]:
+        if (context := self._context()) is None:
+            return ()
+        replica, ranges = self._replica, [(first, last)]
+        rows = await self._histories.read(replica, context, ranges, bytes_max=BYTES_PER_PULL)
+        return with_patches(replica, context, rows)
+
+    def _context(self) -> Context | None:
+        """None after a purge. The subscription does not keep the context in memory."""
+        context = self._replica.context(self._context_id)
+        return context if context is not None and context.ordinal == self._ordinal else None
+
+    def _state(self) -> bytes:
+        context = self._replica.context(self._context_id)
+        return b"{}" if context is None else self._window_state(self._replica, context)
 
     def _take(self, rows: Iterable[BodyRow], upto: int) -> None:
         """Make frames of the rows that were read for the range up to `upto`."""
@@ -287,3 +294,81 @@ def notify_subscriptions(replica: Replica, event: Event) -> None:
         except Exception as error:
             # The error ends only this subscription, not the shard.
             subscription.fail(error)
+
+
+class _MessageFrames:
+    """Makes the frames of one stream's messages. `message` frames have stored messages. `delta`
+    frames describe the changes of a message as `shown` in `format`.
+
+    Invariant: a delta describes the data of the stream's last `message` frame, after the deltas
+    since. It has no stub, because only whole messages get their files."""
+
+    def __init__(self, format: str) -> None:
+        self._format = format
+        self._seq = 0
+        self._last: bytes | dict[str, Any] = b""
+        """The message with that seq, as the consumer has it. It is decoded when it grows."""
+
+    def forget(self) -> None:
+        """Make the next frame a whole message."""
+        self._seq, self._last = 0, b""
+
+    def frame(self, seq: int, body: bytes) -> Frame:
+        """The next frame of the stream, for this revision of a message."""
+        last, is_known = self._last, seq == self._seq
+        self._seq, self._last = seq, body
+        if is_known:
+            old = shown(last, self._format) if isinstance(last, bytes) else last
+            self._last = new = shown(body, self._format)
+            if old.keys() <= new.keys():
+                delta = {"seq": seq, "revision": new["revision"], "changes": _changes(old, new, ())}
+                data = encode_json(delta)
+                if not (may_have_files(body) and SIGN.encode() in data):
+                    return Frame("delta", seq, data)
+        return Frame("message", seq, body)
+
+
+def shown(body: bytes, format: str) -> dict[str, Any]:
+    """A stored message as JSON. In the format of an SDK: `{"seq", "messages"}`, with `revision` if
+    the message has grown, and `erased`."""
+    stored: dict[str, Any] = msgspec.json.decode(body)
+    if format == formats.PARTS:
+        return stored
+    position: dict[str, Any] = {
+        name: stored[name] for name in ("seq", "revision", "erased") if name in stored
+    }
+    return {**position, "messages": formats.write_history([stored], format)}
+
+
+def _first_position(replica: Replica, context: Context, cursor: int) -> int:
+    """The seq after which a replay begins."""
+    meta = context.meta
+    if cursor > meta.last_seq:
+        raise CursorAhead(
+            f"The cursor {cursor} is beyond the newest message, {meta.last_seq}.",
+            cursor=cursor,
+            last_seq=meta.last_seq,
+        )
+    may_have_grown = 0 < cursor <= meta.history.grown_seq and cursor in meta.branch
+    if may_have_grown and cursor > context.cold_seq:  # Otherwise only the archive knows.
+        rows = hot_history(replica, context, cursor, cursor)
+        may_have_grown = any(msgspec.json.decode(body).get("revision") for _, body in rows)
+    if may_have_grown:  # The client may have an earlier revision of this message.
+        return meta.tree.parent(cursor)
+    return meta.head_seq if cursor < 0 else cursor
+
+
+def _changes(old: Any, new: Any, path: tuple[str | int, ...]) -> list[dict[str, Any]]:
+    """What makes `old` into `new`: `text` for the end of a string, or a new `value`."""
+    if type(old) is type(new):
+        if old == new:
+            return []
+        if type(new) is str and new.startswith(old):
+            return [{"path": path, "text": new[len(old) :]}]
+        if type(new) is dict and old.keys() <= new.keys():
+            pairs = [(name, old.get(name, ...), each) for name, each in new.items()]
+            return [change for name, a, b in pairs for change in _changes(a, b, (*path, name))]
+        if type(new) is list and len(old) == len(new):
+            both = enumerate(zip(old, new, strict=True))
+            return [change for at, (a, b) in both for change in _changes(a, b, (*path, at))]
+    return [{"path": path, "value": new}]

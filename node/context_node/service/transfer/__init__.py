@@ -1,1 +1,1 @@
-"""Backups, and restores from a backup or from the archive."""
+"""Backups, restores from a backup or from the archive, and forks."""

@@ -1,27 +1,48 @@
-"""Hands out the state of the shards for `contextstore backup create`, and records its result.
+"""The node's side of making a backup, and of restoring one into an empty cluster.
 
+`contextstore backup create` asks for the state of the shards in pages, and has its result recorded.
 Pages are read by the worker that also checkpoints and vacuums, so that neither finds a reader in
 its way. The node reads one page at a time and then pauses, however many backups run.
+
+`contextstore backup restore` reads the backup and sends each shard its parts, which `Loads` stores.
+Every step may be repeated.
 """
 
 import asyncio
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeVar
 
+from context_node.admission.scheduler import gather_all
 from context_node.backup import pages
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupRefused
 from context_node.backup.pages import Origin
-from context_node.contexts.api.errors import Unavailable, Unprocessable, accepted
+from context_node.backup.row_checks import check_policy
+from context_node.contexts.api.errors import ApiError, Stale, Unavailable, Unprocessable, accepted
+from context_node.contexts.apply.loads import check_can_restore, has_same_settings, is_restoring
+from context_node.contexts.shard.audit import Actor
 from context_node.contexts.shard.cluster_state import BackupRecord, NoteBackup
+from context_node.contexts.shard.commands import PolicyRecord, RestorePolicies
+from context_node.contexts.shard.loads import (
+    BeginRestore,
+    ClusterRestore,
+    EndRestore,
+    LoadPart,
+    ShardRestore,
+)
 from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.service.base.history import ROWS_PER_READ, HistoryReader
-from context_node.service.base.routing import On, OperationRouter, read, write
-from context_node.service.files.contents import read_content
+from context_node.service.contexts.writes import Writes, purge_all
+from context_node.service.files.files import read_content
+from context_node.service.history import ROWS_PER_READ, HistoryReader
+from context_node.service.lookups import stored_replica
+from context_node.service.policies import NamedPolicies, check_numbers
+from context_node.service.privacy.message_erasures import MessageErasures
+from context_node.service.routing import On, Operations, read, write
+from context_node.service.transfer.loads import Loads, check_countable
 from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
 from context_node.storage.state.packing import pack
@@ -31,25 +52,28 @@ PAUSE_FACTOR = 2.0
 
 PAUSE_S_MAX = 0.25
 
+SHARDS_AT_ONCE = 32
+
+
 Result = TypeVar("Result")
 
 
 @dataclass(kw_only=True, eq=False)
-class Backups:
-    """The operations of backups."""
+class Backups(Operations):
+    """The operations of backups, and of `/v1/cluster/restore`."""
 
-    shards: ShardDirectory
-    router: OperationRouter | None
+    loads: Loads
+    erasures: MessageErasures
+    writes: Writes
+    policies: NamedPolicies
     histories: HistoryReader
     bucket: Destination | None
     worker: Worker
     """Checkpoints the state databases, and may read them."""
     cluster_id: Callable[[], str]
     now_ms: Callable[[], int]
-
-    def __post_init__(self) -> None:
-        self._page_turn = asyncio.Lock()
-        self._next_page_at_s = 0.0
+    _page_turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _next_page_at_s: float = 0.0
 
     async def backup_origin(self) -> Origin:
         """What a backup says about this cluster. Raises `Unavailable`."""
@@ -132,3 +156,131 @@ class Backups:
             pause_s = min(PAUSE_FACTOR * (loop.time() - began_s), PAUSE_S_MAX)
             self._next_page_at_s = loop.time() + pause_s
             return result
+
+    async def get_restore(self) -> ClusterRestore:
+        """The newest restore of each shard."""
+        return ClusterRestore(await self._on_all_shards(self.shard_restore))
+
+    async def begin_restore(self, backup: str, policies: list[PolicyRecord]) -> ClusterRestore:
+        """Close all shards to clients and add the backup's policies, or find that this was done.
+        Raises `Unprocessable`, with nothing changed, if the cluster has other contexts."""
+        await self._check_policies(policies)
+        found = await self.get_restore()
+        check_can_restore(found, backup)
+        if all(one.backup == backup and not one.is_running for one in found.shards):
+            return found
+        try:
+            await self._on_all_shards(partial(self.close_shard, backup=backup))
+        except Unprocessable:
+            # A client has created a context since the check above.
+            with suppress(ApiError):
+                await self._on_all_shards(partial(self.reopen_shard, backup=backup))
+            raise
+        return await self.add_policies(backup, policies)
+
+    async def add_policies(self, name: str, policies: list[PolicyRecord]) -> ClusterRestore:
+        """Give all shards the policies of the backup or archive with this name, once."""
+        await self._check_policies(policies)
+        merged = await self.restore_policies(name, policies)
+        await self._on_all_shards(partial(self.copy_policies, records=merged))
+        kept = [
+            own.name
+            for own, restored in zip(merged, policies, strict=True)
+            if not has_same_settings(own, restored)
+        ]
+        return ClusterRestore((await self.get_restore()).shards, kept)
+
+    @write(On.SHARD_LEADER)
+    async def restore_part(self, shard: int, part: LoadPart) -> None:
+        """Store the next part; an earlier one has no effect. Raises `Unprocessable` for invalid
+        rows, a gap, or a restore that has not begun."""
+        replica = self.shards.replica(shard)
+        await replica.read_barrier()
+        if not is_restoring(replica.machine.restore, part.name):
+            return
+        if part.batches:
+            with suppress(Stale):  # Another run of the command has ended the restore.
+                await self.loads.load_rows(shard, part, None)
+        else:
+            accepted(await replica.propose(EndRestore(self.now_ms(), part.name, part.number - 1)))
+
+    @write(On.SHARD_LEADER)
+    async def repeat_erasures(
+        self, shard: int, backup: str, erasures: list[tuple[str, int]], actor: Actor
+    ) -> None:
+        """Erase restored data while the shard is still closed to clients: (id, seq) of messages, or
+        with seq 0 of contexts. All shards must have their rows. Raises `Unprocessable` if the
+        restore has not begun."""
+        replica = await stored_replica(self.shards, shard)
+        progress = replica.machine.restore
+        is_restoring(progress, backup)
+        restored = progress.incarnation_base
+        purges = [
+            self.writes.purge_command(replica, name, actor, restored)
+            for name, seq in erasures
+            if not seq
+        ]
+        await purge_all(replica, purges)
+        for name, seq in erasures:
+            if seq:
+                await self.erasures.erase_restored(replica, name, restored, seq, actor)
+
+    @read(On.SHARD_REPLICA)
+    async def shard_restore(self, shard: int) -> ShardRestore:
+        """The newest restore of one shard."""
+        return _describe(await stored_replica(self.shards, shard))
+
+    @write(On.SHARD_LEADER)
+    async def close_shard(self, shard: int, backup: str) -> None:
+        """Begin the restore of one shard. Raises `Unprocessable` as `begin_restore`."""
+        replica = await stored_replica(self.shards, shard)
+        check_can_restore(ClusterRestore([_describe(replica)]), backup)
+        if replica.machine.restore.backup != backup:
+            begin = BeginRestore(self.now_ms(), backup, replica.machine.next_ordinal)
+            accepted(await replica.propose(begin))
+
+    @write(On.SHARD_LEADER)
+    async def reopen_shard(self, shard: int, backup: str) -> None:
+        """Undo `close_shard`, unless the shard has a part."""
+        await self.shards.replica(shard).propose(EndRestore(self.now_ms(), backup, 0, True))
+
+    @write(On.SYSTEM_LEADER)
+    async def restore_policies(
+        self, backup: str, records: list[PolicyRecord]
+    ) -> list[PolicyRecord]:
+        """Add the policies of a backup. Returns those that the cluster then has by their names."""
+        system = self.shards.replica(SYSTEM_SHARD)
+        accepted(await system.propose(RestorePolicies(self.now_ms(), backup, records)))
+        policies = system.machine.policies
+        if any(record.name not in policies for record in records):
+            raise Unprocessable("The restore of this backup began with other policies.")
+        return [policies[record.name].record for record in records]
+
+    @write(On.SHARD_LEADER)
+    async def copy_policies(self, shard: int, records: list[PolicyRecord]) -> None:
+        """Give a shard these policies of the system group, before its contexts refer to them."""
+        if not await self.policies.copy_all(self.shards.replica(shard), records):
+            raise Unavailable("The shard has a new leader; try again shortly.", retry_after_s=1)
+
+    async def _check_policies(self, policies: list[PolicyRecord]) -> None:
+        for record in policies:
+            check_policy(record)
+            check_numbers(record.token_budget, None, None, record.tokenizer)
+            await check_countable(record.preamble, self.policies.defaults.tokenizer)
+
+    async def _on_all_shards(self, call: Callable[[int], Awaitable[Result]]) -> list[Result]:
+        """The results by shard. Raises the first error after the calls of its round have ended."""
+        results: list[Result] = []
+        for first in range(0, self.shards.count, SHARDS_AT_ONCE):
+            shards = range(first, min(first + SHARDS_AT_ONCE, self.shards.count))
+            results += await gather_all(map(call, shards))
+        return results
+
+
+def _describe(replica: Replica) -> ShardRestore:
+    progress = replica.machine.restore
+    has_contexts = bool(replica.store.list_contexts(limit=1))
+    load = replica.machine.uploads.get(progress.backup.encode())
+    return ShardRestore(
+        progress.backup, load.parts if load else 0, progress.is_running, has_contexts
+    )

@@ -33,7 +33,6 @@ from context_node.contexts.api.requests import Fork
 from context_node.contexts.api.views import ContextView
 from context_node.contexts.apply.checks import check_basis, check_seq, model_basis
 from context_node.contexts.apply.loads import INTERRUPTED, exists
-from context_node.contexts.shard.audit import NO_ACTOR
 from context_node.contexts.shard.branches import fork_lineage
 from context_node.contexts.shard.changes import Found
 from context_node.contexts.shard.commands import KeyUse, Rules, StoredMessage, key_use
@@ -55,21 +54,14 @@ from context_node.contexts.window.preambles import Preamble, encode_preamble
 from context_node.messages.parts import encode_json
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import shard_for
-from context_node.service.base.lookups import describe_context, find_context
-from context_node.service.base.proposals import Proposer
-from context_node.service.base.routing import On, OperationRouter, read
-from context_node.service.contexts.patched_metadata import patched_rows
 from context_node.service.files.files import Files
+from context_node.service.history import patched_rows
+from context_node.service.lookups import describe_context, find_context
+from context_node.service.routing import On, Operations, Proposer, read
 from context_node.service.transfer.loads import Loads
 from context_node.service.windows.loader import WindowLoader
-from context_node.service.windows.past_windows import (
-    next_known_version,
-    read_prompt_seq,
-    read_version_at_message,
-    read_window_at_message,
-)
+from context_node.service.windows.past_windows import PastWindows
 
 SLICE_BYTES = 512 << 10
 SLICE_ROWS = 500
@@ -102,13 +94,11 @@ class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
 
 
 @dataclass(kw_only=True, eq=False)
-class Forks:
+class Forks(Operations):
     """The operations on forks."""
 
     loads: Loads
     files: Files
-    shards: ShardDirectory
-    router: OperationRouter | None
     loader: WindowLoader
     proposer: Proposer
     rules: Rules
@@ -133,7 +123,7 @@ class Forks:
             try:
                 parts, completion = await self._copy(source_id, plan, fork_id, name, on_progress)
                 return await self.loads.finish_load(
-                    fork_id, name, parts, completion, NO_ACTOR, plan.base_version, key
+                    fork_id, name, parts, completion, base_version=plan.base_version, key=key
                 )
             except ApiError as error:
                 with suppress(ApiError):  # The leader also ends an idle load by itself.
@@ -215,18 +205,19 @@ class Forks:
         """The record of a fork, with the window that the source had at the fork's message."""
         replica, source = await find_context(self.shards, source_id)
         old = replica.machine.live_meta(source).copy()
-        seq, histories = _checked_seq(old, request.seq), self.loader.histories
+        seq = _checked_seq(old, request.seq)
+        past = PastWindows(self.loader.histories, replica, source)
         preamble, version = source.preamble, old.version
         if seq == old.last_seq == old.head_seq:
             extents = [replace(extent) for extent in source.window_extents()]
             base_version, prompt_seq = version, old.history.prompt_seq
         else:
             if seq < old.last_seq:
-                version = await read_version_at_message(histories, replica, source, seq)
-            window = await read_window_at_message(histories, replica, source, seq)
+                version = await past.version_at_message(seq)
+            window = await past.at_message(seq)
             extents = await self.loader.counted_extents(source, window.extents, window.messages)
             base_version = min(version, window.base_version)
-            prompt_seq = await read_prompt_seq(histories, replica, source, seq)
+            prompt_seq = await past.prompt_seq(seq)
         await replica.stored()
         point = ForkPoint(old.incarnation, len(old.history.erasures), seq, version)
         check_basis(_unchanged(replica, source_id, point), model_basis(old.config))
@@ -235,7 +226,7 @@ class Forks:
         if request.metadata is not None:
             meta.metadata = encode_json(request.metadata)
         # The fork lacks the rewrites after `version`, and all if the source was restored later.
-        lacks_from = version + 1 if next_known_version(replica, source, 0) <= version else 0
+        lacks_from = version + 1 if past.next_known_version(0) <= version else 0
         return ForkPlan(
             point=point,
             meta=meta,
@@ -252,11 +243,11 @@ class Forks:
         """The next slice of a fork's messages. Raises `Stale` if the source has had an erasure."""
         replica, source = await find_context(self.shards, source_id)
         branch, last = source.meta.tree.branch(point.seq), min(point.seq, first + SLICE_ROWS - 1)
-        rows, size = list[StoredMessage](), 0
+        histories, rows, size = self.loader.histories, list[StoredMessage](), 0
         while first <= last and size < SLICE_BYTES:
             await replica.stored()
             high = min(last, first + ROWS_PER_READ - 1)
-            for row in await self.loader.histories.stored_messages(replica, source, first, high):
+            for row in await histories.stored_messages(replica, source, [(first, high)]):
                 if size < SLICE_BYTES:
                     rows.append(row if row.seq in branch else omitted(row))
                     size += len(rows[-1].body)

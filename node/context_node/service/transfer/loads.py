@@ -4,39 +4,204 @@
     view = await loads.finish_load(context_id, name, 1, completion)
 
 Everything is validated before it is proposed (S1). `contexts.apply.loads` has the rules.
+
+People can change a backup or an archive, so their rows are not trusted. The shard's leader
+validates them, and changes their records for the shard. A context that passes has all its messages,
+and every replica can load it.
 """
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from hashlib import sha256
 
+import zstandard
 from msgspec.structs import replace
 
 from context_node import tokens
-from context_node.backup.row_checks import MALFORMED, check_patched, parse_record
+from context_node.admission.scheduler import next_slice
+from context_node.backup.copies import as_loaded
+from context_node.backup.row_checks import (
+    MALFORMED,
+    NUMBER_MAX,
+    TIME_MAX_MS,
+    check_patched,
+    check_rewrite,
+    checked_items,
+    message_id,
+    parse_preamble,
+    parse_record,
+    read_message,
+)
 from context_node.contexts.api.errors import Stale, Unprocessable, accepted
 from context_node.contexts.api.views import ContextView
 from context_node.contexts.apply.loads import INTERRUPTED, exists, waiting_load
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
+from context_node.contexts.shard.changes import SEQ_MASK
 from context_node.contexts.shard.commands import FinishLoad, KeyUse, Rules
-from context_node.contexts.shard.file_state import Upload
-from context_node.contexts.shard.loads import Completion, LoadPart, LoadRows, RowBatch
+from context_node.contexts.shard.context import (
+    Config,
+    ContextMeta,
+    WindowRecord,
+)
+from context_node.contexts.shard.file_state import CHUNK_BYTES, Upload, chunk_count
+from context_node.contexts.shard.loads import Completion, ContextEnd, LoadPart, LoadRows, RowBatch
+from context_node.contexts.shard.message_ids import is_id_digest
+from context_node.contexts.window.extents import BodyWithInfo, Edited, Unchanged
+from context_node.contexts.window.items import info_decoder
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
 from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import shard_for
-from context_node.service.base.lookups import find_view, stored_replica
-from context_node.service.base.preambles import count_policy, count_preamble
-from context_node.service.base.routing import On, OperationRouter, write
-from context_node.service.transfer.load_checks import LoadChecker
+from context_node.service.lookups import find_view, stored_replica
+from context_node.service.preparation import count_policy, count_preamble
+from context_node.service.routing import On, Operations, write
+from context_node.storage.state.packing import unpack
+from context_node.storage.state.rows import decode_result
+from context_node.storage.state.state_store import NAME_BYTES, name_hash
+
+MESSAGE_BYTES_MAX = 64 << 20
+"""Maximum size of a message after decompression."""
+
+STEP_MESSAGES = 100
+"""Number of messages that are checked before other requests may run."""
+
+
+class _LoadChecker:
+    """Checks what comes next in a load. The shard's database must have all earlier parts."""
+
+    def __init__(self, replica: Replica, shards: int, load: Upload) -> None:
+        self.clock_ms = 0
+        """The newest time in the rows that were checked."""
+        self.configs: set[Config] = set()
+        self.preambles: set[tuple[Preamble, str]] = set()
+        """The contexts' own ones, each with its tokenizer."""
+        self._replica = replica
+        self._store = replica.store
+        self._shards = shards
+        self._load = replace(load, chunks=dict(load.chunks))
+        """As it will be after the batches that were checked."""
+        self._batches: list[RowBatch] = []
+        """Those of them that belong to the present context."""
+        self._chunks: dict[tuple[bytes, int], bytes] = {}
+        self._ids: set[str] = set()
+
+    async def check(self, batches: list[RowBatch]) -> list[RowBatch]:
+        """The batches as the shard stores them. Raises `Unprocessable`."""
+        checked: list[RowBatch] = []
+        for batch in batches:
+            try:
+                self._add(batch)
+                for start in range(0, len(batch.messages), STEP_MESSAGES):
+                    _check_messages(batch, start)
+                    await next_slice()
+                checked.append(replace(batch, end=batch.end and await self._ended(batch.end)))
+            except (*MALFORMED, zstandard.ZstdError, Unprocessable) as error:
+                ends = (one.end.id for one in batches[len(checked) :] if one.end)
+                name = next(ends, self._load.context_id or "a context")
+                raise Unprocessable(
+                    f"The rows of {name} are invalid; they are damaged or from another version.",
+                    why=str(error)[:200],
+                ) from error
+        return checked
+
+    def _add(self, batch: RowBatch) -> None:
+        self._batches.append(batch)
+        if batch.messages:
+            is_next = batch.first_seq == self._load.last_seq + 1 < SEQ_MASK - len(batch.messages)
+            _require(is_next, "a gap")
+            self._load.last_seq += len(batch.messages)
+        for name, seq, version, estimate, digest in batch.ids:
+            _require(
+                len(name) == NAME_BYTES
+                and 0 < seq < SEQ_MASK
+                and 0 <= version <= NUMBER_MAX
+                and 0 <= estimate <= NUMBER_MAX
+                and is_id_digest(digest),
+                "a message id is invalid",
+            )
+        for name, number, at_ms, _digest, result in batch.keys:
+            _require(
+                len(name) == NAME_BYTES and 0 <= number <= NUMBER_MAX and 0 <= at_ms <= TIME_MAX_MS,
+                "an idempotency key is invalid",
+            )
+            decode_result(result)
+            self.clock_ms = max(self.clock_ms, at_ms)
+        for version, record in batch.rewrites:
+            check_rewrite(version, record)
+        check_patched(batch.patched)
+        for digest, number, data in batch.chunks:
+            is_next = len(digest) == 32 and number == self._load.chunks.get(digest, 0)
+            _require(is_next and 0 < len(data) <= CHUNK_BYTES, "a chunk of a file is invalid")
+            self._load.chunks[digest] = number + 1
+            self._chunks.setdefault((digest, number), data)
+
+    async def _ended(self, end: ContextEnd) -> ContextEnd:
+        """The end as the shard stores it."""
+        _require(shard_for(end.id, self._shards) == self._replica.shard, "it is of another shard")
+        if not self._load.context_id:  # Otherwise the state machine looks for the id.
+            is_new = end.id not in self._ids and self._store.context_by_id(end.id) is None
+            _require(is_new, "its id occurs twice")
+            self._ids.add(end.id)
+        meta, window = parse_record(end.record)
+        _require(meta.last_seq == self._load.last_seq, "its record does not match its messages")
+        await self._check_files(end)
+        self._check_open_message(meta)
+        self._check_window(window)
+        if preamble := parse_preamble(end.preamble):
+            self.preambles.add((preamble, meta.config.tokenizer))
+        self.clock_ms = max(self.clock_ms, meta.updated_at_ms)
+        self.configs.add(meta.config)
+        self._load, self._batches = Upload(self._load.context_id), []
+        return as_loaded(end, self._replica.machine.restore.incarnation_base)
+
+    async def _check_files(self, end: ContextEnd) -> None:
+        """Check the contents as the shard will have them: of two equal chunks the first stays."""
+        for digest, file in end.files:
+            count, hashed = chunk_count(file.size_bytes), sha256()
+            _require(bool(file.seqs), "a file has no message")
+            _require(self._load.chunks.get(digest) == count, "a file is incomplete")
+            for number in range(count):
+                data = self._store.files.chunk(digest, number) or self._chunks.get(
+                    (digest, number), b""
+                )
+                size = min(CHUNK_BYTES, file.size_bytes - number * CHUNK_BYTES)
+                _require(len(data) == size, "a file is incomplete")
+                hashed.update(data)
+                await next_slice()
+            _require(hashed.digest() == digest, "a file is damaged")
+
+    def _check_open_message(self, meta: ContextMeta) -> None:
+        if meta.newest.revision is not None:
+            name = message_id(self._message(meta.last_seq)[0]) or ""
+            row = name_hash(name), meta.last_seq
+            stored = self._store.message_ids(self._load.ordinal, [name]).get(name)
+            _require(
+                any(one[:2] == row for batch in self._batches for one in batch.ids)
+                or (stored is not None and stored.seq == meta.last_seq),
+                "its open message has no id",
+            )
+
+    def _check_window(self, window: WindowRecord) -> None:
+        """Unchanged messages are checked already."""
+        others = [extent for extent in window.extents if type(extent) is not Unchanged]
+        if others:
+            seqs = [extent.seq for extent in others if isinstance(extent, Edited)]
+            checked_items(others, {seq: self._message(seq) for seq in seqs})
+
+    def _message(self, seq: int) -> BodyWithInfo:
+        for batch in self._batches:
+            if 0 <= seq - batch.first_seq < len(batch.messages):
+                body, info = unpack(batch.messages[seq - batch.first_seq])
+                break
+        else:
+            ((_, body, info),) = self._store.messages(self._load.ordinal, [(seq, seq)])
+        return body, info_decoder.decode(info)
 
 
 @dataclass(kw_only=True, eq=False)
-class Loads:
+class Loads(Operations):
     """The operations that load rows. They raise `Unprocessable` for invalid rows, `ContextExists`,
     and `Stale` if the load has ended."""
 
-    shards: ShardDirectory
-    router: OperationRouter | None
     rules: Rules
     now_ms: Callable[[], int]
 
@@ -68,7 +233,7 @@ class Loads:
             return
         if load.context_id and any(batch.end for batch in part.batches):
             raise Unprocessable("Only a backup has records among its rows.")
-        checker = LoadChecker(replica, self.shards.count, load)
+        checker = _LoadChecker(replica, self.shards.count, load)
         try:
             part = replace(part, batches=await checker.check(part.batches))
         except Unprocessable:
@@ -97,7 +262,7 @@ class Loads:
         if completion.end.id != context_id:
             raise Unprocessable("The record is of another context.")
         check_patched(completion.patched)
-        checker = LoadChecker(replica, self.shards.count, load)
+        checker = _LoadChecker(replica, self.shards.count, load)
         try:
             (batch,) = await checker.check([RowBatch(end=completion.end)])
         except Unprocessable:
@@ -120,7 +285,7 @@ class Loads:
         return find_view(replica, context_id)
 
     async def _count(
-        self, replica: Replica, checker: LoadChecker, *, is_fork: bool = False
+        self, replica: Replica, checker: _LoadChecker, *, is_fork: bool = False
     ) -> None:
         """Raises `Unprocessable` unless the shard can follow the settings of these contexts. The
         policy of a fork exists, but may still be on its way to this shard."""
@@ -144,3 +309,18 @@ async def check_countable(preamble: Preamble, tokenizer: str) -> None:
         await count_preamble(preamble, tokenizer)
     except MALFORMED as error:
         raise Unprocessable("The restored instructions or tools cannot be read.") from error
+
+
+def _check_messages(batch: RowBatch, start: int) -> None:
+    for seq, packed in enumerate(
+        batch.messages[start : start + STEP_MESSAGES], batch.first_seq + start
+    ):
+        # Decompression allocates the size that the frame names.
+        if not 0 < zstandard.frame_content_size(packed) <= MESSAGE_BYTES_MAX:
+            raise ValueError(f"message {seq} has no valid size")
+        read_message(seq, *unpack(packed))
+
+
+def _require(holds: bool, problem: str) -> None:
+    if not holds:
+        raise ValueError(problem)

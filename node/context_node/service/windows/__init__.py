@@ -1,1 +1,1 @@
-"""The parts of a read of a window. `service/windows/window_reads.py` puts them together."""
+"""Reads and renders windows, present and past, and loads old messages back into a window."""

@@ -15,19 +15,20 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import next_slice
-from context_node.contexts.api.errors import ArchiveUnavailable
+from context_node.contexts.api.errors import ArchiveUnavailable, ContextNotFound
 from context_node.contexts.apply.erasures import RETURNING_BYTES_MAX
 from context_node.contexts.apply.recounts import recounted_items
-from context_node.contexts.apply.returning import UNIT_REACH, find_unit, newest_callers
+from context_node.contexts.apply.returning import UNIT_REACH, find_unit, newest_callers, with_unit
 from context_node.contexts.apply.rewrites import restored_item
-from context_node.contexts.shard.branches import Branch, count_in
-from context_node.contexts.shard.commands import FoundCall, Recount, StoredMessage
+from context_node.contexts.apply.switches import pinned_seqs, whole_messages
+from context_node.contexts.shard.branches import Branch
+from context_node.contexts.shard.commands import FoundCall, NewHead, Recount, StoredMessage
 from context_node.contexts.shard.context import Context
-from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.extents import Extent, restore_items, to_extents
-from context_node.contexts.window.items import LIVE, MARKER, Item, recent_info
+from context_node.contexts.window.items import LIVE, MARKER, Item, edited, info_encoder, recent_info
 from context_node.replication.replica import Replica
-from context_node.service.base.history import HistoryReader
+from context_node.service.history import HistoryReader
+from context_node.service.windows.past_windows import PastWindows
 
 ROWS_PER_READ = 16
 ROWS_PER_SEARCH = 50
@@ -44,8 +45,8 @@ Recounter = Callable[[Sequence[Item], str, str], Awaitable[tuple[Recount, ...]]]
 
 
 class WindowLoader:
-    """Reads for the contexts on one node. Methods raise `ArchiveUnavailable` unless they say
-    otherwise."""
+    """Reads for the contexts on one node. Methods raise `ArchiveUnavailable`, and
+    `ContextNotFound` after a purge, unless they say otherwise."""
 
     def __init__(self, histories: HistoryReader, recount: Recounter, items_max: int) -> None:
         self.histories = histories
@@ -56,7 +57,7 @@ class WindowLoader:
         self, replica: Replica, context: Context, branch: Branch
     ) -> list[StoredMessage]:
         """The newest of these messages, ascending: enough to fill a window. The caller awaits
-        `Replica.stored` first. Raises `ContextNotFound` after a purge."""
+        `Replica.stored` first."""
         messages: list[StoredMessage] = []
         tokens = size = 0
         end = branch.head + 1
@@ -66,9 +67,7 @@ class WindowLoader:
             and len(messages) < self._items_max
             and size < RETURNING_BYTES_MAX
         ):
-            rows = await self.histories.stored_ranges(replica, context, ranges)
-            if len(rows) < count_in(ranges):
-                raise not_found(context.id)
+            rows = await self.histories.stored_messages(replica, context, ranges)
             messages[:0] = rows = await self._counted(context, rows)
             tokens += sum(restored_item(row).tokens for row in rows)
             size += sum(len(row.body) for row in rows)
@@ -81,7 +80,7 @@ class WindowLoader:
     ) -> tuple[StoredMessage, ...]:
         """`find_unit` on a branch. The caller awaits `Replica.stored` first."""
         ranges = branch.around(seq, UNIT_REACH)
-        around = await self.histories.stored_ranges(replica, context, ranges)
+        around = await self.histories.stored_messages(replica, context, ranges)
         return tuple(await self._counted(context, find_unit(around, seq, call_id)))
 
     async def calls(
@@ -97,14 +96,44 @@ class WindowLoader:
         units: dict[str, tuple[StoredMessage, ...]] = dict.fromkeys(call_ids, ())
         searched = Branch(branch.before(branch.head + 1, CALL_REACH))
         wanted, end = set(call_ids[:CALLS_MAX]), branch.head + 1
-        with suppress(ArchiveUnavailable):
+        with suppress(ArchiveUnavailable, ContextNotFound):  # The proposal reports a purge.
             while wanted and (ranges := searched.before(end, ROWS_PER_SEARCH)):
-                rows = await self.histories.stored_ranges(replica, context, ranges)
+                rows = await self.histories.stored_messages(replica, context, ranges)
                 for call_id, seq in newest_callers(rows, wanted).items():
                     units[call_id] = await self.unit(replica, context, branch, seq, call_id)
                     wanted.remove(call_id)
                 end = ranges[0][0]
         return tuple(FoundCall(call_id, unit) for call_id, unit in units.items())
+
+    async def new_head(self, replica: Replica, context: Context, seq: int) -> NewHead:
+        """What a command needs to make message `seq` the head: the window that the context had
+        there, with its pins and token counts up to date. docs/design/branches.md has the
+        reasons."""
+        meta, past = context.meta, PastWindows(self.histories, replica, context)
+        if seq == meta.head_seq:
+            return NewHead(seq)
+        branch = meta.tree.branch(seq)
+        pins = {*meta.tree.pins, *pinned_seqs(context.window_extents())}
+        pins = {each for each in pins if each in branch}
+        held = {
+            at: StoredMessage(at, body, info_encoder.encode(info))
+            for at, (body, info) in whole_messages(context.window.items).items()
+            if at in branch
+        }
+        prompt_seq = await past.prompt_seq(seq)
+        base_version, extents, found = await past.at_message(seq, held)
+        rows = {row.seq: row for row in found}
+        if pins != pinned_seqs(extents):
+            items = _with_pins(_items_at(extents, rows), pins)
+            for pin in sorted(pins - {item.seq for item in items if item.kind == LIVE}):
+                await replica.stored()
+                unit = await self.unit(replica, context, branch, pin)
+                rows.update((row.seq, StoredMessage(row.seq, row.body, row.info)) for row in unit)
+                items = with_unit(items, unit, pin) or items
+            extents = to_extents(items)
+        extents = await self.counted_extents(context, extents, rows.values())
+        returning = tuple(row for at, row in sorted(rows.items()) if at not in held)
+        return NewHead(seq, extents, returning, prompt_seq, base_version)
 
     async def counted_extents(
         self, context: Context, extents: list[Extent], rows: Iterable[StoredMessage]
@@ -112,7 +141,7 @@ class WindowLoader:
         """An earlier window with the counts of the present model. `rows` are its messages."""
         if not context.meta.history.recounted_seq:
             return extents
-        items = items_at(extents, {row.seq: row for row in rows})
+        items = _items_at(extents, {row.seq: row for row in rows})
         return to_extents(recounted_items(items, await self.recounts(context, items)))
 
     async def recounts(self, context: Context, items: Iterable[Item]) -> tuple[Recount, ...]:
@@ -133,8 +162,13 @@ class WindowLoader:
         return [replace(row, recount=recounts.get(row.seq)) for row in rows] if recounts else rows
 
 
-def items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]) -> list[Item]:
+def _items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]) -> list[Item]:
     """The items of a window, from its extents and its messages by seq."""
     return restore_items(
         extents, {seq: (row.body, recent_info(row.info)) for seq, row in rows.items()}
     )
+
+
+def _with_pins(items: Sequence[Item], pins: set[int]) -> list[Item]:
+    """The items with exactly these messages pinned. A pin belongs to a message, on any branch."""
+    return [edited(item, pinned=item.seq in pins) if item.kind == LIVE else item for item in items]

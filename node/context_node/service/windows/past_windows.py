@@ -1,12 +1,19 @@
-"""Reads windows of earlier times: at a version, or when a message was the head."""
+"""Reads windows of earlier times: at a version, or when a message was the head.
+
+Only the last revision of a message that grew is stored. So the versions from its first save to the
+one before its last are gone: most versions of a streamed chat. Those before a restore from the
+archive are gone too, and in a fork those of other branches. `PastWindows.nearest_version` finds a
+version whose window can still be read.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from itertools import count
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from context_node.admission.scheduler import in_thread, next_slice
 from context_node.contexts.api.errors import VersionConflict, VersionGone
-from context_node.contexts.shard.branches import Branch, count_in, seqs_in
+from context_node.contexts.shard.branches import Branch, seqs_in
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.past_windows import (
@@ -41,7 +48,7 @@ from context_node.contexts.window.tombstones import (
 )
 from context_node.contexts.window.window import Window
 from context_node.replication.replica import Replica
-from context_node.service.base.history import HistoryReader
+from context_node.service.history import HistoryReader
 
 MESSAGES_PER_READ = 200
 PROMPT_MESSAGES_PER_READ = 4
@@ -49,81 +56,6 @@ REWRITES_PER_SLICE = 50
 
 MESSAGES_AT_ONCE = 1_000
 """Number of messages above which a thread makes a window. It takes up to 5 µs for each."""
-
-
-async def read_past_window(
-    histories: HistoryReader, replica: Replica, context: Context, version: int
-) -> PastWindow:
-    """The window at `version`, and the newest seq at that time. Raises `VersionConflict` for a
-    version that the context has not reached, `VersionGone` for one from before a restore or with an
-    earlier form of a message, and `ArchiveUnavailable`."""
-    meta = context.meta
-    if version > meta.version:
-        raise VersionConflict(
-            f"The context is at version {meta.version}, not yet at {version}.",
-            version=meta.version,
-            last_seq=meta.last_seq,
-        )
-    await replica.stored()
-    found = replica.store.last_rewrite(context.ordinal, version)
-    rewrite: RewriteRecord | None = None
-    extents = []
-    if found is not None:
-        rewrite = read_rewrite(found.record)
-        if rewrite.last_seq < 0:
-            oldest = next_known_version(replica, context, version)
-            raise VersionGone(
-                f"The window at version {version} is not stored: it is from before a restore from"
-                f" the archive, or of a branch that this fork lacks. The next one has {oldest}.",
-                oldest_version=oldest,
-            )
-        extents = _extents(replica, context, rewrite)
-
-    held: list[StoredMessage] = []
-    for first, last in held_ranges(extents):
-        held += await histories.stored_messages(replica, context, first, last)
-    later: list[StoredMessage] = []
-    seq = 1 if rewrite is None else rewrite.last_seq + 1
-    while seq <= meta.last_seq and (
-        not later or info_decoder.decode(later[-1].info).version <= version
-    ):
-        end = min(meta.last_seq, seq + MESSAGES_PER_READ - 1)
-        later += await histories.stored_messages(replica, context, seq, end)
-        seq = end + 1
-    if replica.context(context.id) is not context:
-        raise not_found(context.id)  # It was purged during the read.
-
-    def build() -> PastWindow:
-        return past_window(
-            version,
-            0 if found is None else found.version,
-            rewrite,
-            extents,
-            {row.seq: (row.body, info_decoder.decode(row.info)) for row in held},
-            ((row.seq, row.body, info_decoder.decode(row.info)) for row in later),
-        )
-
-    # In a thread, because a large window takes up to 0.2 s.
-    return await in_thread(build)
-
-
-def next_known_version(replica: Replica, context: Context, version: int) -> int:
-    """The first version from this one on whose last rewrite is stored."""
-    store, found = replica.store, replica.store.last_rewrite(context.ordinal, version)
-    while found is not None and read_rewrite(found.record).last_seq < 0:
-        (found,) = store.rewrites(context.ordinal, found.version + 1, context.meta.version, 1)
-        version = found.version
-    return version
-
-
-def _extents(replica: Replica, context: Context, rewrite: RewriteRecord) -> list[Extent]:
-    """The extents of a rewrite's window, with the summaries that earlier rewrites have."""
-    others = [
-        read_rewrite(record)
-        for at in (0, *needed_versions(rewrite))
-        for _, record in replica.store.rewrites(context.ordinal, at, at)
-    ]
-    return whole_extents(rewrite, others)
 
 
 class WindowAtMessage(NamedTuple):
@@ -136,148 +68,249 @@ class WindowAtMessage(NamedTuple):
     """Those at the extents."""
 
 
-async def read_window_at_message(
-    histories: HistoryReader,
-    replica: Replica,
-    context: Context,
-    seq: int,
-    known: Mapping[int, StoredMessage] | None = None,
-) -> WindowAtMessage:
-    """The window of the last time when message `seq` was the head. `known` are messages that need
-    not be read.
+class PastWindows:
+    """The earlier windows of one context. Reads raise `ArchiveUnavailable`, and `ContextNotFound`
+    after a purge."""
 
-    If the window is not known, because the context was restored since, it is the newest messages of
-    the branch that the budget takes, and the system messages at its beginning."""
-    if not seq:
-        return WindowAtMessage(0, [], ())
-    meta, branch = context.meta, context.meta.tree.branch(seq)
-    # It stopped being the head when a message followed it, or with a switch.
-    newest = max([seq, *meta.tree.children(seq, meta.last_seq)])
-    version = meta.version if seq == meta.head_seq else dict(meta.tree.left).get(seq, 0)
-    if not _is_stored(replica, context, newest):
-        await replica.stored()
-    (row,) = await _read(histories, replica, context, [(newest, newest)])
-    version = max(version, info_decoder.decode(row.info).version)
-    base_version, rewrite = await _last_rewrite_on(histories, replica, context, branch, version)
-    extents: list[Extent] = []
-    returning: list[Range] = []
-    if rewrite is None:
-        later = branch.ranges
-    elif rewrite.last_seq >= 0:
-        extents = _extents(replica, context, rewrite)
-        later = branch.between(rewrite.head_seq + 1, seq)
-        if rewrite.uncovered:
-            newest_ranges = merged(await _newest_ranges(histories, replica, context, branch))
-            returning = without(newest_ranges, without(newest_ranges, rewrite.uncovered))
-    else:
-        later = await _newest_ranges(histories, replica, context, branch)
-    rows = dict(known or {})
-    wanted = merged([*held_ranges(extents), *later, *returning])
-    missing = without(wanted, merged((at, at) for at in rows))
-    rows.update((row.seq, row) for row in await _read(histories, replica, context, missing))
-    rows = {at: rows[at] for at in seqs_in(wanted)}
-    if len(rows) > MESSAGES_AT_ONCE:
-        extents, held_seqs = await in_thread(_with_later, extents, later, returning, rows)
-    else:
-        extents, held_seqs = _with_later(extents, later, returning, rows)
-    return WindowAtMessage(base_version, extents, tuple(rows[at] for at in sorted(held_seqs)))
+    def __init__(self, histories: HistoryReader, replica: Replica, context: Context) -> None:
+        self._replica = replica
+        self._context = context
+        self._read = partial(histories.stored_messages, replica, context)
+        self._last_rewrite = partial(replica.store.last_rewrite, context.ordinal)
+        self._rewrites = partial(replica.store.rewrites, context.ordinal)
 
+    async def at_version(self, version: int) -> PastWindow:
+        """The window at `version`, and the newest seq at that time. Raises `VersionConflict` for a
+        version that the context has not reached, and `VersionGone` for one from before a restore or
+        with an earlier revision of a message."""
+        meta = self._context.meta
+        if version > meta.version:
+            raise VersionConflict(
+                f"The context is at version {meta.version}, not yet at {version}.",
+                version=meta.version,
+                last_seq=meta.last_seq,
+            )
+        await self._replica.stored()
+        found = self._last_rewrite(version)
+        rewrite: RewriteRecord | None = None
+        extents = []
+        if found is not None:
+            rewrite = read_rewrite(found.record)
+            if rewrite.last_seq < 0:
+                oldest = self.next_known_version(version)
+                raise VersionGone(
+                    f"The window at version {version} is not stored: it is from before a restore"
+                    " from the archive, or of a branch that this fork lacks."
+                    f" The next one has {oldest}.",
+                    oldest_version=oldest,
+                )
+            extents = self._extents(rewrite)
 
-async def read_version_at_message(
-    histories: HistoryReader, replica: Replica, context: Context, seq: int
-) -> int:
-    """The newest version at which the context had no message after `seq`, which is not its
-    newest."""
-    if not seq:
-        return 0
-    if not _is_stored(replica, context, seq + 1):
-        await replica.stored()
-    rows = await _read(histories, replica, context, [(seq, seq + 1)])
-    own, following = (info_decoder.decode(row.info).version for row in rows)
-    store, ordinal = replica.store, context.ordinal
-    found = store.last_rewrite(ordinal, following)
-    while found is not None and read_rewrite(found.record).last_seq > seq:
-        found = store.last_rewrite(ordinal, found.version - 1)
-    # A batch has one version, so a fork within it begins before that.
-    is_within = own == following or any(
-        read_rewrite(record).last_seq > seq for _, record in store.rewrites(ordinal, own, own)
-    )
-    return max(0 if found is None else found.version, own - is_within)
+        held = await self._read(held_ranges(extents))
+        later: list[StoredMessage] = []
+        seq = 1 if rewrite is None else rewrite.last_seq + 1
+        while seq <= meta.last_seq and (
+            not later or info_decoder.decode(later[-1].info).version <= version
+        ):
+            end = min(meta.last_seq, seq + MESSAGES_PER_READ - 1)
+            later += await self._read([(seq, end)])
+            seq = end + 1
+        if self._replica.context(self._context.id) is not self._context:
+            raise not_found(self._context.id)  # It was purged during the read.
 
+        def build() -> PastWindow:
+            return past_window(
+                version,
+                0 if found is None else found.version,
+                rewrite,
+                extents,
+                {row.seq: (row.body, info_decoder.decode(row.info)) for row in held},
+                ((row.seq, row.body, info_decoder.decode(row.info)) for row in later),
+            )
 
-async def read_prompt_seq(
-    histories: HistoryReader, replica: Replica, context: Context, head: int
-) -> int:
-    """`HistoryMeta.prompt_seq` for the branch that ends at message `head`."""
-    meta, branch = context.meta, context.meta.tree.branch(head)
-    prompt_seq = branch.shared_seq(meta.branch)
-    if prompt_seq > meta.history.prompt_seq:
-        return meta.history.prompt_seq
-    while ranges := branch.after(prompt_seq, PROMPT_MESSAGES_PER_READ):
-        await replica.stored()
-        for row in await _read(histories, replica, context, ranges):
-            info = info_decoder.decode(row.info)
-            if not info.is_prompt and not all(part.is_unseen() for part in info.parts):
-                return prompt_seq
-            prompt_seq = row.seq
-    return prompt_seq
+        # In a thread, because a large window takes up to 0.2 s.
+        return await in_thread(build)
 
+    async def at_message(
+        self, seq: int, known: Mapping[int, StoredMessage] | None = None
+    ) -> WindowAtMessage:
+        """The window of the last time when message `seq` was the head. `known` are messages that
+        need not be read.
 
-async def _read(
-    histories: HistoryReader, replica: Replica, context: Context, ranges: Sequence[Range]
-) -> list[StoredMessage]:
-    rows = await histories.stored_ranges(replica, context, ranges)
-    if len(rows) < count_in(ranges):
-        raise not_found(context.id)  # it was purged during the read
-    return rows
+        If the window is not known, because the context was restored since, it is the newest
+        messages of the branch that the budget takes, and the system messages at its beginning."""
+        if not seq:
+            return WindowAtMessage(0, [], ())
+        meta, branch = self._context.meta, self._context.meta.tree.branch(seq)
+        # It stopped being the head when a message followed it, or with a switch.
+        newest = max([seq, *meta.tree.children(seq, meta.last_seq)])
+        version = meta.version if seq == meta.head_seq else dict(meta.tree.left).get(seq, 0)
+        if not self._is_stored(newest):
+            await self._replica.stored()
+        version = max(version, await self._version_of(newest))
+        base_version, rewrite = await self._last_rewrite_on(branch, version)
+        extents: list[Extent] = []
+        returning: list[Range] = []
+        if rewrite is None:
+            later = branch.ranges
+        elif rewrite.last_seq >= 0:
+            extents = self._extents(rewrite)
+            later = branch.between(rewrite.head_seq + 1, seq)
+            if rewrite.uncovered:
+                newest_ranges = merged(await self._newest_ranges(branch))
+                returning = without(newest_ranges, without(newest_ranges, rewrite.uncovered))
+        else:
+            later = await self._newest_ranges(branch)
+        rows = dict(known or {})
+        wanted = merged([*held_ranges(extents), *later, *returning])
+        missing = without(wanted, merged((at, at) for at in rows))
+        rows.update((row.seq, row) for row in await self._read(missing))
+        rows = {at: rows[at] for at in seqs_in(wanted)}
+        if len(rows) > MESSAGES_AT_ONCE:
+            extents, held_seqs = await in_thread(_with_later, extents, later, returning, rows)
+        else:
+            extents, held_seqs = _with_later(extents, later, returning, rows)
+        return WindowAtMessage(base_version, extents, tuple(rows[at] for at in sorted(held_seqs)))
 
+    async def version_at_message(self, seq: int) -> int:
+        """The newest version at which the context had no message after `seq`, which is not its
+        newest."""
+        if not seq:
+            return 0
+        if not self._is_stored(seq + 1):
+            await self._replica.stored()
+        rows = await self._read([(seq, seq + 1)])
+        own, following = (info_decoder.decode(row.info).version for row in rows)
+        found = self._last_rewrite(following)
+        while found is not None and read_rewrite(found.record).last_seq > seq:
+            found = self._last_rewrite(found.version - 1)
+        # A batch has one version, so a fork within it begins before that.
+        is_within = own == following or any(
+            read_rewrite(record).last_seq > seq for _, record in self._rewrites(own, own)
+        )
+        return max(0 if found is None else found.version, own - is_within)
 
-async def _last_rewrite_on(
-    histories: HistoryReader, replica: Replica, context: Context, branch: Branch, version: int
-) -> tuple[int, RewriteRecord | None]:
-    """The last rewrite up to `version` whose window is for a beginning of the branch, or that of a
-    restore, with its version."""
-    for number in count(1):
-        found = replica.store.last_rewrite(context.ordinal, version)
-        if found is None:
-            break
-        rewrite = read_rewrite(found.record)
-        head = rewrite.head_seq
-        is_usable = not head or not found.version or head in branch
-        if is_usable and 0 < head == rewrite.last_seq <= context.meta.history.grown_seq:
-            # It may have an earlier form of its head, whose last one came in a batch.
-            (row,) = await _read(histories, replica, context, [(head, head)])
-            is_usable = info_decoder.decode(row.info).version <= found.version
-        if is_usable:
-            return found.version, rewrite
-        version = found.version - 1
-        if number % REWRITES_PER_SLICE == 0:
+    async def prompt_seq(self, head: int) -> int:
+        """`HistoryMeta.prompt_seq` for the branch that ends at message `head`."""
+        meta, branch = self._context.meta, self._context.meta.tree.branch(head)
+        prompt_seq = branch.shared_seq(meta.branch)
+        if prompt_seq > meta.history.prompt_seq:
+            return meta.history.prompt_seq
+        while ranges := branch.after(prompt_seq, PROMPT_MESSAGES_PER_READ):
+            await self._replica.stored()
+            for row in await self._read(ranges):
+                info = info_decoder.decode(row.info)
+                if not info.is_prompt and not all(part.is_unseen() for part in info.parts):
+                    return prompt_seq
+                prompt_seq = row.seq
+        return prompt_seq
+
+    def next_known_version(self, version: int) -> int:
+        """The first version from this one on whose last rewrite is stored."""
+        store, context, found = self._replica.store, self._context, self._last_rewrite(version)
+        while found is not None and read_rewrite(found.record).last_seq < 0:
+            (found,) = store.rewrites(context.ordinal, found.version + 1, context.meta.version, 1)
+            version = found.version
+        return version
+
+    async def nearest_version(self, version: int, side: Literal["earlier", "later"]) -> int:
+        """The nearest version on this side of one that is gone. It is a later one if no earlier one
+        has messages."""
+        await self._replica.stored()
+        last_seq, present = self._context.meta.last_seq, self._context.meta.version
+        if side == "earlier" and (earlier := await self._at_most(version, last_seq)):
+            return earlier
+        while version < present and await self._at_most(version, last_seq) != version:
+            if (known := self.next_known_version(version)) > version:
+                version = known
+                continue
+            seq = await self._count_upto(version, last_seq) + 1
+            version = await self._version_of(seq) if seq <= last_seq else present
+        return version
+
+    async def _at_most(self, version: int, last_seq: int) -> int:
+        """The newest version up to this one that is not gone; 0 if there is none."""
+        seq = await self._count_upto(version, last_seq)
+        saved = await self._version_of(seq) if seq else 0
+        while (found := self._last_rewrite(version)) is not None:
+            newest_seq = read_rewrite(found.record).last_seq
+            if newest_seq < 0:
+                return 0
+            if newest_seq <= seq:
+                return max(found.version, saved)
+            # This window has an earlier revision of the next message.
+            version = found.version - 1
+            if version < saved:
+                seq = await self._count_upto(version, last_seq)
+                saved = await self._version_of(seq) if seq else 0
             await next_slice()
-    return 0, None
+        return saved
 
+    async def _count_upto(self, version: int, last_seq: int) -> int:
+        """The number of messages that had their last revision at `version`."""
+        low, high = 0, last_seq
+        while low < high:
+            middle = (low + high + 1) // 2
+            if await self._version_of(middle) <= version:
+                low = middle
+            else:
+                high = middle - 1
+        return low
 
-async def _newest_ranges(
-    histories: HistoryReader, replica: Replica, context: Context, branch: Branch
-) -> list[Range]:
-    """The system messages at the beginning of a branch, and as many of its newest messages as the
-    budget takes."""
-    prompt_seq = await read_prompt_seq(histories, replica, context, branch.head)
-    rest = Branch(branch.between(prompt_seq + 1, branch.head))
-    first, tokens = branch.head + 1, 0
-    while tokens <= context.meta.config.token_budget and (
-        ranges := rest.before(first, MESSAGES_PER_READ)
-    ):
-        rows = await _read(histories, replica, context, ranges)
-        tokens += sum(stored_tokens(row.info) for row in rows)
-        first = ranges[0][0]
-    return branch.between(1, prompt_seq) + rest.between(first, branch.head)
+    async def _version_of(self, seq: int) -> int:
+        (row,) = await self._read([(seq, seq)])
+        return info_decoder.decode(row.info).version
 
+    def _extents(self, rewrite: RewriteRecord) -> list[Extent]:
+        """The extents of a rewrite's window, with the summaries that earlier rewrites have."""
+        others = [
+            read_rewrite(record)
+            for at in (0, *needed_versions(rewrite))
+            for _, record in self._rewrites(at, at)
+        ]
+        return whole_extents(rewrite, others)
 
-def _is_stored(replica: Replica, context: Context, seq: int) -> bool:
-    """Whether the database has everything that windows up to message `seq` need. A flush takes
-    longer than to read them."""
-    pending = replica.machine.changes.rewrites
-    return seq < context.tail_from and all(row[0] != context.ordinal for row in pending)
+    async def _last_rewrite_on(
+        self, branch: Branch, version: int
+    ) -> tuple[int, RewriteRecord | None]:
+        """The last rewrite up to `version` whose window is for a beginning of the branch, or that
+        of a restore, with its version."""
+        for number in count(1):
+            found = self._last_rewrite(version)
+            if found is None:
+                break
+            rewrite = read_rewrite(found.record)
+            head = rewrite.head_seq
+            is_usable = not head or not found.version or head in branch
+            if is_usable and 0 < head == rewrite.last_seq <= self._context.meta.history.grown_seq:
+                # It may have an earlier revision of its head, whose last one came in a batch.
+                is_usable = await self._version_of(head) <= found.version
+            if is_usable:
+                return found.version, rewrite
+            version = found.version - 1
+            if number % REWRITES_PER_SLICE == 0:
+                await next_slice()
+        return 0, None
+
+    async def _newest_ranges(self, branch: Branch) -> list[Range]:
+        """The system messages at the beginning of a branch, and as many of its newest messages as
+        the budget takes."""
+        prompt_seq = await self.prompt_seq(branch.head)
+        rest = Branch(branch.between(prompt_seq + 1, branch.head))
+        first, tokens = branch.head + 1, 0
+        while tokens <= self._context.meta.config.token_budget and (
+            ranges := rest.before(first, MESSAGES_PER_READ)
+        ):
+            rows = await self._read(ranges)
+            tokens += sum(stored_tokens(row.info) for row in rows)
+            first = ranges[0][0]
+        return branch.between(1, prompt_seq) + rest.between(first, branch.head)
+
+    def _is_stored(self, seq: int) -> bool:
+        """Whether the database has everything that windows up to message `seq` need. A flush
+        takes longer than to read them."""
+        context, pending = self._context, self._replica.machine.changes.rewrites
+        return seq < context.tail_from and all(row[0] != context.ordinal for row in pending)
 
 
 def _with_later(

@@ -1,17 +1,18 @@
 """Renders a window as JSON for one format and model: whole, or as a patch to the client's window.
 
     position = rendered.resume(epoch, metadata)
-    if not await rendered.write(metadata, preamble, bodies_from(position), sealed_count):
+    if not await rendered.render(metadata, preamble, bodies_from(position), sealed_count):
         ...    # once more: the position is now 0
     pieces, is_patch = rendered.document.render(base)
     # {"messages": [what follows], …, "keep": {"messages": 412, "tools": true}, "base": "…"}
 
-A `RenderedWindow` remembers how far the format's writer has come. A step writes only the messages
-that are not settled. A write from nothing is the same, in slices.
+A `RenderedWindow` remembers how far the format's writer has come. A step renders only the messages
+that are not settled. Rendering from nothing is the same, in slices.
 
-A base is a few marks. A mark is a number of elements and their digest, which also covers the name
-of the member. So a base names content only: any node can check it, and a node keeps nothing about
-its clients. A client keeps only what has the same digest here, so a patch is never wrong.
+A base names a few prefixes of the client's arrays. A `Prefix` is a number of elements and their
+digest, which also covers the name of the member. So a base names content only: any node can check
+it, and a node keeps nothing about its clients. A client keeps only what has the same digest here,
+so a patch is never wrong.
 """
 
 from array import array as packed_array
@@ -36,12 +37,12 @@ from context_node.contexts.render import preamble_settings
 from context_node.contexts.window.preambles import Preamble
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import file_keys, inline_bytes, may_have_files
-from context_node.service.base.models import about_model
+from context_node.service.lookups import about_model
 from context_node.tokens.counting import may_block
 from context_node.tokens.files import measure
 
 SLICE_BYTES = 48 * 1024
-"""Size of the messages that are written before other requests run: about 3 ms."""
+"""Size of the messages that are rendered before other requests run: about 3 ms."""
 
 THREAD_ABOVE_BYTES = 8 * SLICE_BYTES
 """A slice grows while the writer settles nothing. Above this size a thread writes it."""
@@ -57,8 +58,8 @@ CHUNK_BYTES = 128 * 1024
 PACKED_BYTES_MIN = 16 * 1024
 """Fewer bytes compress badly, so `pack` leaves them."""
 
-Mark = tuple[int, bytes]
-_MARK = Struct(f">I{DIGEST_BYTES}s")
+Prefix = tuple[int, bytes]
+_PREFIX = Struct(f">I{DIGEST_BYTES}s")
 
 _decode = msgspec.json.Decoder().decode
 _encode = msgspec.json.Encoder().encode
@@ -219,15 +220,15 @@ class Array:
         later = count - len(self._settled)
         return self._settled.digest(count) if later < 0 else self._digests[later]
 
-    def marks(self) -> list[Mark]:
+    def prefixes(self) -> list[Prefix]:
         """The prefixes that a later window probably has. A new message often changes only the last
         element, and seldom a settled one."""
         counts = {len(self._settled), max(len(self._settled), self.count - 1), self.count}
         return [(count, self.digest(count)) for count in sorted(counts) if count]
 
-    def kept_count(self, marks: Sequence[Mark]) -> int:
-        """The length of the longest prefix that one of the marks names."""
-        counts = [at for at, digest in marks if at <= self.count and self.digest(at) == digest]
+    def kept_count(self, prefixes: Sequence[Prefix]) -> int:
+        """The length of the longest of these prefixes that the array has."""
+        counts = [at for at, digest in prefixes if at <= self.count and self.digest(at) == digest]
         return max(counts, default=0)
 
     def read(self, position: int) -> list[bytes]:
@@ -255,16 +256,16 @@ class Document:
     def render(self, base: str | None) -> tuple[list[bytes], bool]:
         """The JSON in pieces, and whether the client keeps anything. Without a `base` it is the
         whole window and nothing else."""
-        marks = _read_base(base) if base else []
+        prefixes = _read_base(base) if base else []
         pieces: list[bytes] = [b"{"]
         keep: list[bytes] = []
         for array in self._arrays:
-            count = array.kept_count(marks)
+            count = array.kept_count(prefixes)
             pieces += [b'"%b":[' % array.name, *array.read(count), b"],"]
             if count:
                 keep.append(b'"%b":%d' % (array.name, count))
         for name, (json, digest) in self._members:
-            if (0, digest) in marks:
+            if (0, digest) in prefixes:
                 keep.append(b'"%b":true' % name.encode())
             else:
                 pieces += [b'"%b":' % name.encode(), json, b","]
@@ -274,9 +275,9 @@ class Document:
         return pieces, bool(keep)
 
     def _base(self) -> bytes:
-        marks = [mark for array in self._arrays for mark in array.marks()]
-        marks += [(0, each.digest) for _, each in self._members]
-        packed = b"".join([_MARK.pack(*mark) for mark in marks])
+        prefixes = [prefix for array in self._arrays for prefix in array.prefixes()]
+        prefixes += [(0, each.digest) for _, each in self._members]
+        packed = b"".join([_PREFIX.pack(*prefix) for prefix in prefixes])
         return urlsafe_b64encode(packed).rstrip(b"=") or b"none"
 
 
@@ -289,12 +290,12 @@ class _Encoded(NamedTuple):
 
 
 class RenderedWindow:
-    """One caller at a time may write. If it is cancelled, the next one goes on where it stopped."""
+    """One caller at a time may render. If it is cancelled, the next goes on where it stopped."""
 
     def __init__(self, variant: Variant) -> None:
         self.variant = variant
         self.document: Document | None = None
-        """The whole window after a successful `write`. It has stubs, never contents."""
+        """The whole window after a successful `render`. It has stubs, never contents."""
         self.file_bytes = 0
         """The size of the base64 that the stubs of the document stand for."""
         self._origin: object = None
@@ -330,7 +331,7 @@ class RenderedWindow:
 
     @property
     def is_begun(self) -> bool:
-        """False if the next write is one from nothing."""
+        """False if the next `render` begins from nothing."""
         return self._writer is not None or bool(self._position)
 
     def pack(self) -> None:
@@ -339,7 +340,7 @@ class RenderedWindow:
         self._omitted.pack()
 
     def resume(self, epoch: object, metadata: WindowMetadata) -> int:
-        """The position of the first item that `write` needs. `epoch` must differ from the last one
+        """The position of the first item that `render` needs. `epoch` must differ from the last one
         unless the sealed items have only grown at their end."""
         self.document = None
         # Equal origins have equal writers. `prefix_hash` covers instructions and tools.
@@ -350,19 +351,19 @@ class RenderedWindow:
             self._begin_again()
         return self._position
 
-    async def write(
+    async def render(
         self,
         metadata: WindowMetadata,
         preamble: Preamble,
         bodies: Sequence[bytes],
         sealed_count: int,
     ) -> bool:
-        """Write the items from the position of `resume` on, and make the `document`. Only the
+        """Render the items from the position of `resume` on, and make the `document`. Only the
         window's first `sealed_count` items stay as they are. Returns False if earlier items are
         needed too."""
         self.file_keys = self._settled_keys
         if self.variant.format == formats.PARTS:
-            await self._write_parts(metadata, preamble, bodies, sealed_count)
+            await self._render_parts(metadata, preamble, bodies, sealed_count)
             return True
         first = self._position
         end = min(len(bodies), self._given_count - first)
@@ -398,7 +399,7 @@ class RenderedWindow:
         self._finish(arrays, rest._replace(omitted=omitted), self.variant.encode(metadata, step))
         return True
 
-    async def _write_parts(
+    async def _render_parts(
         self,
         metadata: WindowMetadata,
         preamble: Preamble,
@@ -500,9 +501,9 @@ def _empty_digest(name: str) -> bytes:
     return blake2b(name.encode(), digest_size=DIGEST_BYTES).digest()
 
 
-def _read_base(base: str) -> list[Mark]:
-    """The marks in a base; none if no node has made it."""
+def _read_base(base: str) -> list[Prefix]:
+    """The prefixes in a base; none if no node has made it."""
     try:
-        return list(_MARK.iter_unpack(urlsafe_b64decode(base + "==")))
+        return list(_PREFIX.iter_unpack(urlsafe_b64decode(base + "==")))
     except (ValueError, StructError):
         return []

@@ -1,16 +1,23 @@
 """Reads windows: the present one, also fitted to another budget, and those of earlier versions.
 
-`sources` finds the items, `rendering` writes the new ones in the read's format and makes the
-response, and the `WindowCache` keeps the result for the next read.
+A `WindowView` is the window that a read renders, before it has a format: stored or past, and fitted
+if need be. `rendering` renders its new items in the read's format and makes the response, and the
+`WindowCache` keeps the result for the next read.
+
+A read may name another model than its context's. The window is then fitted only if it is above that
+model's budget, by that model's way of counting.
 """
 
 import asyncio
+import dataclasses
 from collections import OrderedDict
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from random import Random
 
 import msgspec
+from msgspec.structs import replace
 
 from context_node.admission.scheduler import in_thread, next_slice
 from context_node.contexts.api.errors import (
@@ -21,33 +28,42 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.api.requests import ReadWindow
 from context_node.contexts.api.views import Explained, WindowJson, WindowMetadata
+from context_node.contexts.apply.recounts import recounted_item
 from context_node.contexts.compaction.explanations import Explanation
-from context_node.contexts.compaction.fitting import fit
-from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX, needs_compaction
-from context_node.contexts.shard.commands import Rules
-from context_node.contexts.shard.context import Context, extra_tokens
+from context_node.contexts.compaction.fitting import Fitting, fit
+from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_compaction
+from context_node.contexts.render import render_window, window_metadata
+from context_node.contexts.shard.commands import Defaults, Rules
+from context_node.contexts.shard.context import (
+    Config,
+    Context,
+    ContextMeta,
+    Recounted,
+    extra_tokens,
+    messages_budget,
+)
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.past_windows import RewriteRecord, read_rewrite
-from context_node.contexts.shard.shard_state import not_found
-from context_node.contexts.window.items import FILE_WEIGHT_DIVISOR
+from context_node.contexts.window.items import FILE_WEIGHT_DIVISOR, MARKER, Item
+from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleInfo, Sizes
+from context_node.contexts.window.window import Window
+from context_node.formats.acceptance import model_named, plain_name
 from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
-from context_node.service.base.history import HistoryReader
-from context_node.service.base.lookups import find_context
-from context_node.service.base.preparation import MessagePreparer
-from context_node.service.base.routing import On, OperationRouter, read
+from context_node.service.history import HistoryReader
+from context_node.service.lookups import find_context, model_members, require_context
+from context_node.service.preparation import MessagePreparer, count_preamble, defaults_for
+from context_node.service.routing import On, Operations, read
+from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.rendering import RenderedWindow, Variant
-from context_node.service.windows.sources import (
-    OtherCount,
-    Source,
-    after_adoption,
-    fitted,
-    fitted_to_model,
-    may_exceed,
-    past_source,
-    present_source,
-)
-from context_node.service.windows.versions import Versions
+
+FITTED_HERE_MAX = 500
+"""Larger windows are fitted to another budget in a thread: it takes up to 0.3 s."""
+
+GROWTH_MAX = 16
+"""A window is counted again only above this fraction of the model's budget. Text takes at most
+three times as many tokens with another model, and a page of a PDF twelve times. Files that
+the context's model does not read cost almost nothing, so many bytes have the same effect."""
+
 
 WINDOW_FILE_BYTES_MAX = FILE_WEIGHT_DIVISOR * WINDOW_BYTES_MAX
 """Maximum size of the base64 in a response. Compaction keeps a window below it, except for its
@@ -58,6 +74,80 @@ ENTRY_BYTES = 4_000
 
 REWRITES_MAX = 20_000
 """Maximum number of rewrites that an explanation reads. What left before them is `unknown`."""
+
+
+class WindowView(msgspec.Struct):
+    """A window with what its metadata depends on. `meta`, `window` and `stored` may be the
+    context's own, so a reader that awaits needs a `copy`."""
+
+    meta: ContextMeta
+    preamble: Preamble
+    plan: Plan
+    window: Window
+    stored: Window
+    """The window before it was fitted."""
+    version: int
+    last_seq: int
+    head_seq: int
+    epoch: object
+    """While it is equal, the first `sealed_count` items have only grown at their end."""
+    sealed_count: int
+
+    def copy(self) -> "WindowView":
+        """The view as it is now."""
+        stored = self.stored.copy()
+        window = stored if self.window is self.stored else self.window.copy()
+        return replace(self, meta=self.meta.copy(), window=window, stored=stored)
+
+    def metadata(self) -> WindowMetadata:
+        """What the window says besides its messages."""
+        return window_metadata(
+            _after_adoption(self.meta, self.window),
+            self.plan,
+            version=self.version,
+            last_seq=self.last_seq,
+            head_seq=self.head_seq,
+            tokenizer=self.meta.config.tokenizer,
+            about_model=model_members(self.meta.config),
+            extra_tokens=extra_tokens(self.meta),
+            preamble=self.preamble,
+        )
+
+    def render(self) -> bytes:
+        """The whole window as JSON, in the format `parts`."""
+        return render_window(self.metadata(), self.window.items, self.preamble)
+
+
+class OtherCount:
+    """The size of a growing window for one other model. Each sealed item is counted once, and none
+    stays in memory."""
+
+    def __init__(self) -> None:
+        self._epoch: object = None
+        self._position = self._tokens = 0
+        self._has_exceeded = False
+        self._preamble = b"", Sizes()
+        """The digest of the instructions and tools, and their sizes."""
+
+    def exceeds(self, view: WindowView) -> bool:
+        """Whether the window was too large before, and has only grown since."""
+        return self._has_exceeded and view.epoch == self._epoch
+
+    async def fits(self, view: WindowView, model: str, preparer: MessagePreparer) -> bool:
+        """Whether the window fits `model`, as it is at the call."""
+        if view.epoch != self._epoch:
+            self._epoch, self._position, self._tokens = view.epoch, 0, 0
+        meta, wanted = view.meta.copy(), defaults_for(model, Defaults())
+        items = await _recounted(view.window.items_from(self._position), wanted, preparer)
+        if meta.window.preamble.digest != self._preamble[0]:
+            sizes = await count_preamble(view.preamble, wanted.tokenizer)
+            self._preamble = meta.window.preamble.digest, sizes
+        tokens = self._tokens + sum(item.tokens for item in items)
+        sealed = items[: max(0, view.sealed_count - self._position)]
+        self._position += len(sealed)
+        self._tokens += sum(item.tokens for item in sealed)
+        self._has_exceeded = tokens > messages_budget(_as_if(meta, wanted, self._preamble[1]))
+        return not self._has_exceeded
 
 
 @dataclass(slots=True, eq=False)
@@ -82,7 +172,7 @@ class WindowCounts:
     """What reads of windows have cost since the start."""
 
     hits: int = 0
-    """Reads that wrote only new messages, or none."""
+    """Reads that rendered only new messages, or none."""
     writes_from_nothing: int = 0
     patches: int = 0
     evictions: int = 0
@@ -93,7 +183,7 @@ class WindowCache:
     only. An entry survives when its context is unloaded.
 
         entry = cache.entry(shard, context_id, variant)
-        ...    # write `entry.rendered`, under `entry.lock`
+        ...    # render `entry.rendered`, under `entry.lock`
         cache.account(entry)
 
     A full cache first compresses windows, the least recently used first. Only then does it drop
@@ -182,11 +272,9 @@ class WindowCache:
 
 
 @dataclass(kw_only=True, eq=False)
-class WindowReads:
+class WindowReads(Operations):
     """The read operations on windows. Each raises `ContextNotFound` for an unknown context."""
 
-    shards: ShardDirectory
-    router: OperationRouter | None
     histories: HistoryReader
     preparer: MessagePreparer
     cache: WindowCache
@@ -195,7 +283,7 @@ class WindowReads:
     @read(On.SHARD_REPLICA)
     async def window(self, context_id: str, request: ReadWindow) -> WindowJson:
         """The window in a format: whole, as a patch, or without a body if the caller has its ETag.
-        Raises `VersionConflict` for `if_version`, and the errors of `read_past_window`."""
+        Raises `VersionConflict` for `if_version`, and the errors of `PastWindows.at_version`."""
         replica, _ = await find_context(self.shards, context_id, request.local)
         return await self.read_on(replica, context_id, request)
 
@@ -214,7 +302,7 @@ class WindowReads:
         try:
             # Reads that wait here find the window rendered.
             async with entry.lock:
-                version = await self._write(replica, context_id, request, entry)
+                version = await self._render(replica, context_id, request, entry)
                 document = entry.rendered.document
                 assert document is not None
                 if request.etag is not None and _has_tag(request.etag, document.etag):
@@ -229,7 +317,7 @@ class WindowReads:
         finally:
             cache.account(entry)
 
-    async def _write(
+    async def _render(
         self, replica: Replica, context_id: str, request: ReadWindow, entry: Entry
     ) -> int:
         """Give the entry the document that the request asks for. Returns the window's version."""
@@ -244,62 +332,60 @@ class WindowReads:
                 counts.hits += 1
                 return context.meta.version
             entry.stamp = None
-            source = await self._source(replica, context, request)
-            is_in_doubt = may_exceed(source, model)
-            if is_in_doubt and (not counts_new_items or entry.other_count.exceeds(source)):
-                source = await fitted_to_model(source, model or "", self.preparer, context)
+            view = await self._view(replica, context, request)
+            is_in_doubt = may_exceed(view, model)
+            if is_in_doubt and (not counts_new_items or entry.other_count.exceeds(view)):
+                view = await fitted_to_model(view, model or "", self.preparer, context)
                 is_in_doubt = False
             if request.explain:
-                source = source.copy()
-                metadata = await _explained(replica, context, source)
+                view = view.copy()
+                metadata = await _explained(replica, context, view)
             elif request.at_version is not None:
-                metadata = await in_thread(source.metadata)  # It hashes the whole prefix.
+                metadata = await in_thread(view.metadata)  # It hashes the whole prefix.
             else:
-                metadata = source.metadata()
-            items = source.window.items_from(rendered.resume(source.epoch, metadata))
+                metadata = view.metadata()
+            items = view.window.items_from(rendered.resume(view.epoch, metadata))
             # The context may change from here on.
-            if is_in_doubt and not await entry.other_count.fits(source, model or "", self.preparer):
+            if is_in_doubt and not await entry.other_count.fits(view, model or "", self.preparer):
                 counts_new_items = False
                 continue
             was_begun = rendered.is_begun
             bodies = [item.body for item in items]
-            if await rendered.write(metadata, source.preamble, bodies, source.sealed_count):
+            if await rendered.render(metadata, view.preamble, bodies, view.sealed_count):
                 counts.hits += was_begun
                 counts.writes_from_nothing += not was_begun
                 entry.stamp = stamp
-                return source.version
+                return view.version
 
-    async def _source(self, replica: Replica, context: Context, request: ReadWindow) -> Source:
+    async def _view(self, replica: Replica, context: Context, request: ReadWindow) -> WindowView:
         """The window at the request's version, fitted to its budget or to a newer policy."""
         items_max, budget_tokens = self.rules.window_items_max, request.budget_tokens
         if request.at_version is not None:
-            read_at = partial(past_source, self.histories, replica, context, items_max)
+            past = PastWindows(self.histories, replica, context)
+            read_at = partial(_past_view, past, replica, context, items_max)
             try:
-                source = await read_at(request.at_version)
+                view = await read_at(request.at_version)
             except VersionGone:
                 if request.nearest is None:
                     raise
-                await replica.stored()
-                versions = Versions(self.histories, replica, context)
-                source = await read_at(await versions.nearest(request.at_version, request.nearest))
+                nearest = await past.nearest_version(request.at_version, request.nearest)
+                view = await read_at(nearest)
             if budget_tokens is not None:
-                source, _ = await fitted(source, budget_tokens, None)
-            return source
-        source = present_source(replica, context, items_max)
+                view, _ = await fitted(view, budget_tokens, None)
+            return view
+        view = present_view(replica, context, items_max)
         if budget_tokens is not None or replica.machine.follows_newer_policy(context):
-            source, context.fitted = await fitted(source, budget_tokens, context.fitted)
-        return source
+            view, context.fitted = await fitted(view, budget_tokens, context.fitted)
+        return view
 
     def window_state(self, replica: Replica, context: Context) -> bytes:
         """The window without its messages, as JSON, for streams."""
-        window, plan = (
-            context.window,
-            replica.machine.live_plan(context, self.rules.window_items_max),
-        )
+        window = context.window
+        plan = replica.machine.live_plan(context, self.rules.window_items_max)
         if replica.machine.follows_newer_policy(context):
             window = fit(window, plan)
         meta = replica.machine.live_meta(context)
-        window = after_adoption(meta, window)
+        window = _after_adoption(meta, window)
         return msgspec.json.encode(
             {
                 "id": context.id,
@@ -319,10 +405,138 @@ class WindowReads:
         )
 
 
+def present_view(replica: Replica, context: Context, items_max: int) -> WindowView:
+    """The stored window."""
+    meta = replica.machine.live_meta(context)
+    return WindowView(
+        meta=meta,
+        preamble=replica.machine.preamble(meta.config, context.preamble),
+        plan=replica.machine.live_plan(context, items_max),
+        window=context.window,
+        stored=context.window,
+        version=meta.version,
+        last_seq=meta.last_seq,
+        head_seq=meta.head_seq,
+        epoch=context.epoch,
+        sealed_count=context.sealed_count,
+    )
+
+
+async def _past_view(
+    past: PastWindows, replica: Replica, context: Context, items_max: int, version: int
+) -> WindowView:
+    """The window at an earlier version. Budget and flags follow the present configuration, which
+    has no versions. Instructions and tools are left out if they have changed since."""
+    view = present_view(replica, context, items_max)
+    view.meta = meta = view.meta.copy()
+    view.window, view.last_seq, view.head_seq = await past.at_version(version)
+    view.stored, view.version = view.window, version
+    view.epoch, view.sealed_count = object(), view.window.count
+    if meta.window.preamble.version is None or version < meta.window.preamble.version:
+        view.preamble, meta.window.preamble = NO_PREAMBLE, PreambleInfo()
+        view.plan = dataclasses.replace(view.plan, budget=messages_budget(meta))
+    return view
+
+
+async def fitted(
+    view: WindowView, budget_tokens: int | None, fitting: Fitting | None
+) -> tuple[WindowView, Fitting]:
+    """The view fitted to its plan, with `budget_tokens` if given. `fitting` is the result of the
+    last time; if the window has only grown since, only the new items join."""
+    plan = view.plan
+    if budget_tokens is not None:
+        plan = dataclasses.replace(plan, budget=budget_tokens - extra_tokens(view.meta))
+    new = view.window.count - (0 if fitting is None else len(fitting.items))
+    if fitting is None or new > FITTED_HERE_MAX or not fitting.follow(view.window, plan):
+        if view.window.count > FITTED_HERE_MAX:
+            view = view.copy()
+            fitting = await in_thread(Fitting, view.window, plan)
+        else:
+            fitting = Fitting(view.window, plan)
+    window, epoch = fitting.window, fitting.epoch
+    return replace(view, plan=plan, window=window, epoch=epoch, sealed_count=window.count), fitting
+
+
+def _after_adoption(meta: ContextMeta, window: Window) -> Window:
+    """The window as rewritten now, if its policy has a new preamble that no command has adopted."""
+    if meta.window.preamble.version is not None:
+        return window
+    window = window.copy()
+    window.rewritten_version = meta.version
+    window.mark_stable(meta.sealed_seq, meta.open_seq)
+    return window
+
+
+def may_exceed(view: WindowView, model: str | None) -> bool:
+    """Whether a window may be too large for the model of a read. The context's own budget holds for
+    its own model, and for one of unknown size."""
+    if not model or _is_own(view.meta.config, model):
+        return False
+    budget = model_named(model).budget_tokens
+    tokens = view.window.tokens + max(0, extra_tokens(view.meta))
+    return 0 < budget < max(GROWTH_MAX * tokens, view.window.size_bytes)
+
+
+async def fitted_to_model(
+    view: WindowView, model: str, preparer: MessagePreparer, context: Context
+) -> WindowView:
+    """The view if it fits `model`; otherwise fitted to it, with that model's counts. The context
+    keeps the counts, so that the next read counts and fits only new messages."""
+    view, wanted, last = view.copy(), defaults_for(model, Defaults()), context.recounted
+    if last is None or (last.model, last.digest) != (model, view.meta.window.preamble.digest):
+        sizes = await count_preamble(view.preamble, wanted.tokenizer)
+        last = Recounted(model, view.meta.window.preamble.digest, sizes, {})
+    new = [item for item in view.window.items if item not in last.items]
+    fresh = dict(zip(new, await _recounted(new, wanted, preparer), strict=True))
+    counted = {item: fresh.get(item) or last.items[item] for item in view.window.items}
+    context.recounted = last = last._replace(items=counted)
+    meta = _as_if(view.meta, wanted, last.sizes)
+    items = [counted[item] for item in view.window.items]
+    if sum(item.tokens for item in items) <= messages_budget(meta):
+        return view
+    view.meta, view.preamble = meta, replace(view.preamble, sizes=last.sizes)
+    view.plan = dataclasses.replace(view.plan, budget=messages_budget(meta))
+    view.window = dataclasses.replace(view.window, recent=items)
+    view, fitting = await fitted(view, None, last.fitting)
+    context.recounted = last._replace(fitting=fitting)
+    return view
+
+
+def _is_own(config: Config, model: str) -> bool:
+    if model in (config.alias, config.model):
+        return True
+    is_same = plain_name(model) == plain_name(config.model)
+    return is_same and model_named(model).budget_tokens == model_named(config.model).budget_tokens
+
+
+async def _recounted(
+    items: Sequence[Item], wanted: Defaults, preparer: MessagePreparer
+) -> list[Item]:
+    counted = [item for item in items if item.kind != MARKER]
+    recounts = iter(await preparer.recount(counted, wanted.tokenizer, wanted.model))
+    return [
+        item if item.kind == MARKER else recounted_item(item, [next(recounts)]) for item in items
+    ]
+
+
+def _as_if(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMeta:
+    """A context as if it had the other model, and that model's budget."""
+    config = replace(
+        meta.config,
+        token_budget=wanted.token_budget,
+        tokenizer=wanted.tokenizer,
+        opening_tokens=wanted.opening_tokens,
+    )
+    # Reports may stand for tools that every model gets. That a count was too high does not carry
+    # over.
+    extras = tuple(max(0, extra) for extra in meta.window.extras)
+    preamble = replace(meta.window.preamble, sizes=sizes)
+    window = replace(meta.window, extras=extras, preamble=preamble)
+    return replace(meta, config=config, window=window)
+
+
 def _checked_context(replica: Replica, context_id: str, if_version: int | None) -> Context:
-    context = replica.context(context_id)
-    if context is None:
-        raise not_found(context_id)
+    context = require_context(replica, context_id)
     meta = context.meta
     if if_version is not None and if_version != meta.version:
         raise VersionConflict(
@@ -344,16 +558,12 @@ def _check_files(size: int) -> None:
 
 
 def _stamp(replica: Replica, context: Context, budget_tokens: int | None) -> object:
-    """All that the present window depends on, besides format and model."""
+    """All that the present window depends on, besides format and model. The generation is that of
+    the context's named policy; 0 if it has none."""
     meta = context.meta
-    return meta.incarnation, meta.revision, _generation(replica, context), budget_tokens
-
-
-def _generation(replica: Replica, context: Context) -> int:
-    """The generation of the context's named policy; 0 if it has none."""
-    ref = context.meta.config.policy.ref
-    policy = replica.machine.policies.get(ref) if ref is not None else None
-    return policy.record.generation if policy is not None else 0
+    policy = replica.machine.policies.get(meta.config.policy.ref or "")
+    generation = 0 if policy is None else policy.record.generation
+    return meta.incarnation, meta.revision, generation, budget_tokens
 
 
 def _has_tag(if_none_match: str, tag: str) -> bool:
@@ -365,13 +575,13 @@ def _has_tag(if_none_match: str, tag: str) -> bool:
     return tag in given or given == ["*"]
 
 
-async def _explained(replica: Replica, context: Context, source: Source) -> WindowMetadata:
+async def _explained(replica: Replica, context: Context, view: WindowView) -> WindowMetadata:
     """The metadata with `explanation`: what became of each message, and why. Reads the rewrites
     that led to the window, the newest first."""
-    version, branch = source.version, source.meta.tree.branch(source.head_seq).ranges
-    explanation = await in_thread(Explanation, source.window.items, source.last_seq, branch)
-    if source.window is not source.stored:
-        explanation.leave_out(source.stored.items)
+    version, branch = view.version, view.meta.tree.branch(view.head_seq).ranges
+    explanation = await in_thread(Explanation, view.window.items, view.last_seq, branch)
+    if view.window is not view.stored:
+        explanation.leave_out(view.stored.items)
     await replica.stored()
     unknown_to = 0
     rewrite: RewriteRecord | None = None
@@ -392,4 +602,4 @@ async def _explained(replica: Replica, context: Context, source: Source) -> Wind
         Explained(first, last, **cause.fields(), **explanation.additions(first, last))
         for first, last, cause in ranges
     ]
-    return msgspec.structs.replace(await in_thread(source.metadata), explanation=explained)
+    return replace(await in_thread(view.metadata), explanation=explained)

@@ -1,23 +1,52 @@
-"""Turns messages into prepared messages: counts their tokens and brings them into the form of the
-log."""
+"""Prepares what a command needs before it is proposed, above all token counts.
+
+Messages become prepared messages: their tokens are counted, and they get the form of the log. The
+context's model decides how tokens are counted, and gives the default budget. The `instructions` and
+`tools` of contexts and policies are counted here too, and so are the cuts of an open message before
+anything other than a save seals it.
+
+A policy is counted only with the tokenizers of its contexts, because each vocabulary takes memory.
+So each shard keeps the sizes of its own copy (`Policy.sizes`).
+"""
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from context_node import formats, tokens
-from context_node.admission.scheduler import next_slice, thread_job
+from context_node.admission.scheduler import in_thread, next_slice, thread_job
+from context_node.contexts.api.errors import ContextNotFound, InvalidRequest, accepted
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.api.usage import UNKNOWN_MODEL
 from context_node.contexts.compaction.plan import Strategy
 from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY
-from context_node.contexts.shard.commands import Recount
+from context_node.contexts.shard.commands import (
+    CopyPolicy,
+    CountCuts,
+    Defaults,
+    PolicyRecord,
+    Recount,
+    Rules,
+)
+from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
 from context_node.contexts.window.identifiers import count_identifiers, count_pair
-from context_node.contexts.window.items import LIVE, FileRef, Item, recounted
+from context_node.contexts.window.items import (
+    LIVE,
+    MESSAGE_OVERHEAD_TOKENS,
+    FileRef,
+    Item,
+    info_decoder,
+    recounted,
+)
+from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleChange, Sizes
+from context_node.formats.acceptance import model_named
+from context_node.formats.preamble import definitions
 from context_node.messages.compression import Compression, compressed
 from context_node.messages.cuts import WHOLE_TOKENS_MAX, all_cuts, cut_texts
 from context_node.messages.file_members import typed_files
@@ -30,6 +59,9 @@ from context_node.messages.parts import (
     with_compressed,
     with_short_arguments,
 )
+from context_node.replication.command_needs import open_message
+from context_node.replication.replica import Replica
+from context_node.tokens.rates import find_rates
 
 STEP_MESSAGES_MAX = 32
 """Number of short messages that are prepared in one step, in about a millisecond."""
@@ -84,9 +116,128 @@ class MessagePreparer:
                 recounts.append(work())
                 await next_slice()
             else:
-                async with thread_job(), self._free:
-                    recounts.append(await asyncio.to_thread(work))
+                recounts.append(await self.in_thread(work))
         return tuple(recounts)
+
+
+def defaults_for(model: str | None, defaults: Defaults, family: str | None = None) -> Defaults:
+    """The defaults of a context with this model, which is an alias if it has a `family`. The budget
+    of a model of unknown size is that of `defaults`, and so is everything without a model. Raises
+    `InvalidRequest` for a family without a model."""
+    if model is None:
+        if family is not None:
+            raise InvalidRequest(
+                "model_family says what the alias in model stands for; give both.", field="model"
+            )
+        return defaults
+    name = family or model
+    known = model_named(name)
+    unknown_budget = defaults.token_budget
+    if defaults.model not in ("", name):  # The budget may be that of another model.
+        unknown_budget = min(unknown_budget, Defaults().token_budget)
+    return replace(
+        defaults,
+        model=name,
+        alias=model if family else "",
+        token_budget=known.budget_tokens or unknown_budget,
+        tokenizer=known.tokenizer,
+        opening_tokens=find_rates(known.tokenizer, name).template.opening,
+    )
+
+
+async def count_preamble(preamble: Preamble, tokenizer: str) -> Sizes:
+    """The sizes of both settings. Long ones are counted in a thread."""
+    if not preamble:
+        return Sizes()
+    size = len(preamble.instructions) + len(preamble.tools)
+    if size > tokens.THREAD_CHARS_MIN or not tokens.is_loaded(tokenizer):
+        return await in_thread(preamble_sizes, preamble, tokenizer)
+    return preamble_sizes(preamble, tokenizer)
+
+
+async def preamble_change(
+    context: Context | None,
+    instructions: bytes | None,
+    tools: bytes | None,
+    tokenizer: str,
+    *,
+    recount: bool,
+) -> PreambleChange | None:
+    """What a PUT with these settings changes of a context's own preamble; None for nothing. Only
+    new values are counted and written to the log. `tokenizer` is the one after the PUT."""
+    old = NO_PREAMBLE if context is None else context.preamble
+    instructions = None if instructions == old.instructions else instructions
+    tools = None if tools == old.tools else tools
+    new = Preamble(
+        old.instructions if instructions is None else instructions,
+        old.tools if tools is None else tools,
+    )
+    if context is None or recount or tokenizer != context.meta.config.tokenizer:
+        if not old and not new:
+            return None
+        sizes = await count_preamble(new, tokenizer)
+    elif instructions is None and tools is None:
+        return None
+    else:
+        fresh = await count_preamble(Preamble(instructions or b"", tools or b""), tokenizer)
+        sizes = Sizes(
+            (old.sizes if instructions is None else fresh).instructions,
+            (old.sizes if tools is None else fresh).tools,
+        )
+    return PreambleChange(instructions, tools, sizes, new.digest(), tokenizer)
+
+
+async def counted_copy(record: PolicyRecord, tokenizers: Iterable[str], at_ms: int) -> CopyPolicy:
+    """The command that copies a policy to a shard whose contexts have these tokenizers."""
+    sizes = {name: await count_preamble(record.preamble, name) for name in sorted(tokenizers)}
+    return CopyPolicy(at_ms, record, sizes)
+
+
+async def count_policy(replica: Replica, ref: str | None, tokenizer: str, at_ms: int) -> None:
+    """Give a shard's copy of a policy its sizes for a tokenizer, before a context with that
+    tokenizer refers to it."""
+    policy = None if ref is None else replica.machine.policies.get(ref)
+    if policy is not None and policy.record.preamble and tokenizer not in policy.sizes:
+        accepted(await replica.propose(await counted_copy(policy.record, [tokenizer], at_ms)))
+
+
+def preamble_sizes(preamble: Preamble, tokenizer: str) -> Sizes:
+    """As `count_preamble`, at once and in this thread."""
+    instructions = msgspec.json.decode(preamble.instructions or b'""')
+    texts = [instructions] if isinstance(instructions, str) else [b["text"] for b in instructions]
+    tools = definitions(msgspec.json.decode(preamble.tools or b"[]"))
+    return Sizes(
+        MESSAGE_OVERHEAD_TOKENS + sum(tokens.count_text(tokenizer, text) for text in texts)
+        if any(texts)
+        else 0,
+        tokens.count_tools(tokenizer, tools),
+    )
+
+
+async def count_open_cuts(
+    replica: Replica,
+    context_id: str,
+    preparer: MessagePreparer,
+    at_ms: int,
+    rules: Rules,
+    replaced_id: str | None = None,
+) -> None:
+    """Replace the bounds that deltas have left for the cuts of the open message, unless it has
+    `replaced_id`. Raises `Stale` if another delta comes first, and as `Replica.propose`."""
+    context = replica.context(context_id)
+    if context is None or not context.meta.newest.has_cut_bounds:
+        return
+    opened = open_message(context, replica.store)
+    assert opened is not None
+    stored = msgspec.json.decode(opened.body)
+    if stored["id"] == replaced_id:
+        return
+    message = NewMessage(stored["role"], stored["parts"], source=stored.get("source"))
+    meta, version = context.meta, info_decoder.decode(opened.info).version
+    (counted,) = await preparer.make([message], meta.config.tokenizer, False, meta.config.model)
+    command = CountCuts(context_id, at_ms, rules, meta.incarnation, version, counted.parts)
+    with suppress(ContextNotFound):  # The caller's own command reports a purge.
+        accepted(await replica.propose(command))
 
 
 def are_long(messages: Sequence[NewMessage], tokenizer: str) -> bool:
@@ -123,11 +274,11 @@ def _prepare(
         message = msgspec.structs.replace(message, usage=named)
     parts = message.parts
     outputs = arguments = None
-    forms: Sequence[Compressed | None] = ()
+    shorter: Sequence[Compressed | None] = ()
     for part in parts:
         if part["type"] != "text":
             if strategy.compress and message.token_count is None and not message.open:
-                parts, forms = _compress(tokenizer, parts, model, strategy.compress)
+                parts, shorter = _compress(tokenizer, parts, model, strategy.compress)
             outputs = tokens.count_outputs(tokenizer, parts, model)
             arguments = _count_arguments(tokenizer, parts, model)
             parts = [shown_part(part) for part in parts]
@@ -143,7 +294,16 @@ def _prepare(
     cuts = _count_cuts(tokenizer, parts, counted, counts, beside, model)
     bare = () if outputs is None else count_bare(tokenizer, parts, beside, model)
     needs_digest = has_key or message.id is not None
-    prepared = prepare_message(message, counts, outputs, arguments, needs_digest, cuts, bare, forms)
+    prepared = prepare_message(
+        message,
+        counts,
+        outputs,
+        arguments,
+        needs_digest,
+        cuts,
+        bare_tokens=bare,
+        compressed=shorter,
+    )
     if strategy.identifiers:
         prepared = _with_identifier_tokens(prepared, message, tokenizer)
     if not message.file_key:
@@ -170,15 +330,15 @@ def _compress(
     tokenizer: str, parts: Sequence[Mapping[str, Any]], model: str, compression: Compression
 ) -> tuple[Sequence[Mapping[str, Any]], Sequence[Compressed | None]]:
     """The parts as a window has them, and `PartInfo.compressed` of each."""
-    shown, forms = list(parts), list[Compressed | None]([None] * len(parts))
+    shown, shorter = list(parts), list[Compressed | None]([None] * len(parts))
     for position, part in enumerate(parts):
         new = compressed(part, compression, partial(tokens.count_text, tokenizer))
         if new is not part:
             before, after = (tokens.count_part(tokenizer, each, model) for each in (part, new))
             if after < before:
                 output = encode_json(new[output_field(new)])
-                shown[position], forms[position] = new, Compressed(output, before - after)
-    return shown, forms
+                shown[position], shorter[position] = new, Compressed(output, before - after)
+    return shown, shorter
 
 
 def count_bare(

@@ -1,8 +1,6 @@
-"""Declares where an operation runs, and takes it there.
+"""Declares where an operation runs, takes it there, and repeats it if its command was stale.
 
-    class Writes:
-        router: OperationRouter | None
-
+    class Writes(Operations):
         @write(On.SHARD_LEADER)
         async def report_usage(self, context_id: str, request: Usage) -> ContextView: ...
 
@@ -16,24 +14,32 @@ refused, never forwarded again. A write whose response was lost is never sent ag
 names the client for which it is made, and passes admission control as that client's request.
 """
 
+import asyncio
 import inspect
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial, wraps
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, get_type_hints
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast, get_type_hints
 
 from context_node.admission.scheduler import Admission, Caller, next_caller
 from context_node.cluster.endpoint import Endpoint
 from context_node.cluster.members import Members, ShardMap
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import RemoteCall
-from context_node.contexts.api.errors import Unavailable
+from context_node.contexts.api.errors import Stale, Unavailable
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader, shard_for
+
+FREE_ATTEMPTS = 2
+"""Attempts that make no other write wait. A late tool result always needs two."""
+
+RETRIES_MAX = 8
+"""Maximum number of further attempts. Writes that had begun before can still spoil the first
+ones."""
 
 
 class On(Enum):
@@ -51,14 +57,16 @@ class On(Enum):
     """On the node whose number is the first argument."""
 
 
-class Routed(Protocol):
-    """An object with operations."""
+@dataclass(kw_only=True, eq=False)
+class Operations:
+    """A group of operations. A subclass adds a field for each other part that it uses."""
 
+    shards: ShardDirectory
     router: "OperationRouter | None"
     """None on a node without a cluster."""
 
 
-Self = TypeVar("Self", bound=Routed)
+Self = TypeVar("Self", bound=Operations)
 P = ParamSpec("P")
 Result = TypeVar("Result")
 Method = Callable[Concatenate[Self, P], Coroutine[Any, Any, Result]]
@@ -110,29 +118,24 @@ def _declare(method: Method[Self, P, Result], on: On, *, is_write: bool) -> Meth
     return routed
 
 
+@dataclass(eq=False)
 class OperationRouter:
     """Runs each operation on the node of a cluster that its declaration names."""
 
-    def __init__(
-        self,
-        shards: ShardDirectory,
-        members: Members,
-        reports: Reports,
-        endpoint: Endpoint,
-        admission: Admission,
-    ) -> None:
-        self._admission = admission
-        self._shards = shards
-        self._members = members
-        self._reports = reports
-        self._endpoint = endpoint
+    shards: ShardDirectory
+    members: Members
+    reports: Reports
+    endpoint: Endpoint
+    admission: Admission
 
-    async def run(self, operation: _Operation, group: Routed, arguments: tuple[Any, ...]) -> Any:
+    async def run(
+        self, operation: _Operation, group: Operations, arguments: tuple[Any, ...]
+    ) -> Any:
         """The result of an operation. Raises its errors, and those of `Endpoint.call_leader`."""
         if operation.on is On.NODE:
-            return await self._endpoint.call(arguments[0], operation.call, None, *arguments)
+            return await self.endpoint.call(arguments[0], operation.call, None, *arguments)
         shard = self._shard(operation, arguments)
-        replica = self._shards.held(shard)
+        replica = self.shards.held(shard)
         needs_leader = operation.on in (On.SHARD_LEADER, On.SYSTEM_LEADER)
         if replica is not None and (replica.leads if needs_leader else _has_state(replica)):
             try:
@@ -143,61 +146,96 @@ class OperationRouter:
                 # A partitioned replica serves local reads, but gets no read index for others.
                 if needs_leader or not _is_partitioned(replica):
                     raise
-        return await self._endpoint.call_leader(shard, operation.call, next_caller(), *arguments)
+        return await self.endpoint.call_leader(shard, operation.call, next_caller(), *arguments)
 
-    def serve(self, groups: Iterable[Routed]) -> None:
+    def serve(self, groups: Iterable[Operations]) -> None:
         """Run the operations that other nodes send on these groups."""
         for group in groups:
             for operation in _OPERATIONS[type(group).__name__]:
-                self._endpoint.serve(operation.call, partial(self._handle, operation, group))
+                self.endpoint.serve(operation.call, partial(self._handle, operation, group))
 
     async def _handle(
-        self, operation: _Operation, group: Routed, caller: Caller | None, *arguments: Any
+        self, operation: _Operation, group: Operations, caller: Caller | None, *arguments: Any
     ) -> Any:
-        with nullcontext() if caller is None else await self._admission.admit_call(caller):
+        with nullcontext() if caller is None else await self.admission.admit_call(caller):
             if operation.on is not On.NODE:
-                self._endpoint.require_leader(self._shard(operation, arguments))
+                self.endpoint.require_leader(self._shard(operation, arguments))
             return await operation.method(group, *arguments)
 
     def _shard(self, operation: _Operation, arguments: tuple[Any, ...]) -> int:
         if operation.on in (On.SYSTEM_LEADER, On.SYSTEM_REPLICA):
             return SYSTEM_SHARD
         key: str | int = arguments[0]
-        return shard_for(key, self._shards.count) if isinstance(key, str) else key
+        return shard_for(key, self.shards.count) if isinstance(key, str) else key
 
     @property
     def number(self) -> int:
         """The number of this node."""
-        return self._members.number
+        return self.members.number
 
     @property
     def node_id(self) -> str:
         """The id of this node for clients; empty until it has joined."""
-        return self._members.public_id()
+        return self.members.public_id()
 
     def shard_map(self) -> ShardMap:
         """The leaders of all shards, as far as this node knows."""
-        return self._reports.shard_map()
+        return self.reports.shard_map()
 
     @property
     def wait_s_max(self) -> float:
         """How long an operation on another node may wait, so that its call does not time out."""
-        return self._endpoint.timeout_s / 2
+        return self.endpoint.timeout_s / 2
 
     def can_read(self, context_id: str) -> bool:
         """Whether this node's replica serves linearizable reads of a context."""
-        replica = self._shards.held(shard_for(context_id, self._shards.count))
+        replica = self.shards.held(shard_for(context_id, self.shards.count))
         return replica is not None and _has_state(replica) and not _is_partitioned(replica)
 
     def leader_name(self, context_id: str) -> str:
         """The name of the node that leads a context's shard, as far as this node knows."""
-        shard = shard_for(context_id, self._shards.count)
-        return self._members.node_name(self._reports.find_leader(shard))
+        shard = shard_for(context_id, self.shards.count)
+        return self.members.node_name(self.reports.find_leader(shard))
 
     def other_leaders(self) -> list[int]:
         """The numbers of the other nodes that lead shards of contexts."""
-        leaders = {self._reports.find_leader(shard) for shard in range(self._shards.count)}
-        return sorted(leaders - {0, self._members.number})
+        leaders = {self.reports.find_leader(shard) for shard in range(self.shards.count)}
+        return sorted(leaders - {0, self.members.number})
+
+
+class Proposer:
+    """Repeats the writes on one node whose commands were stale; see `contexts.apply.basis`.
+
+        await proposer.repeat(context_id, attempt)    # `attempt` reads, counts and proposes
+
+    A busy context could make a slow attempt stale every time. So once a write has been stale twice,
+    the other writes to its context wait until it has ended."""
+
+    def __init__(self) -> None:
+        self._retrying: dict[str, asyncio.Event] = {}
+        """By name, the end of the write that is being repeated."""
+
+    async def repeat(self, name: str, attempt: Callable[[], Awaitable[Result]]) -> Result:
+        """The result of the first attempt that does not raise `Stale`. `name` is the id of the
+        context, and `attempt` must not call this method. Raises `Unavailable` after `RETRIES_MAX`
+        retries."""
+        for _ in range(FREE_ATTEMPTS):
+            while name in self._retrying:
+                await self._retrying[name].wait()
+            try:
+                return await attempt()
+            except Stale:
+                pass  # A stale command has changed nothing.
+        while name in self._retrying:
+            await self._retrying[name].wait()
+        self._retrying[name] = asyncio.Event()
+        try:
+            for _ in range(RETRIES_MAX):
+                with suppress(Stale):
+                    return await attempt()
+        finally:
+            self._retrying.pop(name).set()
+        raise Unavailable("Other writes keep changing the context; retry.", retry_after_s=1)
 
 
 def _has_state(replica: Replica) -> bool:

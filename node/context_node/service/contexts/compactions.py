@@ -1,17 +1,26 @@
-"""Shows what a rewrite or a policy would do to a window. Writes nothing."""
+"""Compacts windows on request, and shows what a rewrite or a policy would do, without writing.
+
+The users' own workers also get the ranges that they must replace here (`compactors/leases.py`).
+"""
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
-from functools import cached_property, partial
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
 from threading import Event
+from typing import cast
 
 import msgspec
 from msgspec import UNSET
+from msgspec.structs import replace
 
-from context_node.contexts.api.errors import Overloaded, accepted
-from context_node.contexts.api.requests import Compact, PreviewPolicy
-from context_node.contexts.api.views import PolicyPreview, TrialResult, WindowChange
+from context_node.compactors.leases import Leases, is_full
+from context_node.contexts.api.errors import ApiError, Overloaded, Unprocessable, accepted
+from context_node.contexts.api.requests import Compact, PreviewPolicy, TakeRanges
+from context_node.contexts.api.results import Rewritten
+from context_node.contexts.api.views import PolicyPreview, TakenRange, TrialResult, WindowChange
+from context_node.contexts.apply.checks import conflict, model_basis, window_basis
 from context_node.contexts.apply.machine import Machine
 from context_node.contexts.compaction.fitting import Replay
 from context_node.contexts.compaction.plan import Plan
@@ -23,6 +32,7 @@ from context_node.contexts.shard.commands import (
     RewriteWindow,
     Rules,
     StoredMessage,
+    key_use,
 )
 from context_node.contexts.shard.context import (
     Config,
@@ -33,7 +43,7 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.shard.policies import changed_config, first_config
 from context_node.contexts.shard.prepared_messages import PreparedMessage
-from context_node.contexts.shard.shard_state import ShardState, not_found
+from context_node.contexts.shard.shard_state import ShardState
 from context_node.contexts.window.items import (
     LIVE,
     SUMMARY,
@@ -46,16 +56,14 @@ from context_node.contexts.window.items import (
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
 from context_node.contexts.window.ranges import Range, merged, without
 from context_node.contexts.window.window import Window
+from context_node.messages.parts import encode_json, shown_part
 from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
-from context_node.service.base.history import HistoryReader
-from context_node.service.base.models import model_members
-from context_node.service.base.preambles import count_preamble
-from context_node.service.base.preparation import MessagePreparer
-from context_node.service.base.proposals import Proposer
-from context_node.service.base.routing import On, OperationRouter, read
 from context_node.service.contexts.writes import Writes
-from context_node.service.windows.sources import present_source
+from context_node.service.lookups import find_context, model_members, require_context
+from context_node.service.preparation import MessagePreparer, count_preamble
+from context_node.service.routing import On, Operations, Proposer, read, write
+from context_node.service.windows.loader import WindowLoader
+from context_node.service.windows.window_reads import present_view
 
 REPLAYED_MAX = 10_000
 """Maximum number of messages that a policy is tried on, the newest of a conversation."""
@@ -66,29 +74,111 @@ MESSAGES_PER_READ = 200
 REPLAY_S = 20.0
 """Longest time for a replay. Thousands of tool results without a call would take minutes."""
 
+OTHERS_S = 0.5
+"""Interval at which a waiting worker's request asks the other nodes."""
+
 
 @dataclass(kw_only=True, eq=False)
-class Previews:
-    """The operations that only show an effect."""
+class Compactions(Operations):
+    """The operations that rewrite a window, preview that, or hand the work to a worker."""
 
     writes: Writes
-    shards: ShardDirectory
-    router: OperationRouter | None
-    histories: HistoryReader
+    loader: WindowLoader
+    leases: Leases
     proposer: Proposer
     preparer: MessagePreparer
     rules: Rules
+    now_ms: Callable[[], int]
+    _replays: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
+    """One replay at a time: each needs a processor, and all messages in memory."""
 
-    @cached_property
-    def _replays(self) -> asyncio.Semaphore:
-        """One replay at a time: each needs a processor, and all messages in memory."""
-        return asyncio.Semaphore(1)
+    @write(On.SHARD_LEADER)
+    async def compact(self, context_id: str, request: Compact) -> Rewritten:
+        """Replace the window, or a range of it, by the request's messages, or rebuild it from the
+        history."""
+
+        async def attempt() -> Rewritten:
+            replica, command = await self._rewrite_command(context_id, request)
+            return cast(Rewritten, accepted(await replica.propose(command)))
+
+        return await self.proposer.repeat(context_id, attempt)
+
+    async def _rewrite_command(
+        self, context_id: str, request: Compact
+    ) -> tuple[Replica, RewriteWindow | RebuildWindow]:
+        """The command for `compact`, and the replica that takes it."""
+        replica, context = await find_context(self.shards, context_id)
+        if request.rebuild:
+            return replica, await self._rebuild_command(replica, context, request)
+        messages = [
+            replace(message, parts=[shown_part(part) for part in message.parts])
+            for message in request.replacement
+        ]
+        if request.covers is not None:
+            # A range never includes the system messages at the beginning, so a system message in
+            # the replacement stands for user messages.
+            messages = [
+                replace(message, role="user") if message.role in SYSTEM_ROLES else message
+                for message in messages
+            ]
+        config = context.meta.config
+        prepared_messages = await self.preparer.make(messages, config.tokenizer, model=config.model)
+        _check_replaced_files(context, request, prepared_messages)
+        digests = b"".join(prepared.digest for prepared in prepared_messages)
+        key = key_use(
+            request.key,
+            encode_json(
+                [request.covers, request.through_seq, request.if_version, request.replace_system]
+            )
+            + digests,
+        )
+        command = RewriteWindow(
+            context_id=context_id,
+            at_ms=self.now_ms(),
+            rules=self.rules,
+            replacement=prepared_messages,
+            covers=request.covers,
+            through_seq=request.through_seq,
+            if_version=request.if_version,
+            key=key,
+            replace_system=request.replace_system,
+            basis=model_basis(config),
+        )
+        # Last, because the context may be purged while the messages are counted.
+        present = require_context(replica, context_id)
+        if request.if_incarnation not in (None, present.meta.incarnation):
+            raise conflict(present, "The context was purged, and another one has its id now.")
+        return replica, command
+
+    async def _rebuild_command(
+        self, replica: Replica, context: Context, request: Compact
+    ) -> RebuildWindow:
+        await replica.stored()
+        # Look the context up after the wait: the command must describe the history that is read
+        # below.
+        present = require_context(replica, context.id)
+        # Fixed here, as more messages may be appended while the archive is read.
+        # Without the open message, which may change before the command is applied.
+        basis, through_seq = window_basis(present), present.meta.sealed_seq
+        sealed = Branch(present.meta.branch.between(1, through_seq))
+        messages = await self.loader.newest(replica, present, sealed)
+        key = key_use(request.key, encode_json(["rebuild", request.if_version]))
+        return RebuildWindow(
+            context_id=context.id,
+            at_ms=self.now_ms(),
+            rules=self.rules,
+            messages=tuple(messages),
+            through_seq=through_seq,
+            if_version=request.if_version,
+            key=key,
+            basis=basis,
+        )
 
     @read(On.SHARD_LEADER)
     async def preview_compact(
         self, context_id: str, request: Compact, has_window: bool
     ) -> WindowChange:
-        """What `Writes.compact` would do now; with `has_window` also the new window. Raises what it
+        """What `compact` would do now; with `has_window` also the new window. Raises what it
         would raise."""
         attempt = partial(self._preview_compact, context_id, request, has_window)
         return await self.proposer.repeat(context_id, attempt)
@@ -96,21 +186,19 @@ class Previews:
     async def _preview_compact(
         self, context_id: str, request: Compact, has_window: bool
     ) -> WindowChange:
-        replica, command = await self.writes.rewrite_command(context_id, request)
-        context = replica.context(context_id)
-        if context is None:
-            raise not_found(context_id)
+        replica, command = await self._rewrite_command(context_id, request)
+        context = require_context(replica, context_id)
         after = _tried(replica.machine, context, command)
         meta = after.meta
         old, new = _messages(context.window.items), _messages(after.window.items)
-        source = present_source(replica, after, self.rules.window_items_max)
+        view = present_view(replica, after, self.rules.window_items_max)
         return WindowChange(
             version=context.meta.version,
             tokens_before=max(0, context.window.tokens + extra_tokens(meta)),
             tokens_after=max(0, after.window.tokens + extra_tokens(meta)),
             leaves=without(old, new),
             returns=without(new, old),
-            window=source.render() if has_window else UNSET,
+            window=view.render() if has_window else UNSET,
         )
 
     @read(On.SHARD_LEADER)
@@ -144,9 +232,7 @@ class Previews:
             )
             items = _to_items(prepared_messages)
         else:
-            context = replica.context(context_id)
-            if context is None:
-                raise not_found(context_id)
+            context = require_context(replica, context_id)
             now = context.meta.config
             new = changed_config(now, command, state.policies)
             error, own = calibration(context.meta), context.preamble
@@ -160,11 +246,8 @@ class Previews:
                 budget = config.token_budget - extra
                 plan = state.build_plan(config, budget, self.rules.window_items_max)
                 shown = request.has_window
-                trials.append(
-                    await asyncio.to_thread(
-                        _trial, items, plan, config, preamble, extra, shown, has_ended.is_set
-                    )
-                )
+                trial = partial(_trial, items, plan, config, preamble, extra, has_window=shown)
+                trials.append(await asyncio.to_thread(trial, is_stopped=has_ended.is_set))
         finally:
             has_ended.set()  # A thread does not end with the task that waits for it.
         first, last = (items[0].seq, items[-1].seq) if items else (1, 0)
@@ -178,9 +261,7 @@ class Previews:
         end, size = context.meta.head_seq + 1, 0
         newest = Branch(context.meta.branch.before(end, REPLAYED_MAX))
         while size < REPLAYED_BYTES_MAX and (ranges := newest.before(end, MESSAGES_PER_READ)):
-            found = await self.histories.stored_ranges(replica, context, ranges)
-            if not found:
-                raise not_found(context.id)  # it was purged during the read
+            found = await self.loader.histories.stored_messages(replica, context, ranges)
             rows[:0] = found
             size += sum(len(row.body) for row in found)
             end = ranges[0][0]
@@ -188,6 +269,46 @@ class Previews:
             live_item(row.seq, row.body, info_decoder.decode(row.info), row.seq in pinned)
             for row in rows
         ]
+
+    async def take_ranges(self, request: TakeRanges) -> list[TakenRange]:
+        """At most `request.limit` ranges, from the leaders of all shards. Waits up to
+        `request.wait_s` for the first one."""
+        loop = asyncio.get_running_loop()
+        until_s = loop.time() + request.wait_s
+        while True:
+            taken = await self.leases.take(request)
+            for node in [] if self.router is None else self.router.other_leaders():
+                if is_full(taken, request.limit):
+                    break
+                with suppress(ApiError):  # its ranges wait for the next call
+                    remaining = replace(request, limit=request.limit - len(taken))
+                    taken += await self.take_ranges_on(node, remaining)
+            left_s = until_s - loop.time()
+            if taken or left_s <= 0:
+                return taken
+            await self.leases.changed(min(left_s, OTHERS_S))
+
+    @write(On.NODE)
+    async def take_ranges_on(self, node: int, request: TakeRanges) -> list[TakenRange]:
+        """The ranges of the shards that one node leads, without waiting."""
+        return await self.leases.take(request)
+
+
+def _check_replaced_files(
+    context: Context, request: Compact, replacement: Sequence[PreparedMessage]
+) -> None:
+    """A summary holds no files. Those of the messages that it covers last as long as it does."""
+    first, last = request.covers or (1, request.through_seq or context.meta.last_seq)
+    for file in (file for message in replacement for file in message.files):
+        held = context.files.get(file.digest)
+        seqs = held.seqs if held else ()
+        if not any(first <= seq <= last and seq in context.meta.branch for seq in seqs):
+            raise Unprocessable(
+                "A replacement can have a large file only if a message that it replaces has it;"
+                " append the file in a message.",
+                field="replacement",
+                sha256=file.digest.hex(),
+            )
 
 
 async def _preamble(state: ShardState, config: Config, own: Preamble) -> Preamble:
@@ -230,7 +351,7 @@ def _to_items(prepared_messages: Sequence[PreparedMessage]) -> list[Item]:
     for seq, prepared in enumerate(prepared_messages, 1):
         is_prompt = is_beginning and prepared.role in SYSTEM_ROLES
         is_beginning = is_prompt or (
-            is_beginning and all(mark.is_unseen() for mark in prepared.parts)
+            is_beginning and all(part.is_unseen() for part in prepared.parts)
         )
         info = Info(prepared.role, prepared.tokens, prepared.parts, seq, is_prompt)
         items.append(

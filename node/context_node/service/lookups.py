@@ -1,6 +1,7 @@
-"""Finds contexts for reads, and describes them as GET returns them."""
+"""Finds contexts and messages, and describes a context and its model as responses show them."""
 
 import asyncio
+from typing import Any
 
 import msgspec
 from msgspec import UNSET
@@ -23,6 +24,7 @@ from context_node.contexts.compaction.plan import resolve_ratios
 from context_node.contexts.shard.commands import PolicySpec
 from context_node.contexts.shard.context import (
     STATUSES,
+    Config,
     Context,
     ContextMeta,
     archived_upto,
@@ -32,10 +34,10 @@ from context_node.contexts.shard.policies import Policy, strategy_for
 from context_node.contexts.shard.shard_state import ShardState, not_found
 from context_node.contexts.window.items import timestamp
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
+from context_node.formats.acceptance import model_named
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
-from context_node.service.base.models import about_model
 
 LOCAL_WAIT_S, LOCAL_LOOK_S = 2.0, 0.02
 """Maximum time that a local read waits for a version that this replica does not have yet, and the
@@ -75,6 +77,20 @@ async def find_context(
     return replica, context
 
 
+def require_context(replica: Replica, context_id: str) -> Context:
+    """The context as this replica has it now. Raises `ContextNotFound`."""
+    context = replica.context(context_id)
+    if context is None:
+        raise not_found(context_id)
+    return context
+
+
+def same_context(replica: Replica, context: Context) -> Context | None:
+    """The context as it is after a wait. None if it was purged, also if a new one has its id."""
+    present = replica.context(context.id)
+    return present if present is not None and present.ordinal == context.ordinal else None
+
+
 async def stored_replica(shards: ShardDirectory, shard: int) -> Replica:
     """This node's replica of a shard, with all acknowledged writes in its database."""
     replica = shards.replica(shard)
@@ -97,10 +113,9 @@ def find_seq(replica: Replica, context: Context, name: MessageName, *, lowest: i
 def find_view(replica: Replica, context_id: str, *, has_preamble: bool = False) -> ContextView:
     """A context that was just written, as GET returns it. Raises `ContextNotFound` after a
     purge."""
-    context = replica.context(context_id)
-    if context is None:
-        raise not_found(context_id)
-    return describe_context(replica, context, has_preamble=has_preamble)
+    return describe_context(
+        replica, require_context(replica, context_id), has_preamble=has_preamble
+    )
 
 
 def describe_context(
@@ -154,6 +169,38 @@ def context_view(
         retention=config.retention or UNSET,
         expires_at=UNSET if expires_at_ms is None else timestamp(expires_at_ms),
     )
+
+
+def model_members(config: Config) -> dict[str, Any]:
+    """What a window says about the model of its context."""
+    names = {"model": config.alias, "model_family": config.model}
+    if not config.alias:
+        names = {"model": config.model} if config.model else {}
+    return names | about_model(config.model, config.token_budget)
+
+
+def about_model(name: str, token_budget: int) -> dict[str, Any]:
+    """The members `model_known` and `warnings` of a response for this model; none without one."""
+    if not name:
+        return {}
+    model, warnings = model_named(name), []
+    if not model.is_known:
+        warnings.append(
+            f"The model {name!r} is unknown, so its size and its rules are cautious guesses. If it"
+            " is an alias, set model_family to its real name; else give the context a budget."
+        )
+    elif token_budget > model.context_tokens:
+        warnings.append(
+            f"The budget is above the {model.context_tokens:,} tokens that {name!r} is known to"
+            " take; lower token_budget unless your model takes more."
+        )
+    if model.is_open or not model.context_tokens:
+        warnings.append(
+            "A self-hosted server's own limit decides what fits, not the model's name: Ollama"
+            " silently drops messages above 4,096 tokens by default. Set token_budget below that"
+            " server's context length."
+        )
+    return {"model_known": model.is_known, **({"warnings": warnings} if warnings else {})}
 
 
 def _compaction_view(run: Run) -> CompactionView:

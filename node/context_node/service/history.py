@@ -1,0 +1,225 @@
+"""Reads a context's history from three sources: memory for the newest messages, the state
+database for older ones, the archive for trimmed ones.
+
+Trimmed messages are always read from the archive, also if the window still holds them, so the
+boundary is a single seq. A read that needs no trimmed message never waits for the archive.
+
+Patches of a message's metadata are stored apart, and `with_patches` lays them over what was read.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Protocol
+
+import msgspec
+
+from context_node import formats
+from context_node.admission.scheduler import next_slice
+from context_node.contexts.api.errors import ArchiveUnavailable, Unavailable
+from context_node.contexts.api.patched_metadata import NO_MEMBERS, PatchedRow, overlaid
+from context_node.contexts.shard.changes import SEQ_MASK
+from context_node.contexts.shard.commands import StoredMessage
+from context_node.contexts.shard.context import BodyRow, Context
+from context_node.contexts.shard.erasures import all_redacted
+from context_node.contexts.shard.shard_state import not_found
+from context_node.contexts.window.ranges import Range
+from context_node.messages.parts import encode_json
+from context_node.replication.replica import Replica
+from context_node.service.lookups import same_context
+
+ROWS_PER_READ = 100
+"""Maximum number of messages in one read from a database. The largest messages make this 100 MiB; a
+whole page of 1,000 would be ten times as much."""
+
+NO_ARCHIVE = (
+    "Messages {first} to {last} of this context are in the archive, but this node has no archive;"
+    " start it with the archive's settings. Newer messages, the window and writes need no archive."
+)
+
+
+class Cold(Protocol):
+    """Reads trimmed messages from the archive."""
+
+    async def read(
+        self, context_id: str, incarnation: int, first: int, last: int, *, descending: bool = False
+    ) -> list[StoredMessage]:
+        """Messages [first, last], beginning with `last` if `descending`. Returns at least one, and
+        not all if they are large. Raises `ArchiveUnavailable`."""
+        ...
+
+    def forget(self, context_id: str) -> None:
+        """Drop cached messages of a purged context."""
+        ...
+
+    async def close(self) -> None:
+        """Close the connections to the archive."""
+        ...
+
+
+class HistoryReader:
+    """Reads the histories of the contexts on one node. `cold` is None without an archive."""
+
+    def __init__(self, cold: Cold | None = None) -> None:
+        self.cold = cold
+
+    async def read(
+        self,
+        replica: Replica,
+        context: Context,
+        ranges: Sequence[Range],
+        *,
+        bytes_max: int,
+        descending: bool = False,
+    ) -> list[BodyRow]:
+        """The messages in ascending ranges as (seq, body), the last one first if `descending`.
+        Stops once they have `bytes_max` bytes; returns at least one. If the context is purged
+        during the read, returns only the messages read before; `replica.context` shows that it is
+        gone."""
+        rows: list[BodyRow] = []
+        for first, last in reversed(ranges) if descending else ranges:
+            while first <= last and (present := same_context(replica, context)) is not None:
+                known = len(rows)
+                for seq, body in await self._next_rows(replica, present, first, last, descending):
+                    rows.append((seq, body))
+                    bytes_max -= len(body)
+                    if bytes_max <= 0:
+                        return rows
+                if len(rows) == known:
+                    return rows
+                first, last = (first, rows[-1][0] - 1) if descending else (rows[-1][0] + 1, last)
+        return rows
+
+    async def _next_rows(
+        self, replica: Replica, context: Context, first: int, last: int, descending: bool
+    ) -> Iterable[BodyRow]:
+        """The next messages of [first, last]: either trimmed ones or others."""
+        if (last if descending else first) > context.cold_seq:
+            first = max(first, context.cold_seq + 1)
+            return hot_history(replica, context, first, last, descending=descending)
+        if descending:
+            first = max(first, last - ROWS_PER_READ + 1)
+        else:
+            last = min(context.cold_seq, last, first + ROWS_PER_READ - 1)
+        cold = await self.cold_messages(replica, context, first, last, descending=descending)
+        return [(message.seq, message.body) for message in cold]
+
+    async def stored_messages(
+        self, replica: Replica, context: Context, ranges: Iterable[Range]
+    ) -> list[StoredMessage]:
+        """The messages in these ranges, with their `Info`. The caller awaits `Replica.stored`
+        first. Raises `ContextNotFound` if the context is purged during the read."""
+        found: list[StoredMessage] = []
+        for first, last in ranges:
+            while first <= last:
+                if (present := same_context(replica, context)) is None:
+                    raise not_found(context.id)
+                high = min(last, first + ROWS_PER_READ - 1)
+                cold_seq = present.meta.archive.trimmed_seq
+                if first > cold_seq:
+                    rows = replica.store.messages(context.ordinal, [(first, high)])
+                    found += [StoredMessage(*row) for row in rows]
+                    first = high + 1
+                    if first <= last:
+                        await next_slice()
+                elif cold := await self.cold_messages(replica, present, first, min(high, cold_seq)):
+                    found += cold
+                    first = cold[-1].seq + 1
+                else:
+                    raise not_found(context.id)
+        return found
+
+    async def cold_messages(
+        self, replica: Replica, context: Context, first: int, last: int, *, descending: bool = False
+    ) -> list[StoredMessage]:
+        """`Cold.read`; none if the context is purged during the read."""
+        if self.cold is None:
+            raise ArchiveUnavailable(
+                NO_ARCHIVE.format(first=first, last=last), first_seq=first, last_seq=last
+            )
+        try:
+            found = await self.cold.read(
+                context.id, context.meta.incarnation, first, last, descending=descending
+            )
+        except ArchiveUnavailable:
+            if replica.failure is None and same_context(replica, context) is None:
+                return []
+            raise
+        if replica.failure is not None:
+            # The replica was closed during the read, so the rest of the history cannot be read.
+            raise Unavailable(replica.failure, retry_after_s=1)
+        # The context may have been purged during the read, and a new one may have its id.
+        if (present := same_context(replica, context)) is None:
+            return []
+        # The archive may not know of an erasure yet.
+        return all_redacted(found, present.meta.history.erasures)
+
+
+def hot_rows(replica: Replica, context: Context, first: int, last: int) -> Iterator[StoredMessage]:
+    """Messages [first, last] with their `Info`. None may be trimmed."""
+    tail_from = context.tail_from
+    stored_last = min(last, tail_from - 1)
+    while first <= stored_last:
+        high = min(first + ROWS_PER_READ - 1, stored_last)
+        for row in replica.store.messages(context.ordinal, [(first, high)]):
+            yield StoredMessage(*row)
+        first = high + 1
+    for seq in range(first, last + 1):
+        _, body, info = context.tail[seq - tail_from]
+        yield StoredMessage(seq, body, info)
+
+
+def hot_history(
+    replica: Replica, context: Context, first: int, last: int, *, descending: bool = False
+) -> Iterator[BodyRow]:
+    """Messages [first, last] as (seq, body): stored ones from the database, the newest from memory.
+    None may be trimmed."""
+    tail_from = context.tail_from
+    fresh = [
+        (seq, context.tail[seq - tail_from][1]) for seq in range(max(first, tail_from), last + 1)
+    ]
+    stored_last = min(last, tail_from - 1)
+    if descending:
+        yield from reversed(fresh)
+    starts = range(first, stored_last + 1, ROWS_PER_READ)
+    for low in reversed(starts) if descending else starts:
+        high = min(low + ROWS_PER_READ - 1, stored_last)
+        yield from replica.store.page(context.ordinal, low, high, ROWS_PER_READ, descending)
+    if not descending:
+        yield from fresh
+
+
+def patched_rows(
+    replica: Replica,
+    context: Context,
+    first: int = 1,
+    last: int = SEQ_MASK,
+    after_revision: int = 0,
+) -> Mapping[int, PatchedRow]:
+    """By seq, the present rows of the messages [first, last] that changed after a revision."""
+    stored = replica.store.patched_rows(context.ordinal, first, last, after_revision)
+    pending = replica.machine.changes.patched.get(context.ordinal, {})
+    return stored | {
+        seq: row
+        for seq, row in pending.items()
+        if first <= seq <= last and row.revision > after_revision
+    }
+
+
+def with_patches(replica: Replica, context: Context, rows: Iterable[BodyRow]) -> Iterable[BodyRow]:
+    """Messages of a context, with their present metadata."""
+    return _with_patches(replica, context, rows) if context.meta.rows.patched_revision else rows
+
+
+def _with_patches(replica: Replica, context: Context, rows: Iterable[BodyRow]) -> Iterator[BodyRow]:
+    store, pending = replica.store, replica.machine.changes.patched.get(context.ordinal, {})
+    for seq, body in rows:
+        # One by one: the messages of a branch may be far apart.
+        row = pending.get(seq) or store.patched_rows(context.ordinal, seq, seq).get(seq)
+        yield seq, body if row is None else patched_body(body, row.members)
+
+
+def patched_body(body: bytes, members: bytes) -> bytes:
+    """The JSON of a stored message, with the members of its `PatchedRow`."""
+    if members == NO_MEMBERS:
+        return body
+    message = msgspec.json.decode(body)
+    return encode_json(formats.with_metadata(message, overlaid(message["metadata"], members)))
