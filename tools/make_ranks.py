@@ -33,6 +33,14 @@ BYTES_MIN, BYTES_MAX = 500_000, 40_000_000
 BLANK = "▁"
 """Stands for a blank in SentencePiece."""
 
+PUBLISHED_SHA256 = {
+    "o200k_base": "446a9538cb6c348e3516120d7c08b09f57c36495e2acfffe59a5bf8b0cfb1a2d",
+    "cl100k_base": "223921b76ee99bde995b7ff738513eef100fb51d18c93597a113bcffe865b2a7",
+    "qwen": "b2b1b8dfb5cc5f024bafc373121c6aba3f66f9a5a0269e243470a1de16a33186",
+    "qwen3.5": "8dde380a6405e935f5de16a99eb61c824f3f814dd1ed298784c72babb7a03cdd",
+}
+"""The checksums of the vocabularies that are published as a `.tiktoken` file."""
+
 
 def members(path: Path) -> Iterator[tuple[str, bytes]]:
     """The names and contents of the files in a package that may contain ranks."""
@@ -114,7 +122,7 @@ READERS: dict[str, tuple[str, Callable[[bytes], list[bytes]]]] = {
 
 
 def pack(ranks: Mapping[bytes, int]) -> bytes:
-    """The packed form that `encodings.unpack` reads. Raises ValueError if the ranks are not 0, 1,
+    """The packed form that `counting.unpack` reads. Raises ValueError if the ranks are not 0, 1,
     2, … or a token is longer than 255 bytes.
 
     Invariant: `published(unpack(pack(ranks)))` is the published file, byte for byte, so the
@@ -149,8 +157,8 @@ def vocabulary_in(name: str, content: bytes) -> tuple[str, dict[bytes, int]] | N
         if name.endswith(ending):
             return made, {token: rank for rank, token in enumerate(reader(content))}
     digest = hashlib.sha256(content).hexdigest()
-    for made, vocabulary in vocabularies.VOCABULARIES.items():
-        if digest == vocabulary.published_sha256:
+    for made, known in PUBLISHED_SHA256.items():
+        if digest == known:
             return made, parse_published(content)
     return None
 

@@ -10,7 +10,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from context_node.tokens import DEFAULT_TOKENIZER
-from context_node.tokens.encodings import short_counter
+from context_node.tokens.counting import short_counter
 from locomo import Question
 
 CACHED_PRICE, OTHER_PRICE = 0.1, 1.25

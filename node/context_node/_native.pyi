@@ -402,7 +402,7 @@ class FileSync:
 
 @final
 class WordCounter:
-    """See `context_node.tokens.words`. `len()` is the number of known words, up to `words_max`."""
+    """See `tokens.counting.word_counter`. `len()` counts the known words, up to `words_max`."""
 
     def __init__(self, count_tokens: Callable[[str], int], words_max: int) -> None: ...
     def count(self, text: str) -> int:

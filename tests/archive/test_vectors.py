@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from context_node.embeddings.options import remove_vectors
+from context_node.embeddings.store import remove_vectors
 from support.nodes.archived_nodes import archived_node
 from support.nodes.clusters import until
 from support.nodes.embedding_models import topic_model

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from context_node.cli import main
 from context_node.compactors.calls import RunError
 from context_node.compactors.plugins.conformance import Case, cases, check_plugin
-from context_node.compactors.plugins.process import call_plugin
+from context_node.compactors.replacements import call_plugin
 
 TESTS = Path(__file__).parent.parent
 EXAMPLE = TESTS.parent / "examples/strategy-plugin"

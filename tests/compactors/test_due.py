@@ -1,6 +1,6 @@
 """The contexts that wait for a compactor, without a node."""
 
-from context_node.compactors.due import DueContexts, Key
+from context_node.compactors.scheduler import DueContexts, Key
 from context_node.replication.shard_directory import ShardDirectory
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from context_node.compactors import leases
+from context_node.compactors import scheduler
 from context_node.contexts.api.requests import TakeRanges
 from context_node.contexts.api.views import TakenRange
 from support.compactors.compacting_node import CompactingNode, compacting_node
@@ -112,7 +112,7 @@ async def test_the_room_for_tools_counts_when_waiting_contexts_are_found(tmp_pat
 
 async def test_long_ranges_come_one_by_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Together they could exceed what one node may send to another."""
-    monkeypatch.setattr(leases, "TAKEN_BYTES_MAX", 100)
+    monkeypatch.setattr(scheduler, "TAKEN_BYTES_MAX", 100)
     async with compacting_node(tmp_path) as node:
         await node.policy("worker", {})
         for name in ("c", "d"):

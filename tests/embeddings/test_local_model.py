@@ -7,7 +7,7 @@ import pytest
 
 from context_node.compactors.calls import RunError
 from context_node.config.settings import EmbeddingOptions
-from context_node.embeddings.providers import LocalModel
+from context_node.embeddings.model import LocalModel
 from support.nodes.clusters import until
 from support.nodes.served_nodes import served
 

@@ -8,8 +8,8 @@ import pytest
 
 from context_node.backoff import Backoff
 from context_node.embeddings import indexer
-from context_node.embeddings.options import FILE_NAME
-from context_node.embeddings.vectors import quantised
+from context_node.embeddings.model import quantised
+from context_node.embeddings.store import FILE_NAME
 from support.machine.waiting import until as until_true
 from support.nodes.backed_up_nodes import back_up, in_memory
 from support.nodes.clusters import TestCluster, until

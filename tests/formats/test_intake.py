@@ -10,7 +10,7 @@ import pypdf
 import pytest
 
 from context_node.formats import FORMATS, ProviderWindow, write_window
-from context_node.tokens.files import measure
+from context_node.tokens.media import measure
 from formats.validators import Submission, validate_all
 from support.formats.stored_messages import stored
 

@@ -19,7 +19,7 @@ from context_node.http.handlers import media
 from context_node.messages.file_stubs import SIGN
 from context_node.service.preparation import prepare_all
 from context_node.service.windows import window_reads
-from context_node.tokens.files import measure
+from context_node.tokens.media import measure
 from support.media import b64, mp3, pdf, png
 from support.nodes.http_api import Api, Response
 from support.nodes.node_service import node_api

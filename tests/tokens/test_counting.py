@@ -16,8 +16,7 @@ from context_node.tokens import (
     distribute,
     needs_thread,
 )
-from context_node.tokens.counting import SLICE_CHARS_MAX
-from context_node.tokens.encodings import encoding
+from context_node.tokens.counting import SLICE_CHARS_MAX, encoding
 from context_node.tokens.vocabularies import VOCABULARIES
 from support.machine.effort import examples
 

@@ -14,11 +14,9 @@ from context_node.tokens import (
     count_outputs,
     count_parts,
     count_text,
-    files,
     find_rates,
 )
-from context_node.tokens.files import image_size
-from context_node.tokens.media import MEDIA_TOKENS_MAX
+from context_node.tokens.media import MEDIA_TOKENS_MAX, image_size, pdf_pages
 from support.media import b64, mp3, pdf, png, wav
 
 O200K = "o200k_base"
@@ -294,10 +292,10 @@ def test_an_unreadable_pdf_of_short_pages_costs_a_page_for_each_stream() -> None
 def test_reading_a_pdf_ends_at_the_limits_of_time_and_memory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    assert files.pdf_pages(base64.b64decode(pdf(7, padding=1_000))) == 7
-    assert files.pdf_pages(base64.b64decode(pdf(7, padding=5_000_000))) is None
-    monkeypatch.setattr(files, "READ_S", -1)
-    assert files.pdf_pages(base64.b64decode(pdf(7))) is None
+    assert pdf_pages(base64.b64decode(pdf(7, padding=1_000))) == 7
+    assert pdf_pages(base64.b64decode(pdf(7, padding=5_000_000))) is None
+    monkeypatch.setattr("context_node.tokens.media.READ_S", -1)
+    assert pdf_pages(base64.b64decode(pdf(7))) is None
 
 
 def test_files_in_the_parts_of_other_hosts_cost_no_base64() -> None:

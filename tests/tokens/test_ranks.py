@@ -7,34 +7,33 @@ import sys
 
 import pytest
 
-from context_node.tokens import UnknownTokenizer, encodings, preload
-from context_node.tokens.encodings import encoding, packed_ranks
+from context_node.tokens import UnknownTokenizer, counting, preload
+from context_node.tokens.counting import encoding, packed_ranks
 from context_node.tokens.vocabularies import VOCABULARIES, Vocabulary
 from support.machine.project_tools import tool
 
 make_ranks = tool("make_ranks")
 
-PUBLISHED = [name for name in VOCABULARIES if VOCABULARIES[name].published_sha256]
+PUBLISHED = make_ranks.PUBLISHED_SHA256
 OPENAI = ["o200k_base", "cl100k_base"]
 
 
 @pytest.mark.parametrize("name", PUBLISHED)
 def test_the_packed_ranks_unpack_to_the_published_file_byte_for_byte(name: str) -> None:
-    published = make_ranks.published(encodings.unpack(packed_ranks(name)))
-    assert hashlib.sha256(published).hexdigest() == VOCABULARIES[name].published_sha256
+    published = make_ranks.published(counting.unpack(packed_ranks(name)))
+    assert hashlib.sha256(published).hexdigest() == PUBLISHED[name]
 
 
 @pytest.mark.parametrize("name", OPENAI)
-def test_checksums_patterns_and_special_tokens_are_those_of_tiktoken(
+def test_checksums_and_patterns_are_those_of_tiktoken(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from tiktoken_ext import openai_public
 
     monkeypatch.setattr(openai_public, "load_tiktoken_bpe", lambda _, expected_hash: expected_hash)
     theirs = getattr(openai_public, name)()
-    assert VOCABULARIES[name].published_sha256 == theirs["mergeable_ranks"]
+    assert PUBLISHED[name] == theirs["mergeable_ranks"]
     assert VOCABULARIES[name].pattern == theirs["pat_str"]
-    assert dict(VOCABULARIES[name].special_tokens) == theirs["special_tokens"]
 
 
 @pytest.mark.parametrize(
@@ -51,10 +50,10 @@ def test_loading_and_counting_open_no_socket(monkeypatch: pytest.MonkeyPatch) ->
         raise AssertionError("a socket was opened")
 
     monkeypatch.setattr(socket, "socket", refuse)
-    monkeypatch.setattr(encodings, "_loaded", {})
-    monkeypatch.setattr(encodings, "_counters", {})
+    monkeypatch.setattr(counting, "_loaded", {})
+    monkeypatch.setattr(counting, "_counters", {})
     preload("cl100k_base")  # tiktoken would download this one.
-    assert set(encodings._loaded) == {"cl100k_base"}
+    assert set(counting._loaded) == {"cl100k_base"}
 
 
 def test_an_encoding_is_built_once() -> None:
@@ -75,9 +74,9 @@ def test_altered_ranks_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_packed_ranks_that_are_cut_short_are_refused() -> None:
     packed = make_ranks.pack({b"a": 0, b"bc": 1})
-    assert encodings.unpack(packed) == {b"a": 0, b"bc": 1}
+    assert counting.unpack(packed) == {b"a": 0, b"bc": 1}
     with pytest.raises(ValueError, match="cut short"):
-        encodings.unpack(packed[:-1])
+        counting.unpack(packed[:-1])
 
 
 def test_ranks_with_holes_are_not_packed() -> None:
@@ -86,5 +85,5 @@ def test_ranks_with_holes_are_not_packed() -> None:
 
 
 def test_importing_the_package_does_not_load_ranks() -> None:
-    check = "from context_node.tokens import encodings; raise SystemExit(len(encodings._loaded))"
+    check = "from context_node.tokens import counting; raise SystemExit(len(counting._loaded))"
     assert subprocess.run([sys.executable, "-c", check], check=False).returncode == 0

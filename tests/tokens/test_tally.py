@@ -53,7 +53,7 @@ def test_the_counts_are_those_of_the_whole_text(tokenizer: str) -> None:
 
 
 def test_a_round_counts_little_more_than_the_new_text(monkeypatch: pytest.MonkeyPatch) -> None:
-    count, counted = tokens.short_counter("o200k_base"), []
+    count, counted = counting.short_counter("o200k_base"), []
 
     def watched(text: str) -> int:
         counted.append(len(text))

@@ -13,7 +13,7 @@ from typing import Any
 import asyncpg  # type: ignore[import-untyped]
 import orjson
 
-from context_node.tokens.encodings import encoding
+from context_node.tokens.counting import encoding
 
 SCHEMA = """
 CREATE TABLE chats (id text PRIMARY KEY, last_seq bigint NOT NULL);

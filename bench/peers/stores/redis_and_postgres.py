@@ -15,7 +15,7 @@ import asyncpg  # type: ignore[import-untyped]
 import orjson
 from redis.asyncio import BlockingConnectionPool, Redis
 
-from context_node.tokens.encodings import encoding
+from context_node.tokens.counting import encoding
 
 SCHEMA = """
 CREATE TABLE messages (

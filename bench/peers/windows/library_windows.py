@@ -33,7 +33,7 @@ from llama_index.core.base.llms.types import (  # type: ignore[import-not-found]
 from llama_index.core.memory import Memory  # type: ignore[import-not-found]
 
 from context_node.tokens import DEFAULT_TOKENIZER
-from context_node.tokens.encodings import encoding
+from context_node.tokens.counting import encoding
 
 Message = dict[str, Any]
 Windows = list[list[int]]

@@ -6,7 +6,7 @@ the state machine evicts, whatever a compactor does.
     compactors = Compactors(node.runs, service.compactions.compact, options, now_ms=…, jitter=…)
     await compactors.run()  # until cancelled
 
-`due` notices the windows that must shrink, and `scheduler` reserves a range of one in the log. Then
-`runner` calls the model, the webhook or the plugin, or `leases` gives the range to a user's worker.
+`scheduler` notices the windows that must shrink, and reserves a range of one in the log. Then a
+user's worker takes the range, or `runner` asks a model, a webhook or a plugin (`replacements`).
 The pure part of compaction, which every replica applies, is `contexts.compaction`.
 """

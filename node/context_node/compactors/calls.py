@@ -4,9 +4,13 @@ Every response has a maximum size. Redirects are not followed: an endpoint
 could otherwise send the node, with its key, to any other address.
 """
 
+import asyncio
 import os
 import re
-from collections.abc import Mapping
+import sys
+from asyncio.subprocess import DEVNULL, PIPE, Process
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -16,7 +20,7 @@ import aiohttp
 import msgspec
 
 RESPONSE_BYTES_MAX = 1 << 20
-"""Maximum size of a response."""
+"""Maximum size of a response, and of a line from a child process."""
 
 CONNECTIONS_MAX = 64
 KEY_BYTES_MAX = 64 * 1024
@@ -63,7 +67,12 @@ class HttpCalls:
         """Send JSON. Returns the status and the response. Raises `RunError`. The caller limits the
         time."""
         if self._session is None:
-            self._session = _session()
+            self._session = aiohttp.ClientSession(
+                connector=aiohttp.TCPConnector(limit=CONNECTIONS_MAX),
+                cookie_jar=aiohttp.DummyCookieJar(),
+                timeout=aiohttp.ClientTimeout(total=None),
+                headers={"User-Agent": "contextstore", "Content-Type": "application/json"},
+            )
         try:
             async with self._session.post(
                 url, data=body, headers=headers, allow_redirects=False, proxy=_find_proxy(url)
@@ -93,20 +102,39 @@ def read_key(path: Path, missing: str) -> str:
     return key
 
 
-def child_environment(added: Mapping[str, str]) -> dict[str, str]:
-    """The variables of a child process. It gets no settings of the node: they may have secrets."""
-    return {key: value for key, value in os.environ.items() if "CONTEXTSTORE" not in key} | {
-        **added
-    }
+@asynccontextmanager
+async def time_limit(limit_s: float, message: str) -> AsyncIterator[None]:
+    """Cancel the block after `limit_s`, and raise `RunError` with this message."""
+    try:
+        async with asyncio.timeout(limit_s):
+            yield
+    except TimeoutError:
+        raise RunError("timeout", message) from None
 
 
-def _session() -> aiohttp.ClientSession:
-    return aiohttp.ClientSession(
-        connector=aiohttp.TCPConnector(limit=CONNECTIONS_MAX),
-        cookie_jar=aiohttp.DummyCookieJar(),
-        timeout=aiohttp.ClientTimeout(total=None),
-        headers={"User-Agent": "contextstore", "Content-Type": "application/json"},
+async def start_child(
+    arguments: Sequence[str], environment: Mapping[str, str], *, shows_errors: bool = False
+) -> Process:
+    """Run a module with its arguments in a new Python, with pipes and further variables. The child
+    gets no settings of the node: they may have secrets. Its errors may quote a message, so they
+    appear only with `shows_errors`. Raises `OSError`."""
+    inherited = {key: value for key, value in os.environ.items() if "CONTEXTSTORE" not in key}
+    # Without -P, any file in the working directory could take the place of a module.
+    return await asyncio.create_subprocess_exec(
+        *(sys.executable, *([] if shows_errors else ["-P"]), "-m", *arguments),
+        stdin=PIPE,
+        stdout=PIPE,
+        stderr=None if shows_errors else DEVNULL,
+        env={**inherited, **environment},
+        limit=RESPONSE_BYTES_MAX,
     )
+
+
+async def stop_child(process: Process) -> None:
+    """Kill a child unless it has ended, and wait for it."""
+    with suppress(ProcessLookupError):
+        process.kill()
+    await process.wait()
 
 
 def _find_proxy(url: str) -> str | None:
@@ -161,9 +189,6 @@ _WORD = re.compile("[A-Za-z_]{3,60}")
 def decode_object(data: bytes) -> dict[str, Any]:
     """The response as a JSON object. Raises `RunError`."""
     try:
-        return _object.decode(data)
+        return msgspec.json.decode(data, type=dict[str, Any])
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         raise RunError("invalid", "The response is not a JSON object.") from None
-
-
-_object = msgspec.json.Decoder(dict[str, Any])

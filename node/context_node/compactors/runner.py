@@ -1,7 +1,8 @@
 """Runs the compactors for the shards that this node leads.
 
-A context has at most one run at a time, and the node at most `runs_max` in all. A failed run
-changes nothing in the window; the next one begins after a pause that grows with each failure.
+A context has at most one run at a time, and the node at most `compactions_max` in all. A failed run
+changes nothing in the window; the next one begins after a pause that grows with each failure. The
+runs of a configuration that keeps failing stop, and are tried again one at a time (`Circuits`).
 """
 
 import asyncio
@@ -9,18 +10,20 @@ import logging
 import traceback
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 
+from msgspec.structs import replace
+
 from context_node.backoff import Backoff
-from context_node.compactors.calls import HttpCalls, RunError
-from context_node.compactors.circuits import Circuits
-from context_node.compactors.due import Key
-from context_node.compactors.plugins.process import plugin_replacement
-from context_node.compactors.replacements import check_size
-from context_node.compactors.scheduler import CompactorRun, Scheduler
-from context_node.compactors.summaries import summary
-from context_node.compactors.webhooks import webhook_replacement
+from context_node.compactors.calls import HttpCalls, RunError, time_limit
+from context_node.compactors.replacements import (
+    check_size,
+    plugin_replacement,
+    summary,
+    webhook_replacement,
+)
+from context_node.compactors.scheduler import CompactorRun, Key, Scheduler
 from context_node.config.settings import CompactorOptions
 from context_node.contexts.api.errors import (
     ApiError,
@@ -156,15 +159,12 @@ class Compactors:
         return 0
 
     async def _finish(self, run: CompactorRun) -> None:
-        config = repr(run.compactor)
+        config, limit_s = repr(run.compactor), run.compactor.timeout_s
+        late = f"There was no response within {limit_s:g} s (`timeout_s`)."
         try:
-            try:
-                async with asyncio.timeout(run.compactor.timeout_s):
-                    messages = await self._replacement(run)
-                    await check_size(run, messages)
-            except TimeoutError:
-                text = f"There was no response within {run.compactor.timeout_s:g} s (`timeout_s`)."
-                raise RunError("timeout", text) from None
+            async with time_limit(limit_s, late):
+                messages = await self._replacement(run)
+                await check_size(run, messages)
             await self._write(run, messages)
         except RunError as error:
             if error.blames_endpoint and self.circuits.note(
@@ -255,3 +255,61 @@ def _log_unexpected(error: Exception) -> None:
         where,
         extra={"event": "internal_error"},
     )
+
+
+# --- configurations that keep failing ------------------------------------------------------------
+
+FAILURES_MAX = 5
+"""Number of failures in a row after which a configuration is not used."""
+
+CIRCUIT_BACKOFF = Backoff(first_s=10.0, max_s=300.0)
+
+FORGOTTEN_S = 900.0
+"""A configuration that is not used for this time after its pause has changed, or needs no more
+runs. Contexts that wait try again sooner."""
+
+
+@dataclass(slots=True)
+class _Circuit:
+    failures: int = 0
+    until_s: float = 0.0
+    """Time of the next attempt, or of the last failure before the circuit opened."""
+
+
+class Circuits:
+    """The failing configurations. Not addresses: others may call the same one with the right key.
+    Times are monotonic."""
+
+    def __init__(self) -> None:
+        self._failing: dict[str, _Circuit] = {}
+
+    def allows(self, config: str, now_s: float) -> bool:
+        """Whether a call may be made now. The first call after a pause makes others wait for its
+        result."""
+        circuit = self._failing.get(config)
+        if circuit is None or circuit.failures < FAILURES_MAX:
+            return True
+        if now_s < circuit.until_s:
+            return False
+        circuit.until_s = now_s + CIRCUIT_BACKOFF.pause_s(circuit.failures - FAILURES_MAX)
+        return True
+
+    def note(self, config: str, now_s: float, *, has_failed: bool) -> bool:
+        """Note the result of a call. Returns whether it opened the circuit."""
+        if not has_failed:
+            self._failing.pop(config, None)
+            return False
+        circuit = self._failing.setdefault(config, _Circuit())
+        circuit.failures += 1
+        circuit.until_s = now_s
+        if circuit.failures < FAILURES_MAX:
+            return False
+        circuit.until_s = now_s + CIRCUIT_BACKOFF.pause_s(circuit.failures - FAILURES_MAX)
+        return circuit.failures == FAILURES_MAX
+
+    def open_count(self, now_s: float) -> int:
+        """Number of configurations that are not used now."""
+        return sum(
+            circuit.failures >= FAILURES_MAX and now_s < circuit.until_s + FORGOTTEN_S
+            for circuit in list(self._failing.values())
+        )

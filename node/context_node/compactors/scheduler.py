@@ -1,30 +1,207 @@
-"""Runs of compactors outside the state machine: one at a time for a context.
+"""Finds the contexts of this node's shards that wait for a compactor outside the state machine,
+and begins their runs: one at a time for a context.
+
+A context is due when an append lifts its window above the trigger, and when this node becomes the
+leader of its shard. The compactor checks it again: the list may have too many contexts, but never
+too few.
 
 A run reserves its range in the shard's log, so that no other node begins it too. Its result is
 written by `Writes.compact` like a rewrite by hand: for the range, and only if it was not
 rewritten since.
+
+A user's own worker takes a range for a limited time and responds with a rewrite of it
+(`POST /v1/contexts/{id}/compact`). Without a response in time, the next worker gets the range.
 """
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
-from typing import ParamSpec, TypeVar, cast
+from dataclasses import dataclass
+from functools import partial
+from typing import TypeVar, cast
 
-from context_node.compactors.due import Due, DueContexts, Key, find_compactor
+import msgspec
+from msgspec.structs import asdict
+
 from context_node.contexts.api.errors import ApiError, accepted
+from context_node.contexts.api.requests import TakeRanges
 from context_node.contexts.api.results import Begun
+from context_node.contexts.api.views import TakenRange
 from context_node.contexts.compaction.compactors import Compactor, next_run_ms
-from context_node.contexts.compaction.plan import Plan, is_above_trigger
+from context_node.contexts.compaction.plan import Plan, is_above_trigger, resolve_ratios
 from context_node.contexts.compaction.selection import Choice, choose_range, items_in
 from context_node.contexts.shard.commands import BeginRun, FailRun, Rules
-from context_node.contexts.shard.context import ACTIVE, Context
+from context_node.contexts.shard.context import ACTIVE, Context, messages_budget, read_meta
+from context_node.contexts.shard.policies import strategy_for
+from context_node.contexts.shard.shard_state import Event
 from context_node.contexts.window.items import Item
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
+from context_node.replication.shard_directory import ShardDirectory
+from context_node.storage.errors import StorageError
 
-P = ParamSpec("P")
+# --- contexts that wait --------------------------------------------------------------------------
+
+WATCH_S = 0.5
+"""Interval between checks for new leaderships."""
+
+SCANNED_AT_ONCE = 200
+"""Number of contexts that a new leader examines before other tasks run."""
+
+Key = tuple[int, str]
+"""Shard and id of a context."""
+
+
+@dataclass(slots=True)
+class Due:
+    """A waiting context."""
+
+    is_for_worker: bool
+    """Whether a worker of the user takes it, not this node."""
+    at_ms: int = 0
+    """It is not looked at before this time."""
+    seen_version: int = -1
+    """The version at which it had nothing to replace."""
+    address: str = ""
+    """The endpoint that it waits for, because others use all its slots."""
+
+
+def find_compactor(replica: Replica, context: Context, plan: Plan) -> Compactor | None:
+    """The compactor that shortens a context. A deleted policy has none, so that its model or
+    webhook gets no more messages."""
+    policy = replica.machine.policies.get(context.meta.config.policy.ref or "")
+    return None if policy is not None and policy.record.deleted else plan.strategy.compactor
+
+
+class DueContexts:
+    """Call `note` for every event; `run` looks for new leaderships until it is cancelled."""
+
+    def __init__(self, shards: ShardDirectory) -> None:
+        self._shards = shards
+        self._due: dict[Key, Due] = {}
+        self._terms: dict[int, int] = {}
+        """By shard, the term in which this node leads it and has examined it."""
+        self._changed = asyncio.Event()
+
+    def __len__(self) -> int:
+        return len(self._due)
+
+    def note(self, replica: Replica, event: Event) -> None:
+        """Look at the context of an event. Cheap, because it is called for every message."""
+        context = replica.machine.contexts.get(event.context_id)
+        if context is None:
+            # After a purge, the next context with this id must not wait for the old one's run.
+            self.drop((replica.shard, event.context_id))
+            if event.kind == "restored":
+                self._terms.pop(replica.shard, None)  # examine the shard again
+            return
+        if event.compacted and (due := self._due.get((replica.shard, context.id))) is not None:
+            due.at_ms = 0  # a run may have ended
+        # After a change of the configuration there is no plan yet.
+        has_compactor = context.plan is not None and context.plan.strategy.compactor is not None
+        is_new = event.kind == "configured" and context.meta.config.policy.ref is not None
+        if has_compactor or is_new:
+            self._find(replica, context)
+
+    def _find(self, replica: Replica, context: Context) -> None:
+        key = replica.shard, context.id
+        if key in self._due or not replica.leads:
+            return
+        plan = context.plan or replica.machine.live_plan(context, 1 << 62)
+        compactor = find_compactor(replica, context, plan)
+        if compactor is not None and is_above_trigger(context.window, plan):
+            self.add(key, is_for_worker=compactor.is_worker)
+
+    def add(self, key: Key, *, is_for_worker: bool) -> None:
+        """Look at a context at once."""
+        self._due[key] = Due(is_for_worker)
+        self.wake()
+
+    def drop(self, key: Key) -> None:
+        """The context needs no compaction now."""
+        self._due.pop(key, None)
+
+    def get(self, key: Key) -> Due | None:
+        return self._due.get(key)
+
+    def ready(self, now_ms: int, *, is_for_worker: bool) -> Iterator[Key]:
+        """The contexts to look at now, the longest waiting ones first."""
+        for key, due in list(self._due.items()):
+            if due.is_for_worker == is_for_worker and due.at_ms <= now_ms:
+                yield key
+
+    def next_for(self, address: str) -> None:
+        """A slot at an endpoint is free: look at the context that has waited for it longest."""
+        for due in self._due.values():
+            if due.address == address:
+                due.address, due.at_ms = "", 0
+                break
+
+    def wake(self) -> None:
+        """End every `changed`."""
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    async def changed(self, timeout_s: float) -> None:
+        """Wait until a context joins, at most `timeout_s`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self._changed.wait()
+
+    async def run(self) -> None:
+        """Examine each shard once when this node begins to lead it, until cancelled."""
+        while True:
+            led = {one.shard: one for one in self._shards.all() if one.leads}
+            for shard in self._terms.keys() - led.keys():
+                del self._terms[shard]
+                for key in [key for key in self._due if key[0] == shard]:
+                    self.drop(key)
+            for shard, replica in led.items():
+                term = replica.group.term
+                if self._terms.get(shard) != term and replica.applied_term == term:
+                    self._terms[shard] = term
+                    try:
+                        await self._scan(replica)
+                    except StorageError:
+                        self._terms.pop(shard, None)  # try again, unless the replica is gone
+            await asyncio.sleep(WATCH_S)
+
+    async def _scan(self, replica: Replica) -> None:
+        machine = replica.machine
+        names = {
+            name
+            for name, policy in machine.policies.items()
+            if policy.users and policy.strategy.compactor and not policy.record.deleted
+        }
+        if not names:
+            return
+        for index, context in enumerate(list(machine.contexts.values()), 1):
+            if context.meta.config.policy.ref in names:
+                self._find(replica, context)
+            if index % SCANNED_AT_ONCE == 0:
+                await asyncio.sleep(0)
+        after = ""
+        while rows := replica.store.list_contexts(after=after, limit=SCANNED_AT_ONCE):
+            for row in rows:
+                config = (meta := read_meta(row.record)).config
+                if row.id in machine.contexts or config.policy.ref not in names:
+                    continue
+                strategy = strategy_for(config.policy, machine.policies)
+                # A necessary condition, which needs no window.
+                is_above = (
+                    meta.window.tokens
+                    > messages_budget(meta)
+                    * resolve_ratios(config.trigger_ratio, config.target_ratio, strategy).trigger
+                )
+                if strategy.compactor is not None and is_above:
+                    self.add((replica.shard, row.id), is_for_worker=strategy.compactor.is_worker)
+            after = rows[-1].id
+            await asyncio.sleep(0)
+
+
 T = TypeVar("T")
+
+# --- runs ----------------------------------------------------------------------------------------
 
 AGAIN_MS = 1_000
 """Pause before a context is looked at again that has nothing to replace or refused a run."""
@@ -46,39 +223,27 @@ FAILURE_MS = 15 * 60_000
 """Time for which a failure counts after its context has stopped waiting. Other waiting contexts try
 again sooner, and renew it."""
 
+TAKEN_BYTES_MAX = 16 << 20
+"""Size of the messages after which a worker gets no further range. A response that is too large for
+the connection between two nodes would be lost with all its ranges."""
 
-@dataclass(frozen=True, slots=True)
-class CompactorRun:
-    """A range that one compactor must replace until `until_ms`."""
+
+class CompactorRun(TakenRange, frozen=True, kw_only=True):
+    """A range that one compactor must replace, with what only its node needs of it."""
 
     key: Key
     name: str
     """Unique in the cluster; the same for every attempt to deliver this run."""
     number: int
-    policy: str
     compactor: Compactor
-    covers: tuple[int, int]
-    version: int
-    """The result is valid if no message of the range was rewritten after this version."""
-    incarnation: int
-    """Of the context. A later one with the same id must not get the result."""
-    until_ms: int
-    tokens: int
-    """What the range costs in the window."""
-    result_tokens_max: int
     prefix: bytes
     """The system messages at the beginning of the window as a JSON array. They stay."""
-    messages: bytes
-    """The messages of the range as a JSON array."""
-    model: str
-    """The context's model, or an empty text."""
-    tokenizer: str
     failures: int
     """Failed runs of the context since the last success."""
 
-    @property
-    def context_id(self) -> str:
-        return self.key[1]
+    def for_worker(self) -> TakenRange:
+        """The range alone, which can be sent to another node."""
+        return msgspec.convert(asdict(self), TakenRange)
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +257,7 @@ class Failure:
 
 
 class Scheduler:
-    """Begins and fails runs on the shards that this node leads."""
+    """Begins and fails runs on the shards that this node leads, and gives ranges to workers."""
 
     def __init__(self, store: ReplicaStore, rules: Rules, now_ms: Callable[[], int]) -> None:
         self.due = DueContexts(store.shards)
@@ -117,9 +282,25 @@ class Scheduler:
                 found[name] = error.text
         return found
 
-    def ready_for_workers(self) -> Iterator[Key]:
-        """The contexts that wait for a worker of the user."""
-        return self.due.ready(self._now_ms(), is_for_worker=True)
+    async def take(self, request: TakeRanges) -> list[TakenRange]:
+        """Reserve the ranges that are ready for a worker now, at most `request.limit`."""
+        taken: list[TakenRange] = []
+        for key in self.due.ready(self._now_ms(), is_for_worker=True):
+            if is_full(taken, request.limit):
+                break
+            if self._is_wanted(key, request) and (run := await self.begin(key)) is not None:
+                taken.append(run.for_worker())
+        return taken
+
+    def _is_wanted(self, key: Key, request: TakeRanges) -> bool:
+        """Whether a context has the prefix and the policy that a worker asks for."""
+        if not key[1].startswith(request.prefix):
+            return False
+        if request.policy is None:
+            return True
+        replica = self._shards.held(key[0])
+        context = None if replica is None else replica.context(key[1])
+        return context is not None and context.meta.config.policy.ref == request.policy
 
     async def turn(self) -> None:
         """Wait until an entry for a run hardly delays the appends."""
@@ -149,9 +330,8 @@ class Scheduler:
         version = context.meta.version
         # Items never change, but the window gets more of them.
         window = context.window.copy()
-        choice = await _examined(
-            window.items, choose_range, window, plan, compactor.max_tokens, context.meta.last_seq
-        )
+        choose = partial(choose_range, window, plan, compactor.max_tokens, context.meta.last_seq)
+        choice = await in_thread_if(len(window.items) > ITEMS_AT_ONCE, choose)
         if choice is None:
             if due.seen_version == version:
                 self.due.drop(key)
@@ -169,8 +349,10 @@ class Scheduler:
         except ApiError:
             return None
         due.at_ms = until_ms
-        run = await self._read(replica, key, begun, choice, compactor, until_ms)
-        if run is not None and not (run.tokens and self._has_compactor(replica, key, compactor)):
+        if (current := replica.context(key[1])) is None:
+            return None
+        run = await _read_run(key, current, begun.number, choice, compactor, until_ms)
+        if not (run.used_tokens and self._has_compactor(replica, key, compactor)):
             # An append has evicted all of them since, or the policy was changed or deleted.
             await self.fail(run, "", 0)
             return None
@@ -219,41 +401,6 @@ class Scheduler:
         clock may have been ahead."""
         return max(self._now_ms(), replica.machine.clock_ms)
 
-    async def _read(
-        self,
-        replica: Replica,
-        key: Key,
-        begun: Begun,
-        choice: Choice,
-        compactor: Compactor,
-        until_ms: int,
-    ) -> CompactorRun | None:
-        """The run with its messages as they are now: an append may have evicted some of them."""
-        context = replica.context(key[1])
-        if context is None:
-            return None
-        meta = context.meta
-        run = CompactorRun(
-            key,
-            f"run_{key[0]}_{meta.incarnation}_{begun.number}",
-            begun.number,
-            meta.config.policy.ref or "",
-            compactor,
-            (choice.first, choice.last),
-            meta.version,
-            meta.incarnation,
-            until_ms,
-            0,
-            choice.result_tokens_max,
-            b"[]",
-            b"[]",
-            meta.config.model,
-            meta.config.tokenizer,
-            0 if meta.window.run is None else meta.window.run.failures,
-        )
-        items = list(context.window.items)
-        return await _examined(items, _with_messages, run, items, meta.last_seq)
-
     async def fail(
         self, run: CompactorRun, error: str, retry_in_ms: int, *, blames_policy: bool = False
     ) -> None:
@@ -284,19 +431,48 @@ class Scheduler:
             self.due.add(run.key, is_for_worker=run.compactor.is_worker)
 
 
-async def _examined(
-    items: Sequence[Item], work: Callable[P, T], *args: P.args, **kwargs: P.kwargs
-) -> T:
-    """The result of `work`, which examines these items: in a thread if there are many."""
-    if len(items) <= ITEMS_AT_ONCE:
-        return work(*args, **kwargs)
-    return await asyncio.to_thread(work, *args, **kwargs)
+def is_full(taken: Sequence[TakenRange], limit: int) -> bool:
+    """Whether a worker has as many ranges as one response may have."""
+    return len(taken) >= limit or sum(len(one.messages) for one in taken) >= TAKEN_BYTES_MAX
 
 
-def _with_messages(run: CompactorRun, items: Sequence[Item], last_seq: int) -> CompactorRun:
-    kept, inside = items_in(items, *run.covers, last_seq)
-    tokens = sum(item.tokens for item in inside)
-    return replace(run, tokens=tokens, prefix=_as_array(kept), messages=_as_array(inside))
+async def in_thread_if(is_slow: bool, work: Callable[[], T]) -> T:
+    """The result of `work`. For quick work, a change to a thread and back would cost more."""
+    return await asyncio.to_thread(work) if is_slow else work()
+
+
+async def _read_run(
+    key: Key, context: Context, number: int, choice: Choice, compactor: Compactor, until_ms: int
+) -> CompactorRun:
+    """The run with its messages as they are now: an append may have evicted some of them."""
+    meta, items = context.meta, list(context.window.items)
+    # The record may change while a thread reads the messages, so its fields are taken first.
+    run = partial(
+        CompactorRun,
+        key=key,
+        name=f"run_{key[0]}_{meta.incarnation}_{number}",
+        number=number,
+        compactor=compactor,
+        failures=0 if meta.window.run is None else meta.window.run.failures,
+        context_id=context.id,
+        policy=meta.config.policy.ref or "",
+        covers=(choice.first, choice.last),
+        version=meta.version,
+        incarnation=meta.incarnation,
+        until_ms=until_ms,
+        max_tokens=choice.result_tokens_max,
+        tokenizer=meta.config.tokenizer,
+        model=meta.config.model,
+    )
+    read = partial(_read_range, items, choice, meta.last_seq)
+    prefix, messages, tokens = await in_thread_if(len(items) > ITEMS_AT_ONCE, read)
+    return run(prefix=prefix, messages=messages, used_tokens=tokens)
+
+
+def _read_range(items: Sequence[Item], choice: Choice, last_seq: int) -> tuple[bytes, bytes, int]:
+    """The prefix and the messages of a range as JSON arrays, and what the messages cost."""
+    kept, inside = items_in(items, choice.first, choice.last, last_seq)
+    return _as_array(kept), _as_array(inside), sum(item.tokens for item in inside)
 
 
 def _as_array(items: Sequence[Item]) -> bytes:

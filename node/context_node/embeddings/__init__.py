@@ -6,8 +6,8 @@
 
 Vectors are derived data. Each node computes those of its own replicas in the background (`indexer`)
 and keeps them in one file (`store`), which is in no log, snapshot or backup. `model` watches the
-model, which is behind an endpoint or in a local process (`providers`). docs/design/embeddings.md
-has the reasons.
+model, which is behind an endpoint or in a local process (`child`). docs/design/embeddings.md has
+the reasons.
 
-Import `options` freely. The other modules load NumPy, which a node without a model does not need.
+Import `store` freely. The other modules load NumPy, which a node without a model does not need.
 """

@@ -15,10 +15,8 @@ from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.context import ContextMeta
 from context_node.contexts.window.ranges import Range, merged
 from context_node.embeddings.indexer import Histories, Indexer, is_of
-from context_node.embeddings.model import Model, Provider, model_input
-from context_node.embeddings.providers import Endpoint, LocalModel
+from context_node.embeddings.model import Floats, Model, closeness, cosines, model_input, summed
 from context_node.embeddings.store import VectorStore
-from context_node.embeddings.vectors import Floats, closeness, cosines, summed
 from context_node.replication.shard_directory import ShardDirectory
 
 RELATED_MAX: Final = 100
@@ -32,7 +30,7 @@ class Related(NamedTuple):
     """The messages that are closest to a query."""
 
     closeness: dict[int, float]
-    """By seq, in (0, 1]; see `vectors.closeness`."""
+    """By seq, in (0, 1]; see `model.closeness`."""
     coverage: Coverage
 
 
@@ -49,10 +47,7 @@ class Embeddings:
         jitter: Callable[[], float],
     ) -> None:
         assert options.model is not None
-        provider: Provider = (
-            LocalModel(options.model) if options.url is None else Endpoint(options.url, options)
-        )
-        self._model = Model(provider, options.timeout_s)
+        self._model = Model(options.model, options)
         self._store = VectorStore(data_dir)
         self.indexer = Indexer(options.model, self._model, self._store, shards, histories, jitter)
 

@@ -27,8 +27,7 @@ from context_node.contexts.shard.context import BodyRow, Context, ContextMeta, r
 from context_node.contexts.shard.shard_state import Event
 from context_node.contexts.window.ranges import Range
 from context_node.embeddings.model import Model, is_same_model, model_input
-from context_node.embeddings.options import EmbeddingCounters
-from context_node.embeddings.store import Progress, Row, VectorStore
+from context_node.embeddings.store import EmbeddingCounters, Progress, Row, VectorStore
 from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
@@ -71,7 +70,7 @@ BACKOFF: Final = Backoff(first_s=0.5, max_s=60.0)
 
 
 class Histories(Protocol):
-    """`service.history.HistoryReader`."""
+    """`service.base.history.HistoryReader`."""
 
     def read(
         self, replica: Replica, context: Context, ranges: Sequence[Range], *, bytes_max: int
@@ -411,10 +410,8 @@ class Indexer:
                     continue
                 # After a repair that lost writes, a seq may get another message.
                 seq = 0 if known is None else min(known.seq, meta.sealed_seq)
-                shard, erasures = (
-                    shard_for(context_id, self._shards.count),
-                    len(meta.history.erasures),
-                )
+                shard = shard_for(context_id, self._shards.count)
+                erasures = len(meta.history.erasures)
                 now = Progress(
                     context_id, shard, meta.incarnation, meta.created_at_ms, seq, erasures
                 )

@@ -1,4 +1,4 @@
-"""The file of a node's vectors. One thread uses it.
+"""The file of a node's vectors, which one thread uses, and the counters of filling it.
 
 `contexts` says up to which seq a context is embedded. A message up to there without a row in
 `vectors` has no text, or is erased. A crash may lose the last transactions, which are then
@@ -8,14 +8,18 @@ repeated. Deleted bytes leave the file and its WAL before `delete` returns.
 import json
 import os
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final, NamedTuple, cast
 
 import apsw
 
 from context_node.contexts.window.ranges import Range
-from context_node.embeddings.options import FILE_NAME, remove_vectors
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.sqlite import connect
+
+FILE_NAME: Final = "vectors.db"
+"""In the data directory."""
 
 SEQ_BITS: Final = 32
 """The key of a vector is the number of its context, followed by its seq."""
@@ -30,6 +34,18 @@ CREATE TABLE IF NOT EXISTS contexts(
 CREATE INDEX IF NOT EXISTS contexts_by_shard ON contexts(shard, id);
 CREATE TABLE IF NOT EXISTS vectors(key INTEGER PRIMARY KEY, vector BLOB NOT NULL);
 """
+
+
+@dataclass(slots=True)
+class EmbeddingCounters:
+    """Counters for metrics."""
+
+    messages: int = 0
+    """Messages that the model has embedded."""
+    fallbacks: int = 0
+    """Queries that only keywords served."""
+    failures: dict[str, int] = field(default_factory=dict)
+    """By cause."""
 
 
 class Progress(NamedTuple):
@@ -167,3 +183,9 @@ class VectorStore:
     def _base(self, context_id: str) -> int | None:
         number = self._database.execute("SELECT number FROM contexts WHERE id=?", (context_id,)).get
         return None if number is None else number << SEQ_BITS
+
+
+def remove_vectors(data_dir: str) -> None:
+    """Remove the file of vectors, if there is one. Raises `OSError`."""
+    for suffix in ("-wal", "-journal", ""):
+        Path(data_dir, FILE_NAME + suffix).unlink(missing_ok=True)

@@ -12,18 +12,28 @@ reads the parts of all dialects into one shape, `arrangement` puts them into tur
 Everything here is a function of its arguments: no I/O, clock or randomness.
 """
 
-from context_node.formats.history import trace_history, with_metadata, write_history
 from context_node.formats.registry import (
     FORMATS,
     PARTS,
+    Incoming,
     as_it_came,
     has_source,
     read,
     recognise,
     sent_beside,
+    with_metadata,
 )
-from context_node.formats.writer import Step, Writer, Written, begin, write_window
-from context_node.messages.shapes import FormatError, Incoming, ProviderWindow
+from context_node.formats.writer import (
+    ProviderWindow,
+    Step,
+    Writer,
+    Written,
+    begin,
+    trace_history,
+    write_history,
+    write_window,
+)
+from context_node.messages.shapes import FormatError
 
 __all__ = [
     "FORMATS",

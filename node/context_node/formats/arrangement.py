@@ -19,7 +19,6 @@ from context_node.formats.acceptance import (
     request_id,
     tool_name,
 )
-from context_node.formats.originals import report_lost_members
 from context_node.formats.templates import for_template
 from context_node.formats.turns import (
     AS_USER,
@@ -236,7 +235,7 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
     if original is None and not (
         target.format == "ai-sdk" and source_format(message) in ("", "ai-sdk")
     ):
-        report_lost_members(message, pieces, target.format, omitted)
+        omitted.add_lost_members(message, pieces, target.format)
     if role not in _ROLES:
         omitted.add_message(message, "sent as a user's message")
     return pieces
@@ -246,7 +245,6 @@ _ROLES = {*_SPEAKERS, USER, "tool"}
 _OF_MANY_PROVIDERS = ("openai", "langchain")
 """Formats in which one model's unknown fields may be refused by another."""
 _WITH_BLANKS = ("openai", "openai-responses")
-
 
 _STAND_IN = f"an empty result sent as {NO_OUTPUT}"
 

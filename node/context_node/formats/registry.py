@@ -2,7 +2,7 @@
 keeps of it, and which formats get it back as it came."""
 
 from collections.abc import Iterator
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from context_node.formats.acceptance import ModelRules
 from context_node.formats.dialects import (
@@ -15,19 +15,18 @@ from context_node.formats.dialects import (
     openai,
     responses,
 )
-from context_node.formats.originals import (
-    build_source,
+from context_node.formats.originals import build_source, rebuild_original, with_source_metadata
+from context_node.formats.turns import (
+    Arrangement,
+    Omissions,
     counted_members,
     message_members,
-    rebuild_original,
     request_members,
 )
-from context_node.formats.turns import Arrangement, Omissions
 from context_node.messages.parts import CALL_AND_RESULT, UNSEEN, part_kind
 from context_node.messages.shapes import (
     NO_ID,
     FormatError,
-    Incoming,
     Message,
     ParsedMessage,
     Part,
@@ -35,6 +34,20 @@ from context_node.messages.shapes import (
     parse_message,
     string_or_empty,
 )
+
+
+class Incoming(NamedTuple):
+    """A client's message, ready for the store.
+
+    `id` is the one that the SDK gave the message, if any. `source` is kept beside the message and
+    given back to `write_history`; it is not for the model and costs no tokens.
+    """
+
+    role: str
+    parts: list[Part]
+    metadata: dict[str, Any]
+    id: str | None
+    source: dict[str, Any] | None
 
 
 class Dialect(Protocol):
@@ -64,6 +77,8 @@ DIALECTS: dict[str, Dialect] = {
 LISTS = {"openai-responses": "input", "gemini": "contents"}
 """Where the messages are in a body, if not in `messages`."""
 
+_WITH_CONTENT = ("openai", "anthropic", "ai-sdk-model", "openai-responses")
+
 PARTS = "parts"
 """The store's own messages, which go in and out as they are."""
 FORMATS = (*DIALECTS, PARTS)
@@ -82,7 +97,7 @@ def read(message: Any, format: str | None = None) -> list[Incoming]:
 
 
 def _read(message: Any, format: str | None) -> Incoming:
-    if _is_plain(message) and format in (None, *WITH_CONTENT):
+    if _is_plain(message) and format in (None, *_WITH_CONTENT):
         text = {"type": "text", "text": message["content"]}
         return Incoming(message["role"], [text], {}, None, {"format": format or "openai"})
     if format is None:
@@ -166,19 +181,30 @@ def has_source(message: Message) -> bool:
     return bool(again.parts == message["parts"] and again.source == source)
 
 
+def with_metadata(message: Message, metadata: dict[str, Any]) -> Message:
+    """A stored message with other metadata. In an SDK's format it has them only if it is a UI
+    message, or has such members of the store already: providers refuse them."""
+    changed = {**message, "metadata": metadata}
+    if (source := message.get("source")) is not None:
+        changed["source"] = with_source_metadata(source, metadata, source["format"] == "ai-sdk")
+    elif _is_text(message) and not (message["metadata"] or message.get("id")):
+        changed["source"] = {"format": "openai"}  # It came as a role and a text.
+    return changed
+
+
 def sent_original(format: str, model: str, message: Message) -> dict[str, Any] | None:
     """The message as it came, if that was in this format or in a shape that is the same in both.
     A request has no use for ids and metadata."""
     source = message.get("source")
-    is_bare = source is None or (len(source) == 1 and source["format"] in WITH_CONTENT)
-    if is_bare and format in WITH_CONTENT and is_text(message):
+    is_bare = source is None or (len(source) == 1 and source["format"] in _WITH_CONTENT)
+    if is_bare and format in _WITH_CONTENT and _is_text(message):
         return {"role": message["role"], "content": message["parts"][0]["text"]}
     if source is None:
         return None
     came_in = source["format"]
     if came_in == format:
         return as_it_came(message)
-    if came_in not in WITH_CONTENT or format not in WITH_CONTENT:
+    if came_in not in _WITH_CONTENT or format not in _WITH_CONTENT:
         return None
     # Gateways take `cache_control` in OpenAI's messages for these models.
     takes_marks = (
@@ -188,10 +214,26 @@ def sent_original(format: str, model: str, message: Message) -> dict[str, Any] |
         if part["type"] != "text" or (len(part) > 2 and not takes_marks):
             return None
     said = request_members(as_it_came(message))
-    return said if is_text_alone(said, came_in, format) else None
+    return said if _is_text_alone(said, came_in, format) else None
 
 
-def is_text(message: Message) -> bool:
+def shown_original(message: Message, format: str) -> dict[str, Any] | None:
+    """The message as it came, if it came in this format or in a shape that is the same in both.
+    A history has its id and metadata too."""
+    source = message.get("source")
+    if source is None:
+        if format in _WITH_CONTENT and _is_text(message):
+            named = {name: message[name] for name in ("id", "metadata") if message.get(name)}
+            return {"role": message["role"], "content": message["parts"][0]["text"], **named}
+        return ai_sdk.shown_message(message) if format == "ai-sdk" else None
+    came_in = source["format"]
+    if came_in != format and not (came_in in _WITH_CONTENT and format in _WITH_CONTENT):
+        return None
+    original = as_it_came(message)
+    return original if came_in == format or _is_text_alone(original, came_in, format) else None
+
+
+def _is_text(message: Message) -> bool:
     parts = message["parts"]
     return (
         len(parts) == 1
@@ -201,10 +243,7 @@ def is_text(message: Message) -> bool:
     )
 
 
-WITH_CONTENT = ("openai", "anthropic", "ai-sdk-model", "openai-responses")
-
-
-def is_text_alone(original: dict[str, Any], *formats: str) -> bool:
+def _is_text_alone(original: dict[str, Any], *formats: str) -> bool:
     """Whether a message has only a role and text, which these formats write alike."""
     if original.keys() != {"role", "content"}:
         return False

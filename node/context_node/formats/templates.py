@@ -12,7 +12,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from msgspec.structs import replace
 
 from context_node.formats.acceptance import ModelRules
-from context_node.formats.originals import report_lost_members
 from context_node.formats.turns import (
     ASSISTANT,
     RECEIVED_TEXT,
@@ -116,7 +115,7 @@ class _Shape:
         """Report what texts lose when they are written again, such as a speaker's name."""
         for piece in texts:
             if piece.original is not None:
-                report_lost_members(piece.message, [piece], "", self._omitted)
+                self._omitted.add_lost_members(piece.message, [piece], "")
 
     def _without_media(self, turn: Turn) -> tuple[Turn, list[Piece]]:
         """The turn with results of text alone, and their media."""

@@ -13,21 +13,23 @@ The caller's duties:
    were given so far. A writer from `begin` never returns None.
 
 A large window can be given in slices. After None, or if nothing was settled, double the slice.
+
+`write_history` and `trace_history` write the messages of a history in the format of an SDK, each
+with the seq that it comes from.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
 from functools import partial
-from typing import Any
+from itertools import groupby
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from context_node.formats.acceptance import CACHE_MARKS_MAX, HISTORY, find_rules, plain_name
 from context_node.formats.arrangement import Target, arrange
-from context_node.formats.dialects import (
-    anthropic,
-)
+from context_node.formats.dialects import anthropic
 from context_node.formats.intake import Intake, Measure, Taken, as_model_reads
 from context_node.formats.preamble import (
     count_marks,
@@ -35,7 +37,14 @@ from context_node.formats.preamble import (
     take_instructions,
     write_tools,
 )
-from context_node.formats.registry import DIALECTS, LISTS, PARTS, find_dialect, sent_original
+from context_node.formats.registry import (
+    DIALECTS,
+    LISTS,
+    PARTS,
+    find_dialect,
+    sent_original,
+    shown_original,
+)
 from context_node.formats.turns import (
     Arrangement,
     ChangesWindow,
@@ -44,16 +53,34 @@ from context_node.formats.turns import (
     Omissions,
     Room,
     Seam,
+    Turn,
     find_seams,
     first_held,
     limit_marks,
 )
-from context_node.messages.parts import CALL, Piece, to_pieces
-from context_node.messages.shapes import (
-    Message,
-    ProviderWindow,
-    compact,
-)
+from context_node.messages.parts import CALL, RESULT, Piece, to_pieces
+from context_node.messages.shapes import FormatError, Message, compact
+
+
+class ProviderWindow(NamedTuple):
+    """What a provider's client takes.
+
+    `body` holds the client's own arguments, such as `system` and `messages`. `omitted` names all
+    that is left out, changed or added: `[{"seq", "part", "why"}]`, `part` being the position in the
+    message, or None.
+    A model can answer only if `waits_for` is empty and `ends_with` is not "assistant".
+    """
+
+    body: dict[str, Any]
+    omitted: list[dict[str, Any]]
+    waits_for: Sequence[str] = ()
+    """Ids of the calls at the end that have no result yet, as the body has them."""
+    waiting_calls: Sequence[dict[str, Any]] = ()
+    """The same calls as the app runs and answers them: `{"id", "name", "input"}`. Where a provider
+    takes no such id or name, the body has another."""
+    ends_with: str = ""
+    """Who speaks last, but for system text behind it: "user" (also by results), "assistant",
+    "system" if there is nothing else, or ""."""
 
 
 class Written(msgspec.Struct, frozen=True):
@@ -187,7 +214,8 @@ class Writer(msgspec.Struct, frozen=True):
             rest.omitted.extend(_listed(sorted(unplaced, key=str)))
         waiting = end.arranged.waiting
         waits_for, calls = [call.call_id for call in waiting], list(map(_as_stored, waiting))
-        return Step(writer, count, settled, rest, waits_for, calls, end.arranged.seam.ends_with)
+        ends_with = end.arranged.seam.ends_with
+        return Step(writer, count, settled, rest, waits_for, calls, ends_with=ends_with)
 
     def _written(self, run: _Run) -> tuple[Written, frozenset[Entry]]:
         """What a run from this position adds to the request, and all entries without a seq. The
@@ -234,25 +262,15 @@ def begin(
     room = Room(max(0, CACHE_MARKS_MAX - count_marks(of_tools)))
     first = instructions_message(instructions) if instructions else None
     written = Written(of_tools, [], _listed(omitted.entries())) if tools else None
-    return Writer(target, measure, Seam(), room, None, first, written)
+    return Writer(target, measure, Seam(), room, _instructions=first, _tools=written)
 
 
 def write_window(
-    messages: Sequence[Message],
-    format: str,
-    model: str | None = None,
-    rewritten_seq: int = 0,
-    rewritten_version: int = 0,
-    *,
-    instructions: Any = None,
-    tools: Any = None,
-    measure: Measure = lambda _: 0,
-    alias: str | None = None,
+    messages: Sequence[Message], format: str, *arguments: Any, **settings: Any
 ) -> ProviderWindow:
-    """The messages of a whole window as the provider of `model` accepts them. The other arguments
-    are those of `begin`."""
-    writer = begin(format, model, rewritten_seq, rewritten_version, instructions=instructions,
-                   tools=tools, measure=measure, alias=alias)  # fmt: skip
+    """The messages of a whole window as a provider accepts them. The other arguments are those of
+    `begin`."""
+    writer = begin(format, *arguments, **settings)
     step = writer.write(messages, settle_max=0)
     assert step is not None
     settled, rest = step.settled, step.rest
@@ -273,3 +291,93 @@ def _as_stored(call: Piece) -> dict[str, Any]:
     stored = next(piece for piece in pieces if piece.kind == CALL)
     value = anthropic.input_object(stored.value)
     return {"id": stored.call_id, "name": stored.name, "input": value}
+
+
+# --- histories -----------------------------------------------------------------------------------
+
+
+class Traced(NamedTuple):
+    """A message in the format of an SDK."""
+
+    origin: Message
+    """The stored message that it comes from; the first one if several became one."""
+    message: Any
+
+
+def write_history(messages: Sequence[Message], format: str) -> list[Any]:
+    """The messages as their clients wrote them. One that came in another format is derived: it may
+    become several, and several may become one. An erased one becomes none."""
+    return [each.message for each in trace_history(messages, format)]
+
+
+def trace_history(messages: Sequence[Message], format: str) -> list[Traced]:
+    """`write_history`, with the origin of each message."""
+    if format == PARTS:
+        return [Traced(message, message) for message in messages]
+    messages = [message for message in messages if not message.get("erased")]
+    found = [Traced(message, shown_original(message, format)) for message in messages]
+    if all(each.message is not None for each in found):
+        return found
+    target = Target(HISTORY, tool_names=_tool_names(messages))
+    written: list[Traced] = []
+    names = Seam().names  # Ids stay unique across the groups.
+    for is_foreign, run in groupby(found, lambda each: each.message is None):
+        if is_foreign:
+            arranged = arrange([each.origin for each in run], target, Seam(), Omissions())
+            for turns in _by_message(arranged.turns):
+                seam = Seam()
+                seam.names = names
+                written += _derived(Arrangement(turns, seam), format)
+                names = seam.names
+        else:
+            written += run
+    return written
+
+
+def _tool_names(messages: Sequence[Message]) -> dict[str, str]:
+    """The names of the called tools by call id."""
+    pieces = (piece for message in messages for piece in to_pieces(message))
+    return {piece.call_id: piece.name for piece in pieces if piece.kind == CALL}
+
+
+def _by_message(turns: Sequence[Turn]) -> Iterator[list[Turn]]:
+    """The turns in groups. The steps of one message stay together."""
+    group: list[Turn] = []
+    for turn in turns:
+        if group and _said(group[-1])[-1].message is not _said(turn)[0].message:
+            yield group
+            group = []
+        group.append(turn)
+    if group:
+        yield group
+
+
+def _said(turn: Turn) -> list[Piece]:
+    return turn.pieces or turn.calls
+
+
+def _derived(arranged: Arrangement, format: str) -> Iterator[Traced]:
+    """One group of turns in the format. Results have their own origins."""
+    speaker = _said(arranged.turns[0])[0].message
+    results = [result for turn in arranged.turns for result in turn.results]
+    body = find_dialect(format).build_body(arranged, HISTORY, Omissions())
+    for message in body[LISTS.get(format, "messages")]:
+        origin = speaker
+        if format == "ai-sdk":  # A UI message has its results and its metadata inside.
+            if origin["metadata"]:
+                message.setdefault("metadata", origin["metadata"])
+        elif results and (call_id := _answered_call(message, format)) is not None:
+            result = next((each for each in results if each.call_id == call_id), results[0])
+            origin = result.message
+            results = [each for each in results if each is not result]
+        yield Traced(origin, message)
+
+
+def _answered_call(message: dict[str, Any], format: str) -> str | None:
+    """The id of the call, if the message begins with a result."""
+    try:
+        role, parts = DIALECTS[format].parse_message(message)
+    except FormatError:
+        return None
+    pieces = to_pieces({"seq": None, "role": role, "parts": parts, "metadata": {}})
+    return pieces[0].call_id if pieces and pieces[0].kind == RESULT else None

@@ -2,8 +2,8 @@
 
     compressed(part, "toon", count)   # the part with a shorter output, or the part itself
 
-The leader does this once, and the message carries the result (`Mark.compressed`). So no window
-depends on the version of a library.
+The leader does this once, and the message carries the result (`PartInfo.compressed`). So no
+window depends on the version of a library.
 """
 
 import json
@@ -45,12 +45,12 @@ _INVALID = (ValueError, RecursionError, ArithmeticError, TypeError)
 def compressed(part: Mapping[str, Any], method: Compression, count: Count) -> Mapping[str, Any]:
     """A result with its output compressed. The part itself if it is none, if nothing is gained, or
     if it is an error, has media, or has a shape that its provider prescribes."""
-    mark = describe_part(part, 0)
-    if mark.kind not in (RESULT, CALL_AND_RESULT) or mark.fixed or "item" in part:
+    info = describe_part(part, 0)
+    if info.kind not in (RESULT, CALL_AND_RESULT) or info.fixed or "item" in part:
         return part
     name = output_field(part)
     output = part.get(name)
-    if mark.kind == CALL_AND_RESULT:
+    if info.kind == CALL_AND_RESULT:
         # The AI SDK gives this output to the app's `toModelOutput`, which may parse it.
         new = _text(output, "json", count) if type(output) is str else output
     elif part["type"] == "tool-result" and type(output) is dict:
@@ -75,10 +75,9 @@ def _typed_output(output: dict[str, Any], method: Compression, count: Count) -> 
     if output["type"] == "json" and type(value) is str:
         return output
     new = _output(value, method, count)
-    is_text = type(new) is str
-    return (
-        output if new == value else {**output, "value": new} | ({"type": "text"} if is_text else {})
-    )
+    if new == value:
+        return output
+    return {**output, "value": new, "type": "text" if type(new) is str else output["type"]}
 
 
 def _output(output: Any, method: Compression, count: Count) -> Any:

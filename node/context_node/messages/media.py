@@ -289,11 +289,8 @@ def _by_url(part: Part) -> Media | None:  # openai as Mistral, OpenRouter and vL
 def _input_file(part: Part) -> Media | None:  # openai-responses, and `file` of openai
     where = part.get("file_data") or part.get("file_url")
     name = part.get("filename")
-    return _made("file", _mime_of_name(name), where, name, part.get("file_id"))
-
-
-def _mime_of_name(name: Any) -> str:
-    return PDF if isinstance(name, str) and name.lower().endswith(".pdf") else ""
+    mime = PDF if string_or_empty(name).lower().endswith(".pdf") else ""
+    return _made("file", mime, where, name, part.get("file_id"))
 
 
 def _file(part: Part) -> Media | None:  # openai nests it, ai-sdk and langchain do not
@@ -321,11 +318,7 @@ def _where(part: Part) -> Any:
     return data or part.get("base64")
 
 
-def _document(part: Part) -> Media | None:  # anthropic
-    return _source(part, "file")
-
-
-def _source(part: Part, kind: str) -> Media | None:
+def _source(part: Part, kind: str = "file") -> Media | None:  # anthropic
     source = part.get("source")
     if not isinstance(source, dict) or source.get("type") not in ("base64", "url", "file"):
         return None
@@ -352,7 +345,7 @@ MEDIA_TYPES = {
     **{f"{kind}_url": _MediaType(kind, _by_url) for kind in ("image", "audio", "video")},
     "audio": _MediaType("audio", _plain),
     "video": _MediaType("video", _plain),
-    "document": _MediaType("file", _document),
+    "document": _MediaType("file", _source),
     "document_url": _MediaType("file", _by_url),
     "input_audio": _MediaType("audio", _input_audio),
     "input_file": _MediaType("file", _input_file),

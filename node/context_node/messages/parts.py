@@ -102,7 +102,6 @@ _PLACEHOLDER = re.compile(r"\[old tool result of message seq \d+ cleared\]")
 COSTLY_SEQ = 7_390_581_746
 """Stands for the seq while an edit is counted. No real one has more tokens."""
 
-
 ARGUMENT_CHARS_MAX = 200
 """Longer strings in the arguments of a call are replaced if its arguments are shortened."""
 
@@ -195,7 +194,7 @@ class Piece(msgspec.Struct, gc=False):
     approvals: tuple[Part, ...] = ()
     """Of a call: the AI SDK's request for a person's approval, and the response."""
     original: dict[str, Any] | None = None
-    """Its message as it came, if that was in the format of the request: see `originals`."""
+    """Its message as it came, if that was in the format of the request: see `formats.turns`."""
     by_other_model: bool = False
     """Whether its message names another model as its writer than the one that gets it."""
 

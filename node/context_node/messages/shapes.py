@@ -1,7 +1,7 @@
-"""What goes into the formats and what comes out of them."""
+"""The shape of messages and parts, and the checks of the JSON in which clients send them."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -12,6 +12,10 @@ Message = Mapping[str, Any]
 """An element of a window's or a page's `messages`: `seq` (null for summaries and markers), `role`,
 `parts`, `metadata`, and where they exist `id`, `source`, `covers`."""
 
+ParsedMessage = tuple[str, list[Part]]
+"""A client's message in the store's own terms: its role, and its parts in order, which may be
+none."""
+
 
 class FormatError(ValueError):
     """A client's message that cannot be understood. The text says what to do; `field` is the path
@@ -20,49 +24,6 @@ class FormatError(ValueError):
     def __init__(self, text: str, field: str = "") -> None:
         super().__init__(text)
         self.field = field
-
-
-class ParsedMessage(NamedTuple):
-    """A client's message in the store's own terms."""
-
-    role: str
-    parts: list[Part]
-    """In order; may be empty."""
-
-
-class Incoming(NamedTuple):
-    """A client's message, ready for the store.
-
-    `id` is the one that the SDK gave the message, if any. `source` is kept beside the message and
-    given back to `write_history`; it is not for the model and costs no tokens.
-    """
-
-    role: str
-    parts: list[Part]
-    metadata: dict[str, Any]
-    id: str | None
-    source: dict[str, Any] | None
-
-
-class ProviderWindow(NamedTuple):
-    """What a provider's client takes.
-
-    `body` holds the client's own arguments, such as `system` and `messages`. `omitted` names all
-    that is left out, changed or added: `[{"seq", "part", "why"}]`, `part` being the position in the
-    message, or None.
-    A model can answer only if `waits_for` is empty and `ends_with` is not "assistant".
-    """
-
-    body: dict[str, Any]
-    omitted: list[dict[str, Any]]
-    waits_for: Sequence[str] = ()
-    """Ids of the calls at the end that have no result yet, as the body has them."""
-    waiting_calls: Sequence[dict[str, Any]] = ()
-    """The same calls as the app runs and answers them: `{"id", "name", "input"}`. Where a provider
-    takes no such id or name, the body has another."""
-    ends_with: str = ""
-    """Who speaks last, but for system text behind it: "user" (also by results), "assistant",
-    "system" if there is nothing else, or ""."""
 
 
 def compact(value: Any) -> str:
@@ -154,7 +115,7 @@ def call_id_in(holder: dict[str, Any], name: str, field: str) -> str:
 def parse_message(message: dict[str, Any]) -> ParsedMessage:
     """The role and the parts of a message that is in the store's own shape, or a UI message."""
     parts = typed_objects(message.get("parts"), "parts")
-    return ParsedMessage(require_text(message.get("role"), "role"), parts)
+    return require_text(message.get("role"), "role"), parts
 
 
 def typed_objects(value: Any, field: str) -> list[Part]:

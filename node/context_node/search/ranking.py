@@ -36,7 +36,7 @@ MEANING_WORDS: Final = 3
 """A message that means the same as the query counts as about so many words that only it has."""
 
 CHANCE_CLOSENESS: Final = 0.1
-"""Unrelated messages come this close to a query; see `embeddings.vectors.closeness`."""
+"""Unrelated messages come this close to a query; see `embeddings.model.closeness`."""
 
 LISTED_CLOSENESS: Final = 0.2
 """A list of results shows a message without any word of the query from this closeness on."""

@@ -14,9 +14,9 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from context_node.admission.rates import KeyCounts, KeyRates
-from context_node.compactors.due import DueContexts
 from context_node.compactors.runner import Compactors
-from context_node.embeddings.options import EmbeddingCounters
+from context_node.compactors.scheduler import DueContexts
+from context_node.embeddings.store import EmbeddingCounters
 from context_node.replication.audit_log import erasure_counts
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD

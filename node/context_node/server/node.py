@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 
 from context_node.cluster.membership import StoreRemoved
-from context_node.embeddings.options import remove_vectors
+from context_node.embeddings.store import remove_vectors
 from context_node.replication.maintenance.loop import Maintenance
 from context_node.replication.maintenance.scrub import Scrub
 from context_node.server.parts import NodeParts

@@ -9,7 +9,6 @@ from context_node.cluster.consistency_check import note_comparison
 from context_node.cluster.membership import StoreRemoved
 from context_node.cluster.reports import share_rates
 from context_node.cluster.status.reporter import LocalStatus
-from context_node.compactors.leases import Leases
 from context_node.compactors.scheduler import Scheduler
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.shard.commands import NEWEST
@@ -211,7 +210,7 @@ class NodeParts:
             preparer=preparer,
             cache=self.windows,
             open_revisions=self.open_revisions,
-            leases=Leases(self.runs, self.shards),
+            runs=self.runs,
             searcher=searcher,
             recaller=Recaller(
                 searcher, self.histories, preparer, self.recalls, options.recall_timeout_ms / 1000

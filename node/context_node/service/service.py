@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from context_node.backup.destination import Destination
 from context_node.cluster.members import ShardMap
-from context_node.compactors.leases import Leases
+from context_node.compactors.scheduler import Scheduler
 from context_node.contexts.shard.commands import Defaults, Rules
 from context_node.health.conditions import Readiness
 from context_node.replication.shard_directory import ShardDirectory
@@ -69,7 +69,7 @@ class ServiceParts:
     preparer: MessagePreparer
     cache: WindowCache
     open_revisions: OpenRevisions
-    leases: Leases
+    runs: Scheduler
     searcher: Searcher
     recaller: Recaller
     router: OperationRouter | None
@@ -115,7 +115,7 @@ class Service:
             shards=shards,
             router=router,
             loader=loader,
-            leases=parts.leases,
+            runs=parts.runs,
             proposer=proposer,
             preparer=preparer,
             rules=rules,

@@ -8,27 +8,24 @@ at its first use or by `preload`, which takes up to 0.5 s and 50 MiB.
 """
 
 from context_node.tokens.counting import (
+    DEFAULT_TOKENIZER,
     THREAD_CHARS_MIN,
+    TOKENIZERS,
     Tally,
+    UnknownTokenizer,
     count_outputs,
     count_part,
     count_parts,
     count_text,
     distribute,
+    is_loaded,
     is_plain_text,
     needs_thread,
+    preload,
     with_markup,
-)
-from context_node.tokens.encodings import (
-    TOKENIZERS,
-    UnknownTokenizer,
-    is_loaded,
-    short_counter,
 )
 from context_node.tokens.rates import find_rates
 from context_node.tokens.tools import count_tools
-
-DEFAULT_TOKENIZER = TOKENIZERS[0]
 
 __all__ = [
     "DEFAULT_TOKENIZER",
@@ -49,8 +46,3 @@ __all__ = [
     "preload",
     "with_markup",
 ]
-
-
-def preload(tokenizer: str = DEFAULT_TOKENIZER) -> None:
-    """Load a tokenizer now instead of at its first use. Raises UnknownTokenizer."""
-    short_counter(tokenizer)

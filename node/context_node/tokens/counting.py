@@ -1,23 +1,34 @@
-"""Counts the tokens of texts and message parts.
+"""Counts the tokens of texts and message parts, with tokenizers that are built from the ranks in
+this package without network access.
 
-Text and reasoning cost their text, media the rate of the model, and marks of the AI SDK nothing. A
-result costs the text and the media that the writers make of it. Calls and results add the model's
-markup. All other parts cost their compact JSON; binary data inside them is no text (see
-`messages.binary`). The overhead per message is not included.
+Text and reasoning cost their text, media the rate of the model, and the parts that the AI SDK has
+only for the screen nothing. A result costs the text and the media that the writers make of it.
+Calls and results add the model's markup. All other parts cost their compact JSON; binary data
+inside them is no text (see `messages.binary`). The overhead per message is not included.
 
 Invariants: counts depend only on the arguments, unless a file is too slow to read; text is never
-read as a special token; no text, however hostile, takes more than about 0.4 s per 2²⁰ characters or
-makes the tokenizer fail.
+read as a special token, so `<|endoftext|>` from a user is ordinary text; no text, however hostile,
+takes more than about 0.4 s per 2²⁰ characters or makes the tokenizer fail; an encoding is built at
+most once per process, at its first use, under a lock; the SHA-256 of the ranks is checked at each
+load.
 """
 
+import codecs
+import ctypes
+import hashlib
 import re
+import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
+from importlib import resources
 from typing import Any, Final, NamedTuple, cast
 
 import msgspec
+import tiktoken
+import zstandard
 
+from context_node._native import WordCounter
 from context_node.messages.binary import may_have_binary, sent_reasoning, separate
 from context_node.messages.file_stubs import SIGN, base64_chars, find_stubs, with_notes
 from context_node.messages.media import DATA_FIELDS, PDF_START
@@ -40,10 +51,9 @@ from context_node.messages.parts import (
     without_output,
 )
 from context_node.messages.shapes import Part
-from context_node.tokens.encodings import short_counter, token_counter
 from context_node.tokens.media import MEDIA_TOKENS_MAX, media_tokens, stub_tokens
 from context_node.tokens.rates import Markup, Rates, find_rates
-from context_node.tokens.vocabularies import ESTIMATES
+from context_node.tokens.vocabularies import ESTIMATES, VOCABULARIES
 
 SLICE_CHARS_MAX: Final = 8192
 """Maximum length of a text that is counted in one piece. Longer text is counted in slices.
@@ -64,6 +74,9 @@ releases the GIL while it counts."""
 
 TALLY_CHARS_MIN: Final = 256
 """Shorter texts are always counted whole."""
+
+SAMPLES, SAMPLE_BYTES = 16, 4096
+"""The tokens of a long file of text are estimated from these samples, in o200k_base."""
 
 SUMMARY_FRAME_TOKENS: Final = 80
 """What Anthropic bills for its own words around a `compaction` block."""
@@ -94,12 +107,23 @@ def count_text(tokenizer: str, text: str) -> int:
     # The longest texts are counted in a thread, which would wait for the GIL after each new word.
     by_word = len(text) <= THREAD_CHARS_MIN
     count = short_counter(tokenizer) if by_word else token_counter(tokenizer)
-    total, start = 0, 0
-    while start < len(text):
-        end = _slice_end(text, start)
-        total += count(text[start:end])
-        start = end
-    return total
+    return _count_on(count, _Counted(), text).tokens
+
+
+def count_text_file(content: bytes) -> int:
+    """An estimate of the tokens of a file, on the safe side; 0 unless the content is UTF-8."""
+    decoder = codecs.getincrementaldecoder("utf-8")()
+    try:
+        for start in range(0, len(content), 1 << 16):  # In slices, which release the GIL.
+            decoder.decode(content[start : start + (1 << 16)])
+        decoder.decode(b"", final=True)
+    except UnicodeDecodeError:
+        return 0
+    starts = range(0, len(content), max(SAMPLE_BYTES, len(content) // SAMPLES))
+    samples = [content[start : start + SAMPLE_BYTES] for start in starts]
+    count = token_counter("o200k_base")
+    tokens = sum(count(sample.decode(errors="ignore")) for sample in samples)
+    return round(1.1 * tokens * len(content) / sum(map(len, samples)))
 
 
 class _Counted(NamedTuple):
@@ -151,7 +175,7 @@ _tally: ContextVar[Tally | None] = ContextVar("tally", default=None)
 
 
 def _count_on(count: Callable[[str], int], known: _Counted, text: str) -> _Counted:
-    """Count the successor of a text, in the same slices as `count_text`."""
+    """Count the successor of a known text. Its slices are the same as if no text were known."""
     former, _, shared, start, position, total = known
     if not text.startswith(former[:shared]):
         shared = start = position = total = 0
@@ -168,6 +192,18 @@ def _count_on(count: Callable[[str], int], known: _Counted, text: str) -> _Count
         end = _slice_end(text, end)
         tokens, begin = tokens + count(text[begin:end]), end
     return _Counted(text, tokens, shared, start, position, total)
+
+
+def _slice_end(text: str, start: int) -> int:
+    """The end of the slice that begins at `start`, at most `SLICE_CHARS_MAX` characters later."""
+    full = start + SLICE_CHARS_MAX
+    if full >= len(text):
+        return len(text)
+    match = _TOKEN_END.match(text, start + SLICE_CHARS_MAX // 2, full + 1)
+    return match.end() if match else full
+
+
+# --- parts ---------------------------------------------------------------------------------------
 
 
 def count_parts(tokenizer: str, parts: Sequence[Mapping[str, Any]], model: str = "") -> list[int]:
@@ -260,6 +296,12 @@ def _count_output(tokenizer: str, result: Piece, rates: Rates) -> int:
     if isinstance(sent, str):
         return count_text(tokenizer, _compact_json(sent) if rates.template.quotes_results else sent)
     return sum(_count_media(tokenizer, piece, rates) for piece in sent)
+
+
+def _count_media(tokenizer: str, piece: Piece, rates: Rates) -> int:
+    """The cost of a file, or of a text that stands with files or in place of one."""
+    cost = piece.text if piece.kind == TEXT else media_tokens(piece.part, piece.media, rates)
+    return count_text(tokenizer, cost) if isinstance(cost, str) else cost
 
 
 def _count_markup(tokenizer: str, piece: Piece, markup: Markup, spaced: bool) -> int:
@@ -385,21 +427,6 @@ def distribute(total: int, weights: Sequence[int]) -> list[int]:
     return shares
 
 
-def _slice_end(text: str, start: int) -> int:
-    """The end of the slice that begins at `start`, at most `SLICE_CHARS_MAX` characters later."""
-    full = start + SLICE_CHARS_MAX
-    if full >= len(text):
-        return len(text)
-    match = _TOKEN_END.match(text, start + SLICE_CHARS_MAX // 2, full + 1)
-    return match.end() if match else full
-
-
-def _count_media(tokenizer: str, piece: Piece, rates: Rates) -> int:
-    """The cost of a file, or of a text that stands with files or in place of one."""
-    cost = piece.text if piece.kind == TEXT else media_tokens(piece.part, piece.media, rates)
-    return count_text(tokenizer, cost) if isinstance(cost, str) else cost
-
-
 def _compact_json(value: Any) -> str:
     try:
         return str(msgspec.json.encode(value), "utf-8")
@@ -417,3 +444,156 @@ def _sound(value: Any) -> Any:
     if isinstance(value, (list, tuple)):
         return [_sound(item) for item in value]
     return value
+
+
+# --- tokenizers ----------------------------------------------------------------------------------
+
+PACKED_BYTES_MAX = 16 * 2**20
+"""Maximum size of unpacked ranks; o200k_base needs 1.6 MiB, gemma3 2.1."""
+
+WORDS_MAX: Final = 56 * 1024
+"""Maximum number of words in a table, 2 MiB. English needs some thousands. A full table, for
+instance after random text, is emptied and fills again with the words in use."""
+
+
+class UnknownTokenizer(ValueError):
+    """The package has no such tokenizer. The message lists the available ones."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"Unknown tokenizer {name!r}; use one of {', '.join(TOKENIZERS)}.")
+
+
+TOKENIZERS: tuple[str, ...] = (
+    *(name for name in VOCABULARIES if name != "claude2"),
+    *ESTIMATES,
+)
+"""The names of the available tokenizers. The first is the default."""
+
+DEFAULT_TOKENIZER = TOKENIZERS[0]
+
+_loaded: dict[str, tiktoken.Encoding] = {}
+_counters: dict[str, Callable[[str], int]] = {}
+_loading = threading.Lock()
+
+
+def preload(tokenizer: str = DEFAULT_TOKENIZER) -> None:
+    """Load a tokenizer now instead of at its first use. Raises UnknownTokenizer."""
+    short_counter(tokenizer)
+
+
+def encoding(name: str) -> tiktoken.Encoding:
+    """The encoding `name`, built at its first use (about 0.3 s). Safe from any thread. Raises
+    UnknownTokenizer."""
+    found = _loaded.get(name)
+    if found is not None:
+        return found
+    with _loading:
+        if name not in _loaded:
+            _loaded[name] = _build(name)
+            _release_free_memory()
+        return _loaded[name]
+
+
+def short_counter(name: str) -> Callable[[str], int]:
+    """The function that counts short texts for a tokenizer or an estimate. Loads the encoding at
+    its first use. Safe from any thread. Raises UnknownTokenizer."""
+    found = _counters.get(name)
+    if found is None:
+        # Two threads may both make one. The first is kept, so that there is one table.
+        found = _counters.setdefault(name, _short_counter(name))
+    return found
+
+
+def _short_counter(name: str) -> Callable[[str], int]:
+    if name in ESTIMATES:
+        estimate = ESTIMATES[name]
+        count = short_counter(estimate.vocabulary)
+        return lambda text: estimate.of(text, count(text))
+    count_tokens = token_counter(name)
+    return word_counter(count_tokens) if VOCABULARIES[name].begins_at_blanks else count_tokens
+
+
+def word_counter(count_tokens: Callable[[str], int]) -> Callable[[str], int]:
+    """A function that counts like `count_tokens`, which is tiktoken's own count of a text, but word
+    by word, with a table of known words. Safe from any thread; two threads may both count a new
+    word.
+
+    tiktoken spends most of its time on splitting a text by the encoding's pattern (Unicode classes,
+    a look-ahead), and the rest on tables of several megabytes that are cold between two requests.
+    Most texts consist of words that have occurred before, and their counts can be added up, because
+    the patterns start a new piece
+
+    - at the last of several blanks, if text follows,
+    - after the last line break in white space, if text follows that does not begin with a slash,
+    - at an ASCII mark after an ASCII letter or digit, except an apostrophe.
+
+    A word here is what lies between two such boundaries, so JSON and code have known words too.
+    tiktoken counts the new ones.
+
+    Invariants: the sum is exactly tiktoken's count of the whole text; a table has a fixed size; a
+    text of unknown words costs little more than counting it twice.
+    """
+    return WordCounter(count_tokens, WORDS_MAX).count
+
+
+def token_counter(name: str) -> Callable[[str], int]:
+    """tiktoken's own count of a text. Raises UnknownTokenizer."""
+    encode = encoding(name).encode_ordinary
+    return lambda text: len(encode(text))
+
+
+def is_loaded(name: str) -> bool:
+    """Whether counting with this tokenizer starts at once. Loading it takes up to 0.5 s."""
+    return name in _counters
+
+
+def packed_ranks(name: str) -> bytes:
+    """The packed ranks of a tokenizer. Raises UnknownTokenizer, or ValueError if they are
+    damaged."""
+    if name not in VOCABULARIES:
+        raise UnknownTokenizer(name)
+    file = resources.files("context_node.tokens") / "ranks" / f"{name}.zst"
+    packed = zstandard.ZstdDecompressor().decompress(
+        file.read_bytes(), max_output_size=PACKED_BYTES_MAX
+    )
+    if hashlib.sha256(packed).hexdigest() != VOCABULARIES[name].packed_sha256:
+        raise ValueError(
+            f"the ranks of {name} in this installation are damaged; install the package again"
+        )
+    return packed
+
+
+def unpack(packed: bytes) -> dict[bytes, int]:
+    """Token → rank. Raises ValueError if the lengths do not add up.
+
+    Layout: a count `n` (32 bits, little endian), `n` lengths of one byte each, then the bytes of
+    the tokens. The rank of a token is its position. The format is a third smaller than the
+    published text (a line with base64 and a number per token) and loads three times as fast.
+    """
+    count = int.from_bytes(packed[:4], "little")
+    ranks: dict[bytes, int] = {}
+    start = 4 + count
+    for rank, length in enumerate(packed[4 : 4 + count]):
+        ranks[packed[start : start + length]] = rank
+        start += length
+    if start != len(packed) or len(ranks) != count:
+        raise ValueError("packed ranks are cut short or repeat a token")
+    return ranks
+
+
+def _build(name: str) -> tiktoken.Encoding:
+    ranks = unpack(packed_ranks(name))
+    pattern = VOCABULARIES[name].pattern
+    built = tiktoken.Encoding(name, pat_str=pattern, mergeable_ranks=ranks, special_tokens={})
+    # The encoding has copied the ranks into Rust and keeps this dictionary only for pickling, which
+    # is not used here. Emptying it frees 20 to 40 MiB.
+    ranks.clear()
+    return built
+
+
+def _release_free_memory() -> None:
+    """Building an encoding leaves about 15 MiB of freed blocks, which glibc would keep. Other C
+    libraries have no `malloc_trim`."""
+    library = ctypes.CDLL(None)
+    if hasattr(library, "malloc_trim"):
+        library.malloc_trim(0)

@@ -16,9 +16,11 @@ from functools import lru_cache
 from typing import Final, NamedTuple, TypeVar
 
 from context_node.formats.acceptance import find_rules, model_named, plain_name
-from context_node.tokens.files import Size
 
 T = TypeVar("T")
+
+Size = tuple[int, int]
+"""Width and height in pixels."""
 
 ImageRate = Callable[[Size, str], int]
 """The tokens of an image, from its size and from OpenAI's setting `detail`."""

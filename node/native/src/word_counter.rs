@@ -1,6 +1,6 @@
 //! Counts the tokens of texts word by word, with a table of known words.
 //!
-//! `context_node.tokens.words` says why texts are counted by word, and what a word is.
+//! `tokens.counting.word_counter` says why texts are counted by word, and what a word is.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};

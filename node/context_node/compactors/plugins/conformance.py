@@ -16,11 +16,8 @@ from typing import Any
 
 import msgspec
 
-from context_node import tokens
 from context_node.compactors.calls import RunError
-from context_node.compactors.plugins.process import call_plugin
-from context_node.compactors.replacements import read_replacement
-from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
+from context_node.compactors.replacements import call_plugin, count_message, read_replacement
 from context_node.messages.parts import CALL, RESULT, Piece, to_pieces
 from context_node.messages.shapes import compact
 
@@ -90,12 +87,7 @@ def cases() -> Iterator[Case]:
 
 def _stored(seq: int, message: Message) -> Message:
     fields = {"seq": None if "covers" in message else seq, "metadata": {}, **message}
-    return {**fields, "token_count": count_tokens(message)}
-
-
-def count_tokens(message: Message) -> int:
-    """The cost of a message in tokens."""
-    return MESSAGE_OVERHEAD_TOKENS + sum(tokens.count_parts(TOKENIZER, message["parts"]))
+    return {**fields, "token_count": count_message(TOKENIZER, message["parts"])}
 
 
 async def _check_case(
@@ -161,7 +153,7 @@ def _rest(case: Case, result: list[Message]) -> str:
 
 
 def _budget(case: Case, result: list[Message]) -> str:
-    size = sum(count_tokens(message) for message in result)
+    size = sum(count_message(TOKENIZER, message["parts"]) for message in result)
     return f"The result has {size} tokens, the budget {case.budget}." if size > case.budget else ""
 
 

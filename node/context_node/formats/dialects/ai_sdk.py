@@ -11,7 +11,6 @@ from typing import Any
 
 from context_node.formats.acceptance import BETWEEN, ModelRules
 from context_node.formats.dialects.anthropic import input_object
-from context_node.formats.originals import report_joined, request_members
 from context_node.formats.turns import (
     ASSISTANT,
     OPENING_TEXT,
@@ -21,6 +20,7 @@ from context_node.formats.turns import (
     Omissions,
     Seam,
     left_out,
+    request_members,
     system_before_user,
 )
 from context_node.messages import shapes
@@ -42,15 +42,9 @@ from context_node.messages.parts import (
     is_refused,
     part_kind,
 )
-from context_node.messages.shapes import (
-    Message,
-    Part,
-    compact,
-    object_or_empty,
-)
+from context_node.messages.shapes import Message, Part, compact, object_or_empty
 
 _PLAIN_PARTS = frozenset({"text", "reasoning", "custom", "steering-message"})
-
 
 parse_message = shapes.parse_message
 
@@ -360,7 +354,7 @@ _ENDINGS = frozenset({"state", "output", "errorText", "approval", "preliminary"}
 def _derived(
     pieces: list[Piece], speaker: str, rules: ModelRules, omitted: Omissions
 ) -> list[dict[str, Any]]:
-    report_joined(pieces, omitted)
+    omitted.add_joined(pieces)
     message = pieces[0].message
     parts: list[Part] = []
     behind: list[Part] = []

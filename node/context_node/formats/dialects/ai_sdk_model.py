@@ -10,13 +10,6 @@ from context_node.formats.acceptance import BETWEEN, ModelRules
 from context_node.formats.dialects import anthropic
 from context_node.formats.dialects.ai_sdk import provider_metadata
 from context_node.formats.dialects.anthropic import input_object
-from context_node.formats.originals import (
-    has_foreign_media,
-    is_as_it_came,
-    report_joined,
-    request_members,
-    sole_original,
-)
 from context_node.formats.turns import (
     ASSISTANT,
     SYSTEM,
@@ -25,18 +18,16 @@ from context_node.formats.turns import (
     CrossesSeam,
     Omissions,
     Turn,
+    has_foreign_media,
     left_out,
+    request_members,
+    sole_original,
     system_before_user,
 )
 from context_node.messages.media import UNKNOWN_TYPE, Media
 from context_node.messages.outputs import contents, text_and_media
 from context_node.messages.parts import CALL, REASONING, TEXT, Piece, is_placeholder
-from context_node.messages.shapes import (
-    Message,
-    Part,
-    object_or_empty,
-    string_or_empty,
-)
+from context_node.messages.shapes import Part, object_or_empty, string_or_empty
 
 _PLAIN_OUTPUTS = frozenset({"text", "json", "error-text", "error-json", "execution-denied"})
 _CALL_MEMBERS = ("providerExecuted", "providerOptions", "providerMetadata")
@@ -45,19 +36,8 @@ _OWN_PARTS = frozenset({"custom", "reasoning-file"})
 
 # A model message has a role and a content in the same way as a message of Anthropic.
 parse_message = anthropic.parse_message
-
-
-def detect_style(message: dict[str, Any]) -> str | None:
-    """Whether text is written as a string or in a list."""
-    return "list" if isinstance(message.get("content"), list) else None
-
-
-def build_message(message: Message, style: str | None) -> dict[str, Any]:
-    """The model message that such parts usually came from."""
-    role, parts = message["role"], message["parts"]
-    if style is None and len(parts) == 1 and parts[0].keys() == {"type", "text"}:
-        return {"role": role, "content": parts[0]["text"]}
-    return {"role": role, "content": parts}
+detect_style = anthropic.detect_style
+build_message = anthropic.build_message
 
 
 def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
@@ -100,7 +80,7 @@ def _joins(turn: Turn, rules: ModelRules) -> bool:
 def _message(
     role: str, pieces: list[Piece], content: list[Part], omitted: Omissions
 ) -> dict[str, Any]:
-    report_joined(pieces, omitted)
+    omitted.add_joined(pieces)
     original = sole_original(pieces) or {}
     members = request_members(original, "role", "content")
     if role != SYSTEM and not isinstance(original.get("content"), str):
@@ -114,7 +94,7 @@ def _message(
 
 def _parts(piece: Piece, rules: ModelRules, omitted: Omissions) -> list[Part]:
     part = piece.part
-    if not piece.is_refused and piece.kind != CALL and is_as_it_came(piece, omitted):
+    if not piece.is_refused and piece.kind != CALL and omitted.is_as_it_came(piece):
         return [part]
     if piece.kind == TEXT:
         return [_with_options({"type": "text", "text": piece.text}, piece)]
@@ -227,7 +207,7 @@ def _result(result: Piece, omitted: Omissions) -> Part:
         return made
     own = {**result.part, "toolCallId": result.call_id, "toolName": result.name}
     is_typed = "type" in object_or_empty(own.get("output"))
-    if is_typed and is_as_it_came(result, omitted) and not has_foreign_media(result, _is_output):
+    if is_typed and omitted.is_as_it_came(result) and not has_foreign_media(result, _is_output):
         return own
     if own | made != own:
         omitted.add(result, "an output rewritten so that the model takes it")

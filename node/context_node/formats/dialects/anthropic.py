@@ -9,13 +9,6 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from context_node.formats.acceptance import ANYWHERE, CACHE_MARKS_MAX, ModelRules
-from context_node.formats.originals import (
-    has_foreign_media,
-    is_as_it_came,
-    report_joined,
-    request_members,
-    sole_original,
-)
 from context_node.formats.turns import (
     SYSTEM,
     USER,
@@ -26,7 +19,10 @@ from context_node.formats.turns import (
     Seam,
     Turn,
     count_controls,
+    has_foreign_media,
     left_out,
+    request_members,
+    sole_original,
     system_before_user,
 )
 from context_node.messages.media import IMAGE_TYPES, PDF, Media, decoded_text
@@ -50,9 +46,7 @@ _MEMBERS = {
     "thinking": {"type", "thinking", "signature"},
     "redacted_thinking": {"type", "data"},
     "tool_use": {"type", "id", "name", "input", "caller", "toolset_name"},
-    "tool_result": {
-        *("type", "tool_use_id", "content", "is_error", "status", "toolset_name"),
-    },
+    "tool_result": {"type", "tool_use_id", "content", "is_error", "status", "toolset_name"},
     "container_upload": {"type", "file_id"},
 }
 """The members that the API knows, by block. It refuses any other, so blocks from other formats
@@ -69,8 +63,8 @@ def parse_message(message: dict[str, Any]) -> ParsedMessage:
     role = require_text(message.get("role"), "role")
     content = message.get("content")
     if isinstance(content, str):
-        return ParsedMessage(role, [{"type": "text", "text": content}])
-    return ParsedMessage(role, typed_objects(content, "content"))
+        return role, [{"type": "text", "text": content}]
+    return role, typed_objects(content, "content")
 
 
 def detect_style(message: dict[str, Any]) -> str | None:
@@ -152,7 +146,7 @@ def _is_apart(piece: Piece, role: str) -> bool:
 def _message(
     role: str, pieces: list[Piece], blocks: list[Part], omitted: Omissions
 ) -> dict[str, Any]:
-    report_joined(pieces, omitted)
+    omitted.add_joined(pieces)
     original = sole_original(pieces)
     if original is None:
         return {"role": role, "content": blocks}
@@ -268,12 +262,12 @@ def _block(piece: Piece, speaker: str, omitted: Omissions) -> Part | str:
             return "reasoning without Anthropic's signature"
         return (
             _own_block(part)
-            if part["type"] == made["type"] and is_as_it_came(piece, omitted)
+            if part["type"] == made["type"] and omitted.is_as_it_came(piece)
             else made
         )
     if speaker != USER and piece.kind == MEDIA:
         return "Claude takes media in a user's message only"
-    if is_as_it_came(piece, omitted):
+    if omitted.is_as_it_came(piece):
         if piece.kind != CALL:
             return _own_block(part)
         if part["type"] == "tool_use":
@@ -344,7 +338,7 @@ def _result(result: Piece, omitted: Omissions) -> Part:
     if "tool_use_id" in part and _is_acceptable(part.get("content"), is_own):
         # As it came: thinking that followed is bound to it.
         is_foreign = has_foreign_media(result, lambda block: "source" in block)
-        if is_as_it_came(result, omitted) and not is_foreign:
+        if omitted.is_as_it_came(result) and not is_foreign:
             return {**_own_block(part), "tool_use_id": result.call_id}
         if not is_own and not omitted.has(result) and not is_foreign:
             return {**(_known(part) or part), "tool_use_id": result.call_id}

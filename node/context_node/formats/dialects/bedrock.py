@@ -14,12 +14,6 @@ from typing import Any
 
 from context_node.formats.acceptance import CACHE_MARKS_MAX, ModelRules
 from context_node.formats.dialects.anthropic import input_object
-from context_node.formats.originals import (
-    has_foreign_media,
-    report_joined,
-    report_lost_members,
-    request_members,
-)
 from context_node.formats.turns import (
     AS_USER,
     ASSISTANT,
@@ -31,7 +25,9 @@ from context_node.formats.turns import (
     Marked,
     Omissions,
     Turn,
+    has_foreign_media,
     left_out,
+    request_members,
 )
 from context_node.messages.media import BEDROCK_FORMATS, Media
 from context_node.messages.outputs import MEDIA_TEXT, contents
@@ -74,9 +70,9 @@ def parse_message(message: dict[str, Any]) -> ParsedMessage:
     """The role and the canonical parts of a `Message`."""
     role, content = require_text(message.get("role"), "role"), message.get("content")
     if isinstance(content, str):
-        return ParsedMessage(role, [{"type": "text", "text": content}])
+        return role, [{"type": "text", "text": content}]
     blocks = enumerate(objects(content, "content"))
-    return ParsedMessage(role, [_part(block, role, f"content[{at}]") for at, block in blocks])
+    return role, [_part(block, role, f"content[{at}]") for at, block in blocks]
 
 
 def _part(block: Part, role: str, field: str) -> Part:
@@ -296,7 +292,7 @@ class _Writer:
         if speaker != turn.speaker:
             self._omitted.add_message(turn.message, AS_USER)
         if turn.pieces and request_members(turn.pieces[0].original or {}, "role", "content"):
-            report_lost_members(turn.message, [], "bedrock", self._omitted)
+            self._omitted.add_lost_members(turn.message, [], "bedrock")
         blocks = self._blocks(turn.pieces, speaker)
         if speaker == USER and all("cachePoint" in block for block, _ in blocks):
             blocks.insert(0, ({"text": left_out(turn.pieces)}, turn.pieces[0]))
@@ -305,7 +301,7 @@ class _Writer:
         if turn.results:
             results = [self._result(result, behind) for result in turn.results]
             self.messages.append({"role": USER, "content": results})
-            report_joined(turn.results, self._omitted)
+            self._omitted.add_joined(turn.results)
             self._last = turn.results[-1:]
         if behind and all(call.results for call in turn.calls):
             self._say(USER, [({"text": MEDIA_TEXT}, behind[0]), *self._blocks(behind, USER)])
@@ -335,7 +331,7 @@ class _Writer:
         content = self._open_content(speaker, bool(said))
         if blocks and content is not self.system:
             pieces = [piece for _, piece in blocks]
-            report_joined([*(self._last if content else ()), *pieces], self._omitted)
+            self._omitted.add_joined([*(self._last if content else ()), *pieces])
             self._last = pieces[-1:]
         if len(self.messages) > count + 1:
             self._omitted.add_message(

@@ -14,13 +14,6 @@ import msgspec
 
 from context_node.formats.acceptance import ANYWHERE, ModelRules
 from context_node.formats.dialects.anthropic import input_object
-from context_node.formats.originals import (
-    is_as_it_came,
-    report_joined,
-    request_members,
-    sole_original,
-    without_nulls,
-)
 from context_node.formats.turns import (
     ASSISTANT,
     SYSTEM,
@@ -30,6 +23,9 @@ from context_node.formats.turns import (
     Omissions,
     Turn,
     left_out,
+    request_members,
+    sole_original,
+    without_nulls,
 )
 from context_node.messages.media import Media
 from context_node.messages.outputs import text_and_media
@@ -73,8 +69,8 @@ def parse_message(content: dict[str, Any]) -> ParsedMessage:
         for position, part in enumerate(objects(content.get("parts"), "parts"))
     ]
     if parts and all(part["type"] == "tool_result" for part in parts):
-        return ParsedMessage("tool", parts)
-    return ParsedMessage(ASSISTANT if role == MODEL else require_text(role, "role"), parts)
+        return "tool", parts
+    return ASSISTANT if role == MODEL else require_text(role, "role"), parts
 
 
 def _part(given: Part, counts: Counter[str], field: str) -> Part:
@@ -260,7 +256,7 @@ def _outline(content: _Content) -> _Content:
 
 
 def _content(content: _Content, omitted: Omissions) -> dict[str, Any]:
-    report_joined(content.pieces, omitted)
+    omitted.add_joined(content.pieces)
     original = sole_original(content.pieces)
     members = request_members(original, "role", "parts") if original else {}
     return {"role": content.role, "parts": content.parts, **members}
@@ -345,7 +341,7 @@ def _original_part(piece: Piece) -> Part | None:
 
 def _own_part(piece: Piece, rules: ModelRules, omitted: Omissions) -> Part | None:
     """A part as it came, without what only its writer takes if that is another model."""
-    part = _original_part(piece) if is_as_it_came(piece, omitted) else None
+    part = _original_part(piece) if omitted.is_as_it_came(piece) else None
     if part is None or (piece.kind == REASONING and (piece.is_refused or piece.by_other_model)):
         return None
     if piece.is_refused:
@@ -394,7 +390,7 @@ def _response(
     """A function's response, which is an object, and the media that has to follow it. It has an id
     if its call has one."""
     own = _original_part(result)
-    if own is not None and is_as_it_came(result, omitted):
+    if own is not None and omitted.is_as_it_came(result):
         answer = _member(own, "functionResponse")
         has_files = bool(answer.get("parts")) and not rules.named_calls  # since Gemini 3
         if isinstance(answer.get("response"), dict) and not has_files:

@@ -9,12 +9,6 @@ from typing import Any
 from context_node.formats.acceptance import ModelRules
 from context_node.formats.dialects.anthropic import thinking_block
 from context_node.formats.dialects.responses import reasoning_item
-from context_node.formats.originals import (
-    is_as_it_came,
-    message_members,
-    report_joined,
-    sole_original,
-)
 from context_node.formats.turns import (
     ASSISTANT,
     SYSTEM,
@@ -23,6 +17,8 @@ from context_node.formats.turns import (
     Omissions,
     Turn,
     left_out,
+    message_members,
+    sole_original,
 )
 from context_node.messages.media import Media
 from context_node.messages.outputs import contents
@@ -62,15 +58,13 @@ def parse_message(message: dict[str, Any]) -> ParsedMessage:
         part: Part = {"type": "tool_result"}
         part["tool_call_id"] = call_id_in(data, name, "data.tool_call_id")
         part["output"] = content
-        return ParsedMessage(
-            role, [{**part, "is_error": True} if data.get("status") == "error" else part]
-        )
+        return role, [{**part, "is_error": True} if data.get("status") == "error" else part]
     parts = _reasoning(data) + _content_parts(content)
     for position, call in enumerate(objects(data.get("tool_calls") or [], "data.tool_calls")):
         parts.append(_call(call, f"data.tool_calls[{position}]"))
     for position, call in enumerate(objects(data.get("invalid_tool_calls") or [], "data")):
         parts.append(_call(call, f"data.invalid_tool_calls[{position}]"))
-    return ParsedMessage(role, parts or [{"type": "text", "text": ""}])
+    return role, parts or [{"type": "text", "text": ""}]
 
 
 def _reasoning(data: dict[str, Any]) -> list[Part]:
@@ -200,31 +194,25 @@ def _own_data(turn: Turn, rules: ModelRules, omitted: Omissions) -> dict[str, An
     if original is None or len(turn.pieces) != len(turn.pieces[0].message["parts"]):
         return None
     for piece in turn.pieces:
-        if piece.is_refused or not is_as_it_came(piece, omitted):
+        if piece.is_refused or not omitted.is_as_it_came(piece):
             return None
     for call in turn.calls:
         # The content and `additional_kwargs` may have the call again, as it was.
-        is_renamed = (call.call_id, call.name) != (
-            call.part.get("tool_call_id"),
-            call.part.get("name"),
-        )
+        came_as = call.part.get("tool_call_id"), call.part.get("name")
+        is_renamed = (call.call_id, call.name) != came_as
         if is_renamed or call.call_id == NO_ID or _SHORTENED in compact(call.value):
             return None
     data = {**_members(original), "type": _TYPES[turn.speaker]}
     if any(not isinstance(call.get("args"), dict) for call in data.get("tool_calls") or ()):
         return None
     # Arguments that were no object may stand in one by now.
-    return (
-        None
-        if data.get("invalid_tool_calls")
-        and all(isinstance(call.value, dict) for call in turn.calls)
-        else data
-    )
+    are_objects = all(isinstance(call.value, dict) for call in turn.calls)
+    return None if data.get("invalid_tool_calls") and are_objects else data
 
 
 def _data(turn: Turn, rules: ModelRules, omitted: Omissions) -> dict[str, Any] | None:
     """The members of a message from the pieces of a turn, None if nothing of it can be sent."""
-    report_joined(turn.pieces, omitted)
+    omitted.add_joined(turn.pieces)
     original = sole_original(turn.pieces)
     data = _members(original) if original else {}
     extra = object_or_empty(data.get("additional_kwargs"))
@@ -256,7 +244,7 @@ def _data(turn: Turn, rules: ModelRules, omitted: Omissions) -> dict[str, Any] |
 
 def _block(piece: Piece, rules: ModelRules, omitted: Omissions) -> Part | None:
     part = piece.part
-    if piece.kind != CALL and not piece.is_refused and is_as_it_came(piece, omitted):
+    if piece.kind != CALL and not piece.is_refused and omitted.is_as_it_came(piece):
         return part
     if piece.kind == TEXT:
         return {"type": "text", "text": piece.text}
@@ -292,7 +280,7 @@ def _result(result: Piece, rules: ModelRules, omitted: Omissions) -> dict[str, A
     value: Any = contents(result)
     if not isinstance(value, str):
         value = [made for piece in value if (made := _block(piece, rules, omitted)) is not None]
-    if own and is_as_it_came(result, omitted) and isinstance(own.get("content"), (str, list)):
+    if own and omitted.is_as_it_came(result) and isinstance(own.get("content"), (str, list)):
         value = own["content"]
     elif own:
         omitted.add(result, "an output rewritten so that the model takes it")

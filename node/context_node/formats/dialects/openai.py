@@ -12,24 +12,20 @@ from typing import Any
 
 from context_node.formats.acceptance import MISTRAL_MODELS, ModelRules
 from context_node.formats.dialects.gemini import SKIPPED_SIGNATURE
-from context_node.formats.originals import (
-    RESPONSE_MEMBERS,
-    SIGNATURE_LOST,
-    is_as_it_came,
-    report_joined,
-    request_members,
-    sole_original,
-    unknown_members,
-    without_nulls,
-)
 from context_node.formats.turns import (
     ASSISTANT,
+    RESPONSE_MEMBERS,
+    SIGNATURE_LOST,
     SYSTEM,
     USER,
     Arrangement,
     Omissions,
     Turn,
     left_out,
+    request_members,
+    sole_original,
+    unknown_members,
+    without_nulls,
 )
 from context_node.messages.outputs import MEDIA_TEXT, text_and_media
 from context_node.messages.parts import CALL, REASONING, RESULT, TEXT, Piece
@@ -50,7 +46,6 @@ from context_node.messages.shapes import (
 _REASONING_FIELDS = ("reasoning_content", "reasoning")
 _CONTENT_TYPES = frozenset({"text", "refusal", "image_url", "input_audio", "file"})
 
-
 _OTHER_FORMATS = ("tool", "dynamic-tool", "mcp_call", "reasoning")
 """Beginnings of the types of parts that the store would take for calls, results or the member
 `reasoning`."""
@@ -62,7 +57,7 @@ def parse_message(message: dict[str, Any]) -> ParsedMessage:
     role = ASSISTANT if given is None else require_text(given, "role")
     role = ASSISTANT if _once(role) == ASSISTANT else role
     if role in ("tool", "function"):
-        return ParsedMessage("tool", [_tool_result(message, role)])
+        return "tool", [_tool_result(message, role)]
     content = message.get("content")
     parts = _reasoning_parts(message) + _content_parts(content)
     if refusal := string_or_empty(message.get("refusal")):
@@ -79,10 +74,10 @@ def parse_message(message: dict[str, Any]) -> ParsedMessage:
         called = {"id": function.get("name"), "function": function}
         parts.append(_tool_call(called, "function_call"))
     if parts:
-        return ParsedMessage(role, parts)
+        return role, parts
     if content is None and role != "assistant":
         raise FormatError("The message has no content: give content, tool_calls or parts.")
-    return ParsedMessage(role, [{"type": "text", "text": ""}])
+    return role, [{"type": "text", "text": ""}]
 
 
 def _once(text: str) -> str:
@@ -330,7 +325,7 @@ def _has_value(value: Any) -> bool:
 
 def _sent(piece: Piece, role: str, rules: ModelRules, omitted: Omissions) -> Part | None:
     is_refused = piece.media and piece.part["type"] == "file" and not rules.files
-    if is_as_it_came(piece, omitted) and not is_refused:
+    if omitted.is_as_it_came(piece) and not is_refused:
         return _own_part(piece.part)
     if piece.kind in (TEXT, REASONING):
         return {"type": "text", "text": piece.text}
@@ -395,7 +390,7 @@ def _by_message(pieces: list[Piece]) -> list[list[Piece]]:
 
 def _answer(pieces: list[Piece], rules: ModelRules, omitted: Omissions) -> dict[str, Any] | None:
     """One message of the model, None if nothing of it can be sent."""
-    report_joined(pieces, omitted)
+    omitted.add_joined(pieces)
     original = sole_original(pieces)
     is_list = _stays_a_list(pieces, rules, omitted)
     said: list[Piece] = []
@@ -408,7 +403,7 @@ def _answer(pieces: list[Piece], rules: ModelRules, omitted: Omissions) -> dict[
         if piece.kind == CALL:
             sent = _call_sent(piece, rules, omitted)
             calls.append(sent | _signature_member(piece, not calls, rules, omitted))
-        elif piece.kind == TEXT or (is_listed and is_as_it_came(piece, omitted)):
+        elif piece.kind == TEXT or (is_listed and omitted.is_as_it_came(piece)):
             said.append(piece)
         elif piece.kind == REASONING:
             reasoning.append(piece)
@@ -500,7 +495,7 @@ def _whole(name: str, value: Any) -> Any:
 def _call_sent(call: Piece, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
     is_custom = call.part.get("custom") is True
     if (
-        is_as_it_came(call, omitted)
+        omitted.is_as_it_came(call)
         and (rules.is_openai or not is_custom)
         and (own := _own_call(call))
     ):

@@ -10,12 +10,6 @@ from typing import Any, NamedTuple
 
 from context_node.formats.acceptance import ModelRules
 from context_node.formats.dialects.openai import arguments_style, arguments_text, arguments_value
-from context_node.formats.originals import (
-    has_foreign_media,
-    is_as_it_came,
-    sole_original,
-    without_nulls,
-)
 from context_node.formats.turns import (
     ASSISTANT,
     SYSTEM,
@@ -24,7 +18,10 @@ from context_node.formats.turns import (
     Omissions,
     Seam,
     Turn,
+    has_foreign_media,
     left_out,
+    sole_original,
+    without_nulls,
 )
 from context_node.messages.outputs import contents
 from context_node.messages.parts import CALL, MEDIA, REASONING, TEXT, Piece, is_placeholder
@@ -55,19 +52,17 @@ def parse_message(item: dict[str, Any]) -> ParsedMessage:
     """The role and the parts of an item."""
     kind = require_text(item.get("type") or "message", "type")
     if kind == "message":
-        return ParsedMessage(
-            require_text(item.get("role"), "role"), _content_parts(item.get("content"))
-        )
+        return require_text(item.get("role"), "role"), _content_parts(item.get("content"))
     id_member = _CALL_IDS.get(kind, "call_id")
     # Tools that OpenAI runs itself have no id of a call.
     has_id = bool(item.get(id_member)) or (id_member in item and kind.startswith(_OF_THE_APP))
     has_id = has_id and item.get("execution") != "server"
     if kind.endswith(("_output", "_response")) and has_id:
-        return ParsedMessage("tool", [_result(item, kind, id_member)])
+        return "tool", [_result(item, kind, id_member)]
     if kind == "mcp_approval_request" or (kind.endswith("_call") and has_id):
-        return ParsedMessage(ASSISTANT, [_call(item, kind, id_member)])
+        return ASSISTANT, [_call(item, kind, id_member)]
     role = item["role"] if item.get("role") in (USER, SYSTEM, "developer") else ASSISTANT
-    return ParsedMessage(role, [{name: item[name] for name in item if name != "metadata"}])
+    return role, [{name: item[name] for name in item if name != "metadata"}]
 
 
 def _content_parts(content: Any) -> list[Part]:
@@ -108,7 +103,7 @@ def _result(item: dict[str, Any], kind: str, id_member: str) -> Part:
     if "output" not in item:
         value = {name: item[name] for name in item if name not in (*_ADMINISTRATION, id_member)}
     part = {"type": "tool_result", "tool_call_id": call_id, "output": value}
-    return part if kind in ("function_call_output",) else {**part, "item": kind}
+    return part if kind == "function_call_output" else {**part, "item": kind}
 
 
 def detect_style(item: dict[str, Any]) -> str | None:
@@ -206,7 +201,7 @@ def _said(turn: Turn, omitted: Omissions) -> list[dict[str, Any]]:
 
 def _own_block(piece: Piece, omitted: Omissions) -> Part | None:
     """The block of a message's content as it came, None if the piece has none."""
-    if not is_as_it_came(piece, omitted):
+    if not omitted.is_as_it_came(piece):
         return None
     blocks = object_or_empty(piece.original).get("content")
     if not isinstance(blocks, list) or piece.position >= len(blocks):
@@ -369,7 +364,7 @@ class _Answers:
         if "shortened" in piece.message and item is None:
             self._has_reasoning, self._lost_reasoning = False, True
             return "reasoning that has lost its signature by being shortened"
-        if is_readable and is_as_it_came(piece, self._omitted):
+        if is_readable and self._omitted.is_as_it_came(piece):
             item = _request_item(piece.part)
         self._has_reasoning, self._lost_reasoning = item is not None, item is None
         if item is None:
@@ -384,19 +379,16 @@ class _Answers:
 
     def _is_whole(self, call: Piece) -> bool:
         """Whether a call has its result in its own item, which can go back."""
-        return call.part["type"] == "mcp_call" and not self._lost_reasoning and _is_item(call)
+        is_own = call.original is not None
+        return is_own and call.part["type"] == "mcp_call" and not self._lost_reasoning
 
     def _own(self, piece: Piece) -> dict[str, Any] | str:
         """An item that only OpenAI knows, or why it cannot go back."""
-        if not _is_item(piece) or piece.kind == MEDIA:
+        if piece.original is None or piece.kind == MEDIA:
             return f"a model's items of OpenAI's cannot hold {piece.part['type']}"
         if self._lost_reasoning and "id" in piece.part and piece.part["type"] != "compaction":
             return "an item of OpenAI's own whose reasoning is left out"
         return _request_item(piece.part)
-
-
-def _is_item(piece: Piece) -> bool:
-    return piece.original is not None
 
 
 def reasoning_item(piece: Piece) -> dict[str, Any] | None:
@@ -468,7 +460,7 @@ def _output(result: Piece, call: Piece, is_native: bool, omitted: Omissions) -> 
         )
     kind = "custom_tool_call_output" if call.part.get("custom") else "function_call_output"
     own = _request_item(original) if original.get("type") == kind else {}
-    is_own = isinstance(own.get("output"), (str, list)) and is_as_it_came(result, omitted)
+    is_own = isinstance(own.get("output"), (str, list)) and omitted.is_as_it_came(result)
     if is_own and not has_foreign_media(result, lambda item: item.get("type") in _INPUT_MEDIA):
         if isinstance(own["output"], list):  # A note may stand in place of a file.
             own["output"] = [

@@ -23,7 +23,7 @@ from context_node.contexts.api.errors import FileNotFound, InvalidRequest, TooLa
 from context_node.contexts.api.fields import Tokens
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.api.usage import COUNT_MAX, MODEL_CHARACTERS_MAX, TokenUsage
-from context_node.formats.originals import message_members
+from context_node.formats.turns import message_members
 from context_node.formats.usage import read_counts
 from context_node.http.calls import Call, check_content_type, read_body
 from context_node.http.routing import JSON
@@ -45,7 +45,8 @@ from context_node.messages.inline_files import MEDIA_CHARS_MIN, find_files
 from context_node.messages.parts import check_part
 from context_node.messages.shapes import FormatError, object_or_empty
 from context_node.service.service import Service
-from context_node.tokens.files import measure_content
+from context_node.tokens.counting import count_text_file
+from context_node.tokens.media import measure_content
 
 ROLES = frozenset({"user", "assistant", "system", "developer", "tool"})
 ROLE_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz_")
@@ -202,7 +203,8 @@ class Upload:
         digest = sha256(content).digest()
         self._found[digest] = content
         self._key = self._key or secrets.token_hex(KEY_CHARS // 2)
-        return Stub(beginning, self._key, digest, len(content), spelling, measure_content(content))
+        measures = measure_content(content, count_text_file)
+        return Stub(beginning, self._key, digest, len(content), spelling, measures)
 
     def _stubs(self, json: bytes) -> list[Stub]:
         return [stub for _, stub in find_stubs(json, {self._key})]

@@ -1,6 +1,6 @@
 """Compacts windows on request, and shows what a rewrite or a policy would do, without writing.
 
-The users' own workers also get the ranges that they must replace here (`compactors/leases.py`).
+The users' own workers also get the ranges that they must replace here (`compactors/scheduler.py`).
 """
 
 import asyncio
@@ -15,7 +15,7 @@ import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from context_node.compactors.leases import Leases, is_full
+from context_node.compactors.scheduler import Scheduler, is_full
 from context_node.contexts.api.errors import ApiError, Overloaded, Unprocessable, accepted
 from context_node.contexts.api.requests import Compact, PreviewPolicy, TakeRanges
 from context_node.contexts.api.results import Rewritten
@@ -84,7 +84,7 @@ class Compactions(Operations):
 
     writes: Writes
     loader: WindowLoader
-    leases: Leases
+    runs: Scheduler
     proposer: Proposer
     preparer: MessagePreparer
     rules: Rules
@@ -276,7 +276,7 @@ class Compactions(Operations):
         loop = asyncio.get_running_loop()
         until_s = loop.time() + request.wait_s
         while True:
-            taken = await self.leases.take(request)
+            taken = await self.runs.take(request)
             for node in [] if self.router is None else self.router.other_leaders():
                 if is_full(taken, request.limit):
                     break
@@ -286,12 +286,12 @@ class Compactions(Operations):
             left_s = until_s - loop.time()
             if taken or left_s <= 0:
                 return taken
-            await self.leases.changed(min(left_s, OTHERS_S))
+            await self.runs.due.changed(min(left_s, OTHERS_S))
 
     @write(On.NODE)
     async def take_ranges_on(self, node: int, request: TakeRanges) -> list[TakenRange]:
         """The ranges of the shards that one node leads, without waiting."""
-        return await self.leases.take(request)
+        return await self.runs.take(request)
 
 
 def _check_replaced_files(

@@ -39,7 +39,7 @@ from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import file_keys, inline_bytes, may_have_files
 from context_node.service.lookups import about_model
 from context_node.tokens.counting import may_block
-from context_node.tokens.files import measure
+from context_node.tokens.media import measure
 
 SLICE_BYTES = 48 * 1024
 """Size of the messages that are rendered before other requests run: about 3 ms."""
