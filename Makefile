@@ -93,13 +93,13 @@ format: setup ## Format Python and Rust
 	$(WITH) rust cargo fmt $(CRATE)
 
 generate: setup console/node_modules/.installed clients/typescript/node_modules/.installed ## Renew the generated files: reference pages, dashboards, client code, the console
-	$(BIN)/python -m context_node.config.reference docs/reference/settings.md
+	$(BIN)/python tools/settings_docs.py docs/reference/settings.md
 	$(BIN)/python tools/resource_docs.py docs/reference/resources.md
 	$(BIN)/python tools/monitoring_files.py
 	$(BIN)/python tools/runbook_page.py
 	$(BIN)/python tools/make_sync_client.py
 	@mkdir -p build
-	$(BIN)/python -c "from context_node.http import openapi, routes; print(openapi.document(routes.all_routes(), '').decode())" > build/openapi.json
+	$(BIN)/python -c "from context_node.http import app, openapi; print(openapi.document(app.all_routes(), '').decode())" > build/openapi.json
 	$(WITH) node npm --prefix clients/typescript run --silent types < build/openapi.json > clients/typescript/src/api.ts
 	$(WITH) node npm --prefix console run --silent build
 

@@ -27,7 +27,7 @@ from context_node.contexts.api.errors import ApiError, TooLarge
 from context_node.contexts.api.results import ErrorResult
 from context_node.contexts.shard.commands import AppendMessages, Defaults
 from context_node.formats import FORMATS
-from context_node.http.handlers.new_messages import new_messages
+from context_node.http.schema.parsing import new_messages
 from context_node.service.preparation import prepare_all
 from recordings import HOW_TO_GET, Exchange, Json, read_exchanges
 from support.contexts.rendered_windows import window_as

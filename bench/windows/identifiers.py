@@ -30,7 +30,7 @@ from context_node.contexts.shard.commands import (
 )
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.window.items import Item
-from context_node.http.handlers.new_messages import new_messages
+from context_node.http.schema.parsing import new_messages
 from context_node.messages.compression import Compression
 from context_node.messages.parts import saved_tokens
 from context_node.service.preparation import prepare_all

@@ -7,9 +7,8 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from context_node.admission.fair_queue import (
+from context_node.admission.scheduler import (
     JOBS_MAX,
-    MIB,
     REJECTIONS_PER_S,
     RETRY_AFTER_S_MAX,
     SLICE_S,
@@ -17,7 +16,7 @@ from context_node.admission.fair_queue import (
     Lane,
     Ticket,
 )
-from context_node.config.settings import AdmissionLimits
+from context_node.config.settings import MIB, AdmissionLimits
 
 LIMITS = AdmissionLimits()
 TURN_S, REFUSAL_S = 0.00001, 0.0001

@@ -3,15 +3,16 @@
 import asyncio
 import threading
 
-from context_node.admission.fair_queue import MIB, SLICE_S, Lane
 from context_node.admission.scheduler import (
+    SLICE_S,
     THREADS_PER_FLOW_MAX,
     Admission,
+    Lane,
     in_thread,
     next_caller,
     next_slice,
 )
-from context_node.config.settings import AdmissionLimits
+from context_node.config.settings import MIB, AdmissionLimits
 from support.machine.waiting import until
 
 

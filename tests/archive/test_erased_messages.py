@@ -17,7 +17,7 @@ import pytest
 from context_node import formats
 from context_node.backup.destination import open_destination
 from context_node.config.settings import MaintenanceLimits
-from context_node.http.routes import all_routes
+from context_node.http.app import all_routes
 from context_node.service.transfer import backups
 from support.archive.archive_calls import rows_with
 from support.archive.postgres import PostgresServer

@@ -9,7 +9,7 @@ import asyncpg
 import pytest
 
 from context_node.contexts.api.errors import ArchiveUnavailable
-from context_node.server.metrics import ArchiveMetrics
+from context_node.server.metrics import archive_metrics
 from support.archive.postgres import PostgresServer
 from support.machine.waiting import until
 from support.nodes.archived_nodes import ArchivedNode, archived_node
@@ -39,7 +39,7 @@ async def fill(node: ArchivedNode, context_id: str = "talk", count: int = COUNT)
 
 def healthy_metric(node: ArchivedNode) -> float:
     """The value that the alert uses."""
-    found = {metric.name: metric for metric in ArchiveMetrics(node.archiver, node.cold).collect()}
+    found = {metric.name: metric for metric in archive_metrics(node.archiver, node.cold)}
     return found["contextstore_archive_healthy"].samples[0].value
 
 

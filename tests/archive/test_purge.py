@@ -8,7 +8,7 @@ import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
 from context_node.contexts.api.requests import Append, PatchMetadata, PolicyChoice, PutContext
-from context_node.server.metrics import ArchiveMetrics, NodeMetrics
+from context_node.server.metrics import Metrics, archive_metrics, node_metrics
 from support.archive.archive_calls import rows_with
 from support.archive.postgres import PostgresServer
 from support.disks.stored_text import files_with
@@ -66,8 +66,8 @@ def test_a_purge_leaves_no_byte_of_the_context(
             await _vacuum(own.dsn)
             assert files_with(own.data / "base", SECRET.encode()) == []
             registry = CollectorRegistry()
-            registry.register(NodeMetrics(node.life.node))
-            registry.register(ArchiveMetrics(node.archiver, node.cold))
+            registry.register(Metrics(lambda: node_metrics(node.life.node)))
+            registry.register(Metrics(lambda: archive_metrics(node.archiver, node.cold)))
             assert SECRET not in generate_latest(registry).decode()
             assert node.cold._cache.bytes == 0
             assert (await node.service.reads.page("other", 1, 10, False)).messages

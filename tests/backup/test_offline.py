@@ -12,7 +12,7 @@ from context_node.backup.errors import BackupRefused
 from context_node.backup.offline.repair import LOST_FILE_TEXT, LOST_TEXT, Repair
 from context_node.backup.offline.survivors import open_survivors
 from context_node.backup.pages import Origin
-from context_node.cli.backup.offline import FileSource
+from context_node.cli.backup.creation import FileSource
 from context_node.contexts.api.requests import Append, Fork, PatchMetadata, PutContext, PutPolicy
 from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import (

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from context_node import __version__
-from context_node.cli import command_group, main
+from context_node.cli import commands, main
 from context_node.security.api_keys import KeyRing
 from context_node.security.key_format import Scope
 
@@ -25,7 +25,7 @@ def all_commands(
 ) -> list[tuple[tuple[str, ...], click.Command]]:
     found: list[tuple[tuple[str, ...], click.Command]] = []
     context = click.Context(group)
-    for name in sorted(set(group.list_commands(context)) - set(command_group.added())):
+    for name in sorted(set(group.list_commands(context)) - set(commands.added())):
         command = group.get_command(context, name)
         assert command is not None and command.name == name
         found.append(((*path, name), command))
@@ -153,13 +153,11 @@ def test_other_packages_can_add_commands_but_not_replace_ours(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     entries = {
-        "elsewhere": EntryPoint(
-            "elsewhere", f"{__name__}:elsewhere", command_group.ENTRY_POINT_GROUP
-        ),
-        "dev": EntryPoint("dev", "nowhere:dev", command_group.ENTRY_POINT_GROUP),
-        "broken": EntryPoint("broken", "nowhere:broken", command_group.ENTRY_POINT_GROUP),
+        "elsewhere": EntryPoint("elsewhere", f"{__name__}:elsewhere", commands.ENTRY_POINT_GROUP),
+        "dev": EntryPoint("dev", "nowhere:dev", commands.ENTRY_POINT_GROUP),
+        "broken": EntryPoint("broken", "nowhere:broken", commands.ENTRY_POINT_GROUP),
     }
-    monkeypatch.setattr(command_group, "added", lambda: entries)
+    monkeypatch.setattr(commands, "added", lambda: entries)
     monkeypatch.setattr(
         EntryPoint,
         "load",

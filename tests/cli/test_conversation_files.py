@@ -12,12 +12,13 @@ import pytest
 
 from context_node.cli.conversations import files
 from context_node.cli.conversations.files import (
+    Conversation,
     ConversationFile,
     Entry,
     open_conversations,
     parse_entry,
+    parse_record,
 )
-from context_node.cli.conversations.records import Conversation, parse_record
 from context_node.server.exits import CannotStart
 
 HI = [{"role": "user", "content": "Hi"}]

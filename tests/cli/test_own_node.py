@@ -99,7 +99,7 @@ def test_s5_the_key_of_a_secret_ends_with_the_secret(node: RunningNode, folder: 
 def test_the_key_of_a_secret_goes_to_no_other_machine(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from context_node.cli.remote.own_node import own_key, own_tls
+    from context_node.cli.remote.options import own_key, own_tls
 
     monkeypatch.setenv("CONTEXTSTORE_CLUSTER_SECRET_FILE", str(folder / "secret"))
     monkeypatch.setenv("CONTEXTSTORE_TLS_CERT_FILE", str(folder / "tls.crt"))

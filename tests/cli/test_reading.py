@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from context_node.cli.reading.text import message_text, window_texts
+from context_node.cli.reading import message_text, window_texts
 from support.machine.waiting import wait_until
 from support.nodes.cluster_calls import call
 from support.nodes.contextstore_process import (

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from context_node.http import openapi
-from context_node.http.routes import all_routes
+from context_node.http.app import all_routes
 from context_node.security.api_keys import create_key
 from contextstore import Context, history_tools
 from support.fault_runs.machines import log_tails

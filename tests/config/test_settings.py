@@ -7,9 +7,9 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from context_node.config.reference import documentation
 from context_node.config.settings import SPECS, Settings
 from context_node.config.sources import SettingsError, load_settings, setting_options
+from support.machine.project_tools import tool
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 
@@ -275,4 +275,4 @@ def test_every_setting_has_a_description_and_every_number_a_range() -> None:
 
 def test_the_settings_page_is_up_to_date() -> None:
     page = (REPOSITORY / "docs/reference/settings.md").read_text(encoding="utf-8")
-    assert page == documentation(), "docs/reference/settings.md is stale: run `make generate`"
+    assert page == tool("settings_docs").documentation(), "run `make generate`"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from context_node.http.handlers.files import byte_range
+from context_node.http.handlers.media import byte_range
 from context_node.http.middlewares import Deadlines
 from contextstore import AsyncStore, NotFound
 from support.media import b64

@@ -12,7 +12,7 @@ from context_node.backup.layers import read_batches, read_rows
 from context_node.backup.offline.survivors import open_survivors
 from context_node.backup.pages import Origin
 from context_node.backup.resharding import plan_restore, restore_id
-from context_node.cli.backup.offline import FileSource
+from context_node.cli.backup.creation import FileSource
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.api.requests import Fork
 from support.nodes.backed_up_nodes import back_up, in_memory

@@ -8,9 +8,8 @@ import pytest
 
 from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import Unavailable
-from context_node.http.app import build_app
+from context_node.http.app import all_routes, build_app
 from context_node.http.auth import Hosts
-from context_node.http.routes import all_routes
 from context_node.security.api_keys import KeyRing, keys_from_environment
 from context_node.security.key_format import Scope
 from context_node.service.contexts.writes import derived_id

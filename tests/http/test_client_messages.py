@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from context_node.contexts.api.errors import InvalidRequest
-from context_node.http.handlers.new_messages import parse_message, text_message
 from context_node.http.schema.bodies import MessageBody
+from context_node.http.schema.parsing import parse_message, text_message
 from support.nodes.http_api import http_api
 
 CALL = {"id": "a", "type": "function", "function": {"name": "f", "arguments": '{"q":"x"}'}}

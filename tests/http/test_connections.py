@@ -10,9 +10,9 @@ import pytest
 from aiohttp import WSMsgType
 
 from context_node.config.settings import HttpLimits
-from context_node.http import connections, server
-from context_node.http.connections import HEADERS_BYTES_MAX
-from context_node.server.assembly import CONNECTIONS_MIN, connections_within
+from context_node.http import server
+from context_node.http.server import HEADERS_BYTES_MAX
+from context_node.server.process import CONNECTIONS_MIN, connections_within
 from support.machine.waiting import until
 from support.nodes.controlled_service import ControlledService
 from support.nodes.http_api import RAW_TIMEOUT_S, Api, has_responses, http_api
@@ -197,7 +197,7 @@ async def test_s2_the_total_size_of_incomplete_headers_is_limited(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """S2: above the limit, the oldest is closed. Complete headers do not count."""
-    monkeypatch.setattr(connections, "ALL_HEADERS_BYTES_MAX", 100)
+    monkeypatch.setattr(server, "ALL_HEADERS_BYTES_MAX", 100)
     async with http_api() as api:
         metrics = api.server.environment.metrics
         oldest = await connected(api, b"GET /" + b"x" * 50)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.http import pages
+from context_node.http.handlers import health
 from support.machine.missing import skip_outside_ci
 from support.nodes.http_api import http_api
 from support.nodes.typescript_client import install, npm
@@ -23,14 +23,14 @@ async def test_the_console_runs_only_its_own_script() -> None:
     policy = response.headers["Content-Security-Policy"]
     assert "default-src 'none'" in policy and "script-src 'sha256-" in policy
     assert "unsafe" not in policy and "http" not in policy
-    assert response.body == pages.file(pages.CONSOLE)
+    assert response.body == health.file(health.CONSOLE)
     assert len(gzip.compress(response.body)) < COMPRESSED_BYTES_MAX
 
 
 def test_the_policy_follows_the_script() -> None:
     html = b"<style>a{}</style><script type=module>run()</script>"
-    before = pages.security_policy(html)
-    after = pages.security_policy(html.replace(b"run", b"walk"))
+    before = health.security_policy(html)
+    after = health.security_policy(html.replace(b"run", b"walk"))
     assert before != after
 
 
@@ -43,9 +43,9 @@ def test_the_pages_are_built_from_their_source(tmp_path: Path) -> None:
     for command in (["run", "check"], ["run", "build", "--", str(tmp_path)]):
         result = npm(*command, folder=CONSOLE)
         assert result.returncode == 0, result.stdout
-    for page in (pages.CONSOLE, pages.REFERENCE):
+    for page in (health.CONSOLE, health.REFERENCE):
         built = (tmp_path / Path(page).name).read_bytes()
-        assert built == pages.file(page), "run `make generate`"
+        assert built == health.file(page), "run `make generate`"
 
 
 @pytest.mark.slow

@@ -10,10 +10,9 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from context_node.config.settings import ClusterOptions
-from context_node.http.routes import all_routes
+from context_node.http.app import all_routes
+from context_node.http.openapi import EXAMPLES, Example, load_examples
 from context_node.http.routing import Route
-from context_node.http.schema import examples
-from context_node.http.schema.examples import Example
 from support.nodes.clusters import SECRET, free_port
 from support.nodes.http_api import Api, http_api
 from support.nodes.running_nodes import life
@@ -33,7 +32,7 @@ NOW_MS = 1_777_800_600_000
 
 
 def test_every_route_has_an_example() -> None:
-    assert {example.name for example in examples.load()} == ROUTES.keys() - BINARY
+    assert {example.name for example in load_examples()} == ROUTES.keys() - BINARY
 
 
 async def test_every_example_works(tmp_path: Path) -> None:
@@ -50,7 +49,7 @@ async def test_every_example_works(tmp_path: Path) -> None:
     try:
         node = one.node
         async with http_api(node.service, admin=node.admin, overview=node.overview) as api:
-            for example in examples.load():
+            for example in load_examples():
                 status, response = await send_example(api, example)
                 assert status == example.status, (example.name, response)
                 found.append(msgspec.structs.replace(example, response=response))
@@ -58,8 +57,8 @@ async def test_every_example_works(tmp_path: Path) -> None:
         await one.stop()
     if os.environ.get("REWRITE_EXAMPLES"):
         text = msgspec.json.format(msgspec.json.encode(found), indent=1)
-        Path(examples.__file__).with_suffix(".json").write_bytes(text + b"\n")
-    for example, now in zip(examples.load(), found, strict=True):
+        EXAMPLES.write_bytes(text + b"\n")
+    for example, now in zip(load_examples(), found, strict=True):
         assert shape(now.response) == shape(example.response), example.name
 
 

@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, Phase, settings
 from schemathesis.checks import CHECKS, load_all_checks
 
 from context_node.http import openapi
-from context_node.http.routes import all_routes
+from context_node.http.app import all_routes
 from support.nodes.contextstore_process import running_node
 
 ROUTES = all_routes()

@@ -15,11 +15,10 @@ import uvloop
 from prometheus_client import CollectorRegistry
 
 import context_node
-from context_node.admission.fair_queue import REQUEST_BYTES
-from context_node.admission.scheduler import Admission
+from context_node.admission.scheduler import REQUEST_BYTES, Admission
 from context_node.config.settings import MIB, AdmissionLimits, HttpLimits
 from context_node.contexts.api.errors import ApiError, Overloaded, Unavailable, VersionConflict
-from context_node.http import connections, responses
+from context_node.http import responses, server
 from context_node.replication.shards import NotShardLeader
 from context_node.security.api_keys import KeyRing, keys_from_environment
 from context_node.telemetry.logs import ConsoleFormatter, JsonFormatter
@@ -106,7 +105,7 @@ async def test_long_polls_hold_no_memory_while_they_wait() -> None:
 async def test_a_client_that_does_not_read_is_disconnected_once_others_need_its_memory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(connections, "SLOW_READ_S", 0.01)
+    monkeypatch.setattr(server, "SLOW_READ_S", 0.01)
     admission = Admission(SMALL, lambda: 0.0)
     async with http_api(admission=admission) as api:
         metrics, path = api.server.environment.metrics, "/v1/contexts/c1/messages"

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from context_node.config.settings import HttpLimits
-from context_node.http import calls, connections
+from context_node.http import calls, server
 from context_node.security.api_keys import KeyRing, keys_from_environment
 from support.nodes.http_api import RAW_TIMEOUT_S, Api, has_responses, http_api
 
@@ -84,10 +84,10 @@ async def test_s2_dropping_a_refused_body_is_limited_in_size_and_time(
         return response
 
     async with http_api(keyring=ring()) as api:
-        monkeypatch.setattr(connections, "DISCARD_S", 0.05)
+        monkeypatch.setattr(server, "DISCARD_S", 0.05)
         assert has_responses(await until_closed(api, b""), 1)
-        monkeypatch.setattr(connections, "DISCARD_S", 60.0)
-        monkeypatch.setattr(connections, "DISCARD_BYTES_MAX", 1000)
+        monkeypatch.setattr(server, "DISCARD_S", 60.0)
+        monkeypatch.setattr(server, "DISCARD_BYTES_MAX", 1000)
         assert has_responses(await until_closed(api, b"x" * 2000), 1)
 
 

@@ -44,7 +44,7 @@ async def test_s5_revoking_a_key_ends_only_its_own_streams(tmp_path: Path) -> No
 
         create_key(path, "new")
         assert ring.reload_if_changed()
-        assert not any(slot.is_stopped() for slot in api.server.environment.streams), (
+        assert not any(slot.stop_reason for slot in api.server.environment.streams), (
             "a reload ends no streams of valid keys"
         )
         revoke_key(path, lost.stored.id)

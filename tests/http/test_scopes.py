@@ -11,9 +11,9 @@ import aiohttp
 import pytest
 
 from context_node.config.settings import ClusterOptions, HttpLimits
-from context_node.http.routes import all_routes
+from context_node.http.app import all_routes
+from context_node.http.openapi import examples_by_name
 from context_node.http.routing import Route
-from context_node.http.schema import examples
 from context_node.http.tickets import ACCESS_S
 from context_node.security.api_keys import KeyRing, keys_from_environment
 from support.nodes.clusters import SECRET, free_port
@@ -118,7 +118,7 @@ async def plant_markers(api: Api) -> None:
 
 def requests(route: Route) -> Iterator[tuple[str, Any]]:
     """Path and body of each request for a route."""
-    bodies = [("", example.body) for example in examples.by_name().get(route.name, [])]
+    bodies = [("", example.body) for example in examples_by_name().get(route.name, [])]
     path = route.path.format(
         id="chat-1", seq=1, message_id="m-1", node="n1", shard=0, sha256="0" * 64, name="{name}"
     )

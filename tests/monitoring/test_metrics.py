@@ -7,8 +7,8 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from context_node.contexts.api.requests import Append, Compact, Fork, PutContext
-from context_node.http.routes import all_routes
-from context_node.server.metrics import ShardMetrics
+from context_node.http.app import all_routes
+from context_node.server.metrics import Metrics, shard_metrics
 from support.nodes.node_lives import RANDOM_IDS, random_write
 from support.nodes.running_nodes import BY_HAND, NodeLife, append, life, message
 
@@ -17,7 +17,7 @@ async def total(node: NodeLife, name: str) -> float:
     """The sum of a metric over the shards, after a flush."""
     await node.flush_all()
     registry = CollectorRegistry()
-    registry.register(ShardMetrics(node.node.shards))
+    registry.register(Metrics(lambda: shard_metrics(node.node.shards)))
     (family,) = (one for one in registry.collect() if one.name == f"contextstore_shard_{name}")
     return sum(sample.value for sample in family.samples)
 

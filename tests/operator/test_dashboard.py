@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from context_node.http.routes import all_routes
+from context_node.http.app import all_routes
 from context_operator.resources import alerts, dashboard, monitors
 from context_operator.resources.schedules import backup_age_s_max
 from context_operator.resources.spec import parse_cluster

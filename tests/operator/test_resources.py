@@ -13,7 +13,7 @@ import yaml
 
 from context_node.config.settings import SPECS, ClusterOptions, Settings
 from context_node.contexts.compaction.strategies import parse_strategy
-from context_node.server.assembly import client_url
+from context_node.server.process import client_url
 from context_operator.planning.observed import Desired, Observed
 from context_operator.planning.shortfall import QUORUM_RUNBOOK
 from context_operator.planning.status import build_status

@@ -7,7 +7,7 @@ import pytest
 
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.shard.audit import subject_hash
-from context_node.http.routes import all_routes
+from context_node.http.app import all_routes
 from context_node.security.api_keys import KeyRing, create_key
 from context_node.security.key_format import Scope
 from context_node.storage.state import audit

@@ -39,7 +39,7 @@ def code(page: str) -> list[str]:
 
 @cache
 def endings() -> set[str]:
-    """Pages leave out the beginning of a path, as in `http/routes.py`."""
+    """Pages leave out the beginning of a path, as in `http/app.py`."""
     parts = [path.relative_to(ROOT).parts for path in paths()]
     return {"/".join(each[start:]) for each in parts for start in range(len(each))}
 
@@ -58,7 +58,7 @@ def missing_paths(page: str) -> set[str]:
 
 
 def test_every_path_in_the_docs_exists() -> None:
-    wrong = "`http/edge/edge.py` `http/routes.py` `gone/`\n```sh\nhelm lint helm/other\n```"
+    wrong = "`http/edge/edge.py` `http/app.py` `gone/`\n```sh\nhelm lint helm/other\n```"
     assert missing_paths(wrong) == {"http/edge/edge.py", "gone/", "helm/other"}
     assert {path: found for path, page in pages() if (found := missing_paths(page))} == {}
 

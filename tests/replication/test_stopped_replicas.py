@@ -15,7 +15,7 @@ from context_node.contexts.api.requests import PutPolicy
 from context_node.raft import MessageKind
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD, host_node, shard_for
-from context_node.server.metrics import NodeMetrics
+from context_node.server.metrics import node_metrics
 from support.nodes.clusters import TestCluster, until
 from support.nodes.running_nodes import NodeLife, append, history, message_texts, run
 from support.raft.raft_messages import message as raft_message
@@ -98,9 +98,7 @@ async def check_served(node: NodeLife, shards: Iterable[int], text: str) -> None
 
 async def check_report(node: NodeLife, hurt: int) -> None:
     samples = {
-        sample.name: sample.value
-        for metric in NodeMetrics(node.node).collect()
-        for sample in metric.samples
+        sample.name: sample.value for metric in node_metrics(node.node) for sample in metric.samples
     }
     assert samples["contextstore_shards_stopped"] == 1
     assert node.node.cluster is not None

@@ -97,7 +97,7 @@ def test_one_full_disk_moves_leaderships_and_two_stop_writes(tmp_path: Path) -> 
         cluster = await TestCluster(tmp_path, shards=2).start(3)
         disks = [FilledDisk() for _ in cluster.nodes]
         for node, disk in zip(cluster.nodes, disks, strict=True):
-            node.node.health._disk = disk
+            node.node.health.disk = disk
             node.node.store.space._reserve_bytes = GIB
         full = cluster.nodes[0]
         with watched(*cluster.nodes):

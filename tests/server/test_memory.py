@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from context_node.config.settings import Settings
+from context_node.config.settings import MIB, Settings
 from context_node.server import options
-from context_node.server.memory import MIB, UNLIMITED_BYTES, cache_shares, memory_limit
+from context_node.server.options import UNLIMITED_BYTES, cache_shares, memory_limit
 
 V1 = "5:cpu,cpuacct:/other\n4:memory:/pod/box\n0::/\n"
 V1_UNLIMITED = 9223372036854771712

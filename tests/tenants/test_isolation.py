@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, WSMsgType, WSServerHandshakeError
 
+from context_node.http.auth import confine
 from context_node.http.responses import Forbidden
 from context_node.http.routing import Routes
-from context_node.http.tenants import confine
 from context_node.replication.shards import shard_for
 from context_node.security.key_format import Identity, Scope
 from support.machine.waiting import wait_until

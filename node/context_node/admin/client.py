@@ -9,7 +9,6 @@ the image of a pod, so any program may respond.
 
 import ssl
 from dataclasses import dataclass
-from types import TracebackType
 from typing import Any, TypeVar
 from urllib.parse import quote
 
@@ -100,12 +99,7 @@ class AdminClient:
     async def __aenter__(self) -> "AdminClient":
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_error: object) -> None:
         await self.close()
 
     async def get_cluster(self) -> ClusterView:

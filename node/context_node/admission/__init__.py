@@ -5,8 +5,7 @@
             await next_slice()
             ...
 
-`fair_queue` decides, without I/O or a clock. `scheduler` runs it on the event loop. Work that is
-not admitted here (Raft, probes, administration) waits for one slice at most.
-`rates` and `storage_limits` keep the limits of API keys.
+`scheduler` has the fair queue. Work that is not admitted here (Raft, probes, administration) waits
+for one slice at most. `rates` and `storage_limits` keep the limits of API keys.
 docs/design/requests.md gives the reasons.
 """

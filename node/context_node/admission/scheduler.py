@@ -1,21 +1,56 @@
-"""Runs the fair queue on the event loop: requests wait here to start, and between their slices.
+"""Decides which requests run in a turn of the event loop, and which are refused.
 
-A task finds its request in a context variable, so no function has to pass it on.
+Requests wait in flows: one for each client and lane. A turn runs them for one slice of time, and
+the flow that has used the least time goes first (start-time fair queueing: Goyal et al., 1996). A
+flow whose queue stays long loses its oldest requests (CoDel, as in Maurer: Fail at Scale, 2015).
+
+`FairQueue` decides, without I/O or a clock. `Admission` runs it on the event loop: requests wait
+there to start, and between their slices. A task finds its request in a context variable, so no
+function has to pass it on.
+
+Invariants: a request that has started is never refused. The new requests of a flow start in order.
 """
 
 import asyncio
+import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections import OrderedDict
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
-from contextvars import Context, ContextVar
+from contextvars import Context, ContextVar, Token
+from dataclasses import dataclass, field
+from enum import IntEnum
+from itertools import chain, islice
 from typing import ParamSpec, TypeVar, cast
 from weakref import WeakValueDictionary
 
-from context_node.admission.fair_queue import REQUEST_BYTES, FairQueue, Flow, FlowId, Ticket
 from context_node.admission.rates import KeyRates
-from context_node.config.settings import AdmissionLimits
+from context_node.config.settings import KIB, AdmissionLimits
 from context_node.contexts.api.errors import Overloaded
 
+SLICE_S = 0.001
+"""Time after which a turn starts no more work."""
+REST_TURNS = 2
+"""Turns after a full slice in which only light flows run, so that requests in progress advance.
+Fewer than the log's `QUIET_TURNS`: its batch stays open."""
+LONG_REST_TURNS = 10
+"""The same while a light flow has a request in progress. The log's batch closes."""
+BURST_FACTOR, OVERLOAD_FACTOR, WAIT_MAX_FACTOR = 4, 0.2, 10
+"""Multiples of `queue_wait_s`: how long requests may wait in a burst, in a flow whose queue has
+stayed long, and at all."""
+SHORT_QUEUE = 8
+"""Number of waiting requests of a flow that are no overload, however slow the node is."""
+JOBS_MAX = 8
+"""Number of a flow's requests between two slices or in threads at which it starts no more."""
+REJECTIONS_PER_TURN_MAX = 8
+REJECTIONS_PER_S = 100
+"""Rate of a flow's refusals above which `retry_after_s` grows, because refusing takes time too."""
+RETRY_AFTER_S_MAX = 10
+REQUEST_BYTES = 32 * KIB
+"""What a request in progress counts without its body."""
+BUFFERED_BYTES_MAX = 256 * KIB
+"""About how much of a body is read from its socket before its request starts."""
+IDLE_FLOWS_MAX = 1024
 POLL_S = 0.05
 """Interval at which requests that wait for memory or threads are checked for their age."""
 THREADS_PER_FLOW_MAX = 2
@@ -23,9 +58,300 @@ THREADS_PER_FLOW_MAX = 2
 P = ParamSpec("P")
 Result = TypeVar("Result")
 
+
+class Lane(IntEnum):
+    """The kinds of requests of one client that do not wait for each other."""
+
+    READS = 0
+    WRITES = 1
+    UPLOADS = 2
+    """Requests with large bodies."""
+
+
+FlowId = tuple[str, Lane]
+"""A client (an API key's id, or else an address) and a lane."""
+
 Caller = tuple[FlowId, bool, int | None]
 """For whom a node calls another: the flow, whether the call may be refused, and
 `Admitted.room_bytes`."""
+
+
+@dataclass(slots=True, eq=False)
+class Flow:
+    """The requests of one client in one lane."""
+
+    new: "OrderedDict[Ticket, None]" = field(default_factory=OrderedDict)
+    """Requests that wait to start, oldest first."""
+    paused: "OrderedDict[Ticket, None]" = field(default_factory=OrderedDict)
+    """Requests that have started, and wait for another slice."""
+    prefers_new: bool = False
+    spent_s: float = 0.0
+    """Virtual time: it grows by the time that the flow uses."""
+    tickets: int = 0
+    """Number of its requests, waiting or in progress."""
+    thread_jobs: int = 0
+    held_bytes: int = 0
+    unsent_bytes: int = 0
+    """The part of `held_bytes` that is responses."""
+    late_since_s: float = 0.0
+    """The beginning of the period in which its queue has been too long."""
+    late_at_s: float = -math.inf
+    """The end of that period, so far."""
+    is_overloaded: bool = False
+    """Whether that period is longer than a burst. Then an empty queue does not end it."""
+    return_at_s: float = 0.0
+    """When all its refused requests will have returned, at `REJECTIONS_PER_S`."""
+
+
+@dataclass(slots=True, eq=False)
+class Ticket:
+    """One request, from `FairQueue.arrive` to `FairQueue.leave`."""
+
+    flow: Flow
+    body_bytes: int
+    arrived_s: float
+    is_new: bool
+    """Whether it has yet to start, and so may be refused."""
+    held_bytes: int = 0
+
+
+class FairQueue:
+    """The caller's duties for each request: `arrive`; `try_run`, and if that fails `wait` and
+    `try_run` again whenever `next_turn` names the request; the same before each later slice;
+    `leave`. It calls `next_turn` once in each turn of the event loop while `is_busy`, and from time
+    to time while `has_waiters`. Times are monotonic seconds."""
+
+    def __init__(self, limits: AdmissionLimits) -> None:
+        self.held_bytes = 0
+        """Memory of requests in progress and of unsent responses."""
+        self.waiting = 0
+        """Number of requests that wait to start."""
+        self.is_busy = False
+        """Whether work has run in this turn, or is ready for the next."""
+        self._limits = limits
+        self._flows: dict[FlowId, Flow] = {}
+        self._flows_max = IDLE_FLOWS_MAX
+        self._backlogged: dict[Flow, None] = {}
+        self._buffered_bytes = 0
+        self._floor_s = 0.0
+        """The virtual time of the node. An idle flow saves no credit below it."""
+        self._is_contended = False
+        """Whether waiting requests are ready, so that no other may overtake them."""
+        self._running: Ticket | None = None
+        """The request that began to run last in this turn, at `_running_since_s`."""
+        self._running_since_s = 0.0
+        self._slice_ends_s = 0.0
+        self._runs = 0
+        """Number of requests that ran in this turn."""
+        self._calls = 2
+        """Number of requests to call in a turn: a few more than fitted into the last slice."""
+        self._rest_turns = 0
+        self._light: Ticket | None = None
+        """The newest request in progress that overtook others as the only one of its flow."""
+
+    @property
+    def has_waiters(self) -> bool:
+        return bool(self._backlogged)
+
+    def arrive(self, id: FlowId, body_bytes: int, now_s: float, is_new: bool = True) -> Ticket:
+        """Register a request. Unless it `is_new`, it holds no memory and is never refused."""
+        flow = self._flows.get(id) or self._add_flow(id)
+        flow.tickets += 1
+        return Ticket(flow, body_bytes, now_s, is_new)
+
+    def try_run(self, ticket: Ticket, now_s: float, is_called: bool = False) -> bool:
+        """Let a request start or continue now, if it may. `is_called`: by `next_turn`."""
+        flow, running = ticket.flow, self._running
+        if running is not None and now_s >= self._slice_ends_s:
+            return False
+        if running is ticket:
+            return True
+        if self._is_contended and not is_called:
+            return False
+        if ticket.is_new:
+            if (flow.new and next(iter(flow.new)) is not ticket) or not self._may_start(ticket):
+                return False
+        elif not self._may_continue(flow):
+            return False
+        if is_called:
+            self.withdraw(ticket)
+            if flow.tickets == 1 and flow.spent_s <= self._floor_s and self._backlogged:
+                self._light = ticket
+        self._run(ticket, now_s)
+        return True
+
+    def wait(self, ticket: Ticket) -> bool:
+        """Queue a request that could not run. False: it is refused, as the queues are full."""
+        flow = ticket.flow
+        if not ticket.is_new:
+            flow.paused[ticket] = None
+        elif (
+            self._buffered_bytes > self._limits.in_flight_bytes_max and len(flow.new) >= SHORT_QUEUE
+        ):
+            return False
+        else:
+            flow.new[ticket] = None
+            self.waiting += 1
+            self._buffered_bytes += min(ticket.body_bytes, BUFFERED_BYTES_MAX)
+        flow.spent_s = max(flow.spent_s, self._floor_s)
+        self._backlogged[flow] = None
+        self.is_busy = self._is_contended = True
+        return True
+
+    def withdraw(self, ticket: Ticket) -> None:
+        """Take a request out of the queue, if it waits."""
+        flow = ticket.flow
+        flow.paused.pop(ticket, None)
+        if ticket in flow.new:
+            del flow.new[ticket]
+            self.waiting -= 1
+            self._buffered_bytes -= min(ticket.body_bytes, BUFFERED_BYTES_MAX)
+            if not flow.new and not flow.is_overloaded:
+                flow.late_at_s = -math.inf
+        if not flow.new and not flow.paused:
+            self._backlogged.pop(flow, None)
+
+    def leave(self, ticket: Ticket) -> None:
+        """A request that does not wait has ended, or was refused."""
+        if ticket is self._light:
+            self._light = None
+        ticket.flow.tickets -= 1
+        self.hold(ticket, -ticket.held_bytes)
+
+    def hold(self, ticket: Ticket, size: int) -> None:
+        """Count `size` more bytes for a request until it leaves."""
+        ticket.held_bytes += size
+        ticket.flow.held_bytes += size
+        self.held_bytes += size
+
+    def is_too_much(self, ticket: Ticket) -> bool:
+        """Whether a request has turned out so large that it should not have started yet."""
+        bytes_max, own = self._limits.in_flight_bytes_max, ticket.held_bytes
+        return self.held_bytes > bytes_max and min(own, self.held_bytes - own) > bytes_max // 8
+
+    def add_unsent(self, flow: Flow, size: int) -> None:
+        """Count bytes of a response that its client has not taken; negative when it has."""
+        flow.unsent_bytes += size
+        flow.held_bytes += size
+        self.held_bytes += size
+
+    def lacks_memory(self) -> bool:
+        """Whether a request waits because others hold too much memory."""
+        return any(
+            not self._may_continue(flow) or (flow.new and not self._fits(next(iter(flow.new))))
+            for flow in self._backlogged
+        )
+
+    def next_turn(self, now_s: float) -> tuple[list[Ticket], list[Ticket]]:
+        """End a turn. Returns the requests to call in the next one, in order, and those that are
+        refused."""
+        if self._running is not None:
+            self._end_slice(now_s)
+        if not self._backlogged:
+            self.is_busy = self._is_contended = False
+            self._rest_turns = 0
+            return [], []
+        flows = sorted(self._backlogged, key=lambda flow: flow.spent_s)
+        late = chain.from_iterable(self._late(flow, now_s) for flow in reversed(flows))
+        refused = list(islice(late, REJECTIONS_PER_TURN_MAX))
+        for ticket in refused:
+            self.withdraw(ticket)
+        is_resting = self._rest_turns > 0
+        if is_resting:
+            self._rest_turns -= 1
+            flows = [flow for flow in flows if flow.spent_s <= self._floor_s]
+        called = list(islice(chain.from_iterable(map(self._ready, flows)), self._calls))
+        self.is_busy = self._is_contended = is_resting or bool(called or refused)
+        return called, refused
+
+    def retry_after_s(self, ticket: Ticket, now_s: float) -> int:
+        """The pause for a refused request. A large one counts as several: its body is discarded."""
+        flow, count = ticket.flow, 1 + ticket.body_bytes // REQUEST_BYTES
+        return_at_s = max(flow.return_at_s, now_s) + count / REJECTIONS_PER_S
+        flow.return_at_s = min(return_at_s, now_s + RETRY_AFTER_S_MAX)
+        return min(RETRY_AFTER_S_MAX, 1 + int(flow.return_at_s - now_s))
+
+    def _add_flow(self, id: FlowId) -> Flow:
+        if len(self._flows) >= self._flows_max:
+            self._flows = {
+                known: flow
+                for known, flow in self._flows.items()
+                if flow.tickets or flow.held_bytes
+            }
+            self._flows_max = 2 * len(self._flows) + IDLE_FLOWS_MAX
+        flow = self._flows[id] = Flow()
+        return flow
+
+    def _may_start(self, ticket: Ticket) -> bool:
+        flow = ticket.flow
+        return len(flow.paused) + flow.thread_jobs < JOBS_MAX and self._fits(ticket)
+
+    def _fits(self, ticket: Ticket) -> bool:
+        """A flow may hold as much as stays free, so others always find room (Choudhury and Hahne:
+        Dynamic Queue Length Thresholds, 1998). Any body fits into an empty node."""
+        bytes_max = self._limits.in_flight_bytes_max
+        whole, eighth = REQUEST_BYTES + ticket.body_bytes, bytes_max // 8
+        size = min(whole, bytes_max // 4)
+        if whole > size and self.held_bytes > max(eighth, bytes_max - eighth - whole):
+            return False  # A large file would leave no room for small requests.
+        return ticket.flow.held_bytes + size <= bytes_max - self.held_bytes - size
+
+    def _may_continue(self, flow: Flow) -> bool:
+        return flow.unsent_bytes <= self._limits.in_flight_bytes_max // 2
+
+    def _run(self, ticket: Ticket, now_s: float) -> None:
+        if self._running is None:
+            self._slice_ends_s = now_s + SLICE_S
+        else:
+            self._running.flow.spent_s += now_s - self._running_since_s
+        self._running, self._running_since_s, self.is_busy = ticket, now_s, True
+        self._runs += 1
+        flow = ticket.flow
+        flow.spent_s = self._floor_s = max(flow.spent_s, self._floor_s)
+        if ticket.is_new:
+            ticket.is_new = False
+            self.hold(ticket, REQUEST_BYTES + ticket.body_bytes)
+            if ticket.body_bytes > BUFFERED_BYTES_MAX:
+                # Its work comes only with its body. Many would start before any has taken time.
+                self._slice_ends_s = now_s
+
+    def _end_slice(self, now_s: float) -> None:
+        assert self._running is not None
+        self._running.flow.spent_s += now_s - self._running_since_s
+        calls = self._runs + self._runs // 4 + 2
+        if now_s >= self._slice_ends_s:
+            self._calls = calls
+            self._rest_turns = REST_TURNS if self._light is None else LONG_REST_TURNS
+        else:
+            self._calls = max(self._calls, calls)
+            if self._running is self._light:
+                self._rest_turns = LONG_REST_TURNS
+        self._running, self._runs = None, 0
+
+    def _late(self, flow: Flow, now_s: float) -> Iterator[Ticket]:
+        """The requests of a flow that have waited too long, oldest first."""
+        wait_s = self._limits.queue_wait_s
+        grace_s = (BURST_FACTOR - 1) * wait_s
+        if now_s - flow.late_at_s > grace_s:
+            flow.late_since_s = now_s
+        flow.is_overloaded = is_overloaded = now_s - flow.late_since_s > grace_s
+        late_s = wait_s * OVERLOAD_FACTOR if is_overloaded else wait_s
+        for position, ticket in enumerate(flow.new):
+            waited_s = now_s - ticket.arrived_s
+            is_late = waited_s > late_s and len(flow.new) - position > SHORT_QUEUE
+            if is_late:
+                flow.late_at_s = now_s
+            if not (is_late and is_overloaded) and waited_s <= WAIT_MAX_FACTOR * wait_s:
+                return
+            yield ticket
+
+    def _ready(self, flow: Flow) -> Iterator[Ticket]:
+        """The requests of a flow that may run. New and paused ones go first in turn, so that long
+        work and short requests both advance."""
+        new = flow.new if flow.new and self._may_start(next(iter(flow.new))) else ()
+        paused = flow.paused if self._may_continue(flow) else ()
+        flow.prefers_new = not flow.prefers_new
+        return chain(new, paused) if flow.prefers_new else chain(paused, new)
 
 
 class Admission:
@@ -153,29 +479,20 @@ class Admission:
         self._released()
 
 
+@dataclass(slots=True, eq=False)
 class Admitted:
     """A request that has started. In its `with` block, the functions below work for it."""
 
-    __slots__ = (
-        "_token",
-        "admission",
-        "flow",
-        "has_ended",
-        "may_be_refused",
-        "room_bytes",
-        "ticket",
-    )
-
-    def __init__(self, admission: Admission, flow: FlowId, ticket: Ticket) -> None:
-        self.admission = admission
-        self.flow = flow
-        self.ticket = ticket
-        self.may_be_refused = True
-        """Whether another node may still refuse it."""
-        self.has_ended = False
-        """Tasks that it has created may live longer, and inherit the context variable."""
-        self.room_bytes: int | None = None
-        """How much data it may add; None without a storage limit."""
+    admission: Admission
+    flow: FlowId
+    ticket: Ticket
+    may_be_refused: bool = True
+    """Whether another node may still refuse it."""
+    has_ended: bool = False
+    """Tasks that it has created may live longer, and inherit the context variable."""
+    room_bytes: int | None = None
+    """How much data it may add; None without a storage limit."""
+    _token: "Token[Admitted | None]" = field(init=False, repr=False)
 
     @property
     def body_bytes(self) -> int:

@@ -1,18 +1,44 @@
-"""The list of all commands, and those that run a node."""
+"""The list of all commands, and those that run a node.
+
+A command is imported only when it is called, so that `--help` is fast and a node loads no other
+command. Other packages can add commands through the entry-point group `contextstore.commands`.
+
+A built-in command takes precedence over one with the same name. A command that cannot be loaded
+reports the reason when it is called, and does not affect the others.
+"""
 
 import gc
 import platform
 import sys
+from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
+from pkgutil import resolve_name
+from typing import ClassVar, NamedTuple
 
 import click
 
 from context_node import __version__
-from context_node.cli.command_group import CommandGroup, LazyCommand
 from context_node.config.sources import SettingsError, load_settings, setting_options
 from context_node.server.exits import CannotStart
 
+ENTRY_POINT_GROUP = "contextstore.commands"
+
 DEV_DEFAULTS = {"log_format": "console", "drain_s": 0.0}
+
+
+class LazyCommand(NamedTuple):
+    """A built-in command that is imported when it is called."""
+
+    name: str
+    location: str
+    """`module:attribute`, relative to this package."""
+    summary: str
+    """The command's line in `contextstore --help`."""
+
+    def load(self) -> click.Command:
+        command: click.Command = resolve_name(f"{__package__}.{self.location}")
+        return command
+
 
 COMMANDS = (
     LazyCommand("dev", "commands:dev", "Run one node on this machine, for development."),
@@ -25,11 +51,11 @@ COMMANDS = (
     ),
     LazyCommand("erase", "privacy:erase_command", "Erase all contexts of a user for good."),
     LazyCommand("erase-message", "privacy:erase_message_command", "Erase one message for good."),
-    LazyCommand("list", "reading.commands:list_command", "List contexts, by their last message."),
-    LazyCommand("search", "reading.commands:search_command", "Find messages by their words."),
-    LazyCommand("show", "reading.commands:show_command", "Show the messages of a conversation."),
-    LazyCommand("tail", "reading.commands:tail_command", "Follow a conversation live."),
-    LazyCommand("window", "reading.commands:window_command", "Show what the model gets."),
+    LazyCommand("list", "reading:list_command", "List contexts, by their last message."),
+    LazyCommand("search", "reading:search_command", "Find messages by their words."),
+    LazyCommand("show", "reading:show_command", "Show the messages of a conversation."),
+    LazyCommand("tail", "reading:tail_command", "Follow a conversation live."),
+    LazyCommand("window", "reading:window_command", "Show what the model gets."),
     LazyCommand("backup", "backup.commands:backup", "Back up a running cluster, and restore it."),
     LazyCommand(
         "restore", "archive.commands:restore_command", "Restore a cluster from its archive."
@@ -45,9 +71,58 @@ COMMANDS = (
 )
 
 
+class CommandGroup(click.Group):
+    """Lists the built-in commands in their order, then those of other packages by name."""
+
+    _lazy: ClassVar = {command.name: command for command in COMMANDS}
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        return [*self._lazy, *sorted(name for name in added() if name not in self._lazy)]
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name in self._lazy:
+            return self._lazy[cmd_name].load()
+        entry = added().get(cmd_name)
+        return None if entry is None else _load_added(entry)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        others = {
+            name: _load_added(entry).get_short_help_str(80) for name, entry in added().items()
+        }
+        summaries = others | {name: command.summary for name, command in self._lazy.items()}
+        with formatter.section("Commands"):
+            formatter.write_dl([(name, summaries[name]) for name in self.list_commands(ctx)])
+
+
+def added() -> dict[str, EntryPoint]:
+    return {entry.name: entry for entry in entry_points(group=ENTRY_POINT_GROUP)}
+
+
+def _load_added(entry: EntryPoint) -> click.Command:
+    """Load the command. If that fails, return a command that reports the reason."""
+    reason = "it is not a click command"
+    try:
+        command = entry.load()
+    except Exception as error:  # An import can raise anything.
+        reason, command = f"{type(error).__name__}: {error}", None
+    if isinstance(command, click.Command):
+        return command
+    text = f"`{entry.name}` ({entry.value}) cannot be loaded: {reason}"
+
+    @click.command(
+        entry.name,
+        short_help="(cannot be loaded)",
+        context_settings={"ignore_unknown_options": True},
+    )
+    @click.argument("rest", nargs=-1)
+    def broken(rest: tuple[str, ...]) -> None:
+        raise click.ClickException(text)
+
+    return broken
+
+
 @click.group(
     cls=CommandGroup,
-    lazy_commands=COMMANDS,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
 )
 @click.version_option(__version__, prog_name="contextstore", message="%(prog)s %(version)s")

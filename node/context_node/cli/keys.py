@@ -5,7 +5,6 @@ to standard error.
 """
 
 import os
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -29,20 +28,17 @@ from context_node.security.key_format import Scope
 from context_node.server.exits import CannotStart, WorkFailed
 from contextstore import AsyncStore
 
-
-def file_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    option = click.option(
-        "--api-keys-file",
-        "file",
-        envvar="CONTEXTSTORE_API_KEYS_FILE",
-        type=click.Path(path_type=Path, dir_okay=False),
-        required=True,
-        help=(
-            "File with hashed keys. Nodes read it with the setting of the same name. [env:"
-            " CONTEXTSTORE_API_KEYS_FILE]"
-        ),
-    )
-    return option(command)
+file_option = click.option(
+    "--api-keys-file",
+    "file",
+    envvar="CONTEXTSTORE_API_KEYS_FILE",
+    type=click.Path(path_type=Path, dir_okay=False),
+    required=True,
+    help=(
+        "File with hashed keys. Nodes read it with the setting of the same name. [env:"
+        " CONTEXTSTORE_API_KEYS_FILE]"
+    ),
+)
 
 
 @click.group()

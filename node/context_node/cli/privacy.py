@@ -8,7 +8,7 @@ from typing import Any
 import click
 import msgspec
 
-from context_node.cli.reading.text import message_text
+from context_node.cli.reading import message_text
 from context_node.cli.remote.client import connected, context_path, reason, with_client
 from context_node.cli.remote.options import (
     interruptible,

@@ -6,7 +6,7 @@
 only tests change.
 
 `load_settings` returns an immutable `Settings` whose values are in range and consistent
-(`problems`). The page docs/reference/settings.md is generated from the table (`reference`).
+(`problems`). The page docs/reference/settings.md is generated from the table.
 """
 
 import ipaddress
@@ -679,18 +679,21 @@ class Settings:
     @property
     def on_loopback(self) -> bool:
         """Whether only this machine can reach the node."""
-        if self.host == "localhost":
-            return True
-        try:
-            return ipaddress.ip_address(self.host).is_loopback
-        except ValueError:
-            return False  # A host name other than localhost may be reachable from elsewhere.
+        return is_loopback(self.host)
 
     @property
     def open_mode(self) -> bool:
         """Whether the node serves requests without an API key."""
         return self.open or (self.on_loopback and not self.has_keys)
 # fmt: on
+
+
+def is_loopback(host: str) -> bool:
+    """Whether only this machine can reach an address or a host name."""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"  # Any other name may be reachable from elsewhere.
 
 
 SPECS = sorted(specs(Settings), key=lambda row: HEADINGS.index(row.group))

@@ -109,7 +109,7 @@ def load_settings(
             problems.append(f"{origin}: {error}")
     if not problems:
         settings = filled(Settings, values)
-        problems = [with_origin(problem, origins) for problem in settings.problems()]
+        problems = [f"{origins.get(name, name)}: {text}" for name, text in settings.problems()]
         if not problems:
             return Loaded(settings, origins, tuple(warnings))
     raise SettingsError(problems)
@@ -140,12 +140,6 @@ def read_toml(config: Path, rows: Mapping[str, Spec], problems: list[str]) -> di
         return {}
     problems.extend(f"{key} in {config}: unknown setting" for key in parsed if key not in rows)
     return parsed
-
-
-def with_origin(problem: tuple[str, str], origins: Mapping[str, str]) -> str:
-    """A problem of the table as a sentence that names the source of the value."""
-    name, sentence = problem
-    return f"{origins.get(name, name)}: {sentence}"
 
 
 def checked(row: Spec, raw: object) -> object:
@@ -199,18 +193,11 @@ def parsed_bool(raw: object) -> bool:
     """As `parsed`, for true and false."""
     if isinstance(raw, bool):
         return raw
-    words = {
-        "true": True,
-        "yes": True,
-        "on": True,
-        "1": True,
-        "false": False,
-        "no": False,
-        "off": False,
-        "0": False,
-    }
-    if isinstance(raw, str) and raw.lower() in words:
-        return words[raw.lower()]
+    word = raw.lower() if isinstance(raw, str) else None
+    if word in ("true", "yes", "on", "1"):
+        return True
+    if word in ("false", "no", "off", "0"):
+        return False
     raise ValueError("is not true or false")
 
 

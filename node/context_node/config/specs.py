@@ -17,7 +17,7 @@ T = TypeVar("T")
 ENV_PREFIX = "CONTEXTSTORE_"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Spec:
     """One setting of a table."""
 
@@ -29,19 +29,19 @@ class Spec:
     optional: bool
     """Whether the value can be None."""
     default: object
-    unit: str
+    unit: str = ""
     reason: str
     """The description in `--help` and in the documentation."""
-    low: float | None
+    low: float | None = None
     """Minimum of a number, or minimum length of a string or tuple."""
-    high: float | None
+    high: float | None = None
     """Maximum of a number, or maximum length of a string or tuple."""
-    choices: tuple[str, ...]
-    pattern: str
+    choices: tuple[str, ...] = ()
+    pattern: str = ""
     """A regular expression that a string must match."""
-    secret: bool
+    secret: bool = False
     """Whether the value is never printed and has no flag, because the process list shows flags."""
-    advanced: bool
+    advanced: bool = True
     """Whether `--help` omits the flag."""
 
     @property
@@ -55,27 +55,10 @@ class Spec:
         return ENV_PREFIX + self.name.upper()
 
 
-def setting(
-    default: object,
-    *,
-    group: str,
-    reason: str,
-    unit: str = "",
-    low: float | None = None,
-    high: float | None = None,
-    choices: tuple[str, ...] = (),
-    pattern: str = "",
-    secret: bool = False,
-    advanced: bool = True,
-) -> Any:
-    """Declare a field of a settings class. `Spec` documents the arguments. The type comes from the
-    field's annotation."""
-    row = {
-        "group": group, "unit": unit, "reason": reason, "low": low, "high": high,
-        "choices": choices,
-        "pattern": pattern, "secret": secret, "advanced": advanced,
-    }  # fmt: skip
-    return dataclasses.field(default=default, metadata=row, repr=not secret)
+def setting(default: object, **row: Any) -> Any:
+    """Declare a field of a settings class. `row` has fields of `Spec`, at least `group` and
+    `reason`. The type comes from the field's annotation."""
+    return dataclasses.field(default=default, metadata=row, repr=not row.get("secret"))
 
 
 def nested(table: type[T], prefix: str = "") -> T:

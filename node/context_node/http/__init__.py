@@ -5,10 +5,10 @@
     ...
     await server.stop()
 
-`server` listens, and `connections` limits what clients can send before a key is checked. The
-`middlewares` give a request its id, check its key (`auth`), and wait for `admission`. `calls`
-parses the request into the types of `schema`, and one of the `handlers` calls the service. Each
-handler declares its route, as `routing` shows. `responses` maps each error to a status.
+`server` listens, and limits what clients can send before a key is checked. The `middlewares` give a
+request its id, check its key (`auth`), and wait for `admission`. `calls` parses the request into
+the types of `schema`, and one of the `handlers` calls the service. Each handler declares its route,
+as `routing` shows. `responses` maps each error to a status.
 
 Only validated values reach the service. `schema.parsing` is the only parser of clients' JSON. No
 response carries a stack trace. aiohttp is used only through its public API.

@@ -1,12 +1,15 @@
-"""Assembles the HTTP API of one node from its service and its settings."""
+"""Assembles the HTTP API of one node from its service, its settings and the routes that the
+handlers declare."""
 
 import os
+import re
 import time
 from collections.abc import Callable, Iterable
 from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from aiohttp import web
+from aiohttp.typedefs import Handler
 from prometheus_client import CollectorRegistry
 
 from context_node.admission.scheduler import Admission
@@ -15,13 +18,28 @@ from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.status.reporter import LocalStatus
 from context_node.config.settings import HttpLimits
 from context_node.http import openapi
-from context_node.http.auth import Access, Hosts, KeyVerifier
-from context_node.http.connections import track_request
-from context_node.http.environment import ENVIRONMENT, Environment, OpenStreams
-from context_node.http.metrics import HttpMetrics
+from context_node.http.audit import audited
+from context_node.http.auth import Access, Hosts
+from context_node.http.calls import endpoint
+from context_node.http.environment import ENVIRONMENT, Environment, HttpCounts, OpenStreams
+from context_node.http.handlers import (
+    appends,
+    backups,
+    cluster,
+    contexts,
+    health,
+    media,
+    messages,
+    policies,
+    privacy,
+    streams,
+    window,
+)
 from context_node.http.middlewares import Deadlines, Middlewares
-from context_node.http.routes import add_routes, all_routes
+from context_node.http.routing import Route
+from context_node.http.server import track_request
 from context_node.http.tickets import Tickets
+from context_node.security.api_keys import KeyRing
 from context_node.service.service import Service
 
 if TYPE_CHECKING:
@@ -35,7 +53,7 @@ def build_app(
     node_name: str = "node-0",
     limits: HttpLimits | None = None,
     admission: Admission | None = None,
-    keyring: KeyVerifier | None = None,
+    keyring: KeyRing | None = None,
     open_mode: bool = False,
     registry: CollectorRegistry | None = None,
     cors_origins: Iterable[str] = (),
@@ -46,9 +64,7 @@ def build_app(
     admin: ClusterAdmin | None = None,
     overview: ClusterAdmin | LocalStatus | None = None,
     ticket_keys: Callable[[], tuple[bytes, ...]] | None = None,
-    clock: Callable[[], float] = time.perf_counter,
     now: Callable[[], float] = time.time,
-    random: Callable[[int], bytes] = os.urandom,
 ) -> web.Application:
     """Build the HTTP API of one node, ready for `serve`.
 
@@ -58,7 +74,7 @@ def build_app(
     listen on. In open mode, `host` and `allowed_hosts` limit the accepted `Host` headers (`Hosts`).
     `admission` is the node's, which calls of other nodes pass too. `registry` gets the API's
     metrics, and is what `/metrics` returns. With a `tracer`, requests have spans. `admin` is None
-    on a standalone node. `clock` returns monotonic seconds, and `now` seconds since the epoch.
+    on a standalone node. `now` returns seconds since the epoch.
 
     Raises `ValueError` for neither or both of `keyring` and `open_mode`, and if `cors_origins`
     contains `*` in open mode.
@@ -73,12 +89,12 @@ def build_app(
     registry = registry if registry is not None else CollectorRegistry()
     routes = all_routes()
     admission = admission if admission is not None else Admission()
-    metrics = HttpMetrics(registry, admission, routes)
+    metrics = HttpCounts()
     streams = OpenStreams(limits.streams_max, metrics)
     if keyring is not None:
         keyring.on_change(lambda: streams.stop_revoked(access.still_allows))
     deadlines = Deadlines(limits.request_timeout_s)
-    own_key, boot_id = random(32), random(6).hex()
+    own_key, boot_id = os.urandom(32), os.urandom(6).hex()
 
     async def measure(prefix: str) -> int:
         return (await service.lists.totals([prefix]))[0].bytes
@@ -88,17 +104,17 @@ def build_app(
         service=service,
         limits=limits,
         admission=admission,
-        storage_limits=StorageLimits(measure, clock),
+        storage_limits=StorageLimits(measure, time.perf_counter),
         metrics=metrics,
         registry=registry,
         streams=streams,
         tickets=Tickets(ticket_keys or (lambda: (own_key,)), limits.ticket_ttl_s, now),
         renew_deadline=deadlines.renew,
-        clock=clock,
+        clock=time.perf_counter,
         version=version,
         node_name=node_name,
         access=access,
-        routes=add_routes(app.router, routes),
+        routes=_add_routes(app.router, routes),
         openapi=cache(partial(openapi.document, routes, version)),
         access_log=access_log,
         admin=admin,
@@ -113,3 +129,61 @@ def build_app(
     app.middlewares.extend((middlewares.respond, middlewares.admit))
     app.on_response_prepare.append(middlewares.add_headers)
     return app
+
+
+def all_routes() -> tuple[Route, ...]:
+    """Every route, in the order of the documentation."""
+    return (
+        *contexts.routes,
+        *appends.routes,
+        *messages.routes,
+        *media.routes,
+        *window.routes,
+        *messages.search_routes,
+        *streams.routes,
+        *policies.routes,
+        *privacy.routes,
+        *cluster.key_routes,
+        *cluster.routes,
+        *backups.backup_routes,
+        *backups.restore_routes,
+        *health.routes,
+    )
+
+
+def _add_routes(
+    router: web.UrlDispatcher, routes: Iterable[Route]
+) -> dict[web.AbstractRoute, Route]:
+    """Register the routes, with HEAD for each GET that is not a stream. Returns the `Route` for
+    each of aiohttp's routes. If two paths match a request, the first in `routes` wins."""
+    by_path: dict[str, dict[str, Route]] = {}
+    for route in sorted(routes, key=lambda route: not route.is_frequent):
+        by_path.setdefault(route.path, {})[route.method] = route
+        if route.method == "GET" and (route.has_ranges or not route.is_stream):
+            by_path[route.path]["HEAD"] = route
+    rows: dict[web.AbstractRoute, Route] = {}
+    for path, methods in by_path.items():
+        # A parameter matches any segment: the handler says what is wrong with it.
+        resource = router.add_resource(re.sub(r"\{(\w+)\}", r"{\1:[^/]*}", path))
+        for method, route in methods.items():
+            handler = audited(route, endpoint(route)) if route.is_audited else endpoint(route)
+            rows[resource.add_route(method, handler, expect_handler=_defer_continue)] = route
+        resource.add_route("*", _reject_method(tuple(methods)), expect_handler=_defer_continue)
+    # aiohttp's own 404 and 405 would first ask the client for the body.
+    router.add_route("*", r"/{path:[\s\S]*}", _reject_path, expect_handler=_defer_continue)
+    return rows
+
+
+async def _defer_continue(request: web.Request) -> None:
+    """Ignore `Expect` until the key is checked. `read_body` responds to it."""
+
+
+def _reject_method(allowed: tuple[str, ...]) -> Handler:
+    async def reject(request: web.Request) -> web.Response:
+        raise web.HTTPMethodNotAllowed(request.method, allowed)
+
+    return reject
+
+
+async def _reject_path(request: web.Request) -> web.Response:
+    raise web.HTTPNotFound

@@ -68,7 +68,7 @@ async def _record(call: Call, route: Route, details: CallDetails) -> None:
     environment, actor = call.environment, call.actor()
     target = details.target[:TARGET_CHARACTERS_MAX]
     event = AuditEvent(
-        0, route.name, actor, details.subject, target, details.outcome, details.count
+        0, route.name, actor, details.subject, target, outcome=details.outcome, count=details.count
     )
     kind = actor.key_id, route.name, target, details.outcome
     if not (route.is_repeated and _is_repeat(environment, kind)):

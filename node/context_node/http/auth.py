@@ -8,34 +8,29 @@ Invariants:
   response.
 - In open mode, a web page of another origin can neither write nor open a stream, and requests to a
   host name that is not allowed are rejected.
+- What a key with a prefix may name, contexts and policies, follows from the name and the key alone
+  (S6). So a response never tells whether a context or a policy of another tenant exists.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from ipaddress import ip_address
-from typing import Protocol
 
 from aiohttp import web
 
+from context_node.config.settings import is_loopback
 from context_node.http.responses import Forbidden, Unauthenticated
+from context_node.http.routing import Confinement, Route
+from context_node.security.api_keys import KeyRing
 from context_node.security.key_format import Identity, Scope
 
 KNOWN_HOSTS_MAX = 1000
 PROTOCOL = "contextstore.v1"
 PROTOCOL_BEARER = "contextstore.bearer."
+SHARED_POLICIES = "shared-"
 
 ANYONE = Identity("open", "open mode", frozenset(Scope))
 """The identity of every request in open mode, and on routes that need no key."""
-
-
-class KeyVerifier(Protocol):
-    """The methods of the key ring that authentication needs."""
-
-    def verify(self, header: str | None) -> Identity | None: ...
-    def verify_key(self, plain: str) -> Identity | None: ...
-    def current(self, key_id: str) -> Identity | None: ...
-    def identities(self) -> list[Identity]: ...
-    def on_change(self, callback: Callable[[], None]) -> None: ...
 
 
 class Hosts:
@@ -54,7 +49,7 @@ class Hosts:
         given = [_host_name(one) for one in (configured, ".localhost", *names)]
         self._names = frozenset(one.removeprefix(".") for one in given)
         self._domains = tuple(one for one in given if one.startswith("."))
-        self._takes_any_address = not _is_loopback(configured)
+        self._takes_any_address = not is_loopback(configured)
         self._known: set[str] = set()
         """Header values that were already accepted, at most `KNOWN_HOSTS_MAX`."""
 
@@ -86,7 +81,7 @@ class Access:
     Without `keyring`, every request to one of `hosts` is accepted as `ANYONE`. `cors_origins` may
     contain `*` for any origin."""
 
-    keyring: KeyVerifier | None
+    keyring: KeyRing | None
     cors_origins: frozenset[str]
     hosts: Hosts
 
@@ -189,6 +184,48 @@ def require(identity: Identity, scope: Scope, what: str = "This") -> None:
         raise Forbidden(f"{what} needs an API key with scope {scope.value}.", scope=scope.value)
 
 
+def confine(identity: Identity, route: Route, path_parameters: Mapping[str, str]) -> None:
+    """Raises `Forbidden` unless the route is open to the key, for this path."""
+    if not identity.prefix:
+        return
+    if route.confinement is Confinement.CLOSED:
+        raise Forbidden("This route needs an API key without a prefix.", prefix=identity.prefix)
+    if route.confinement is Confinement.PATH:
+        check_context(identity, path_parameters["id"])
+
+
+def check_context(identity: Identity, context_id: str) -> None:
+    """Raises `Forbidden` unless the id has the key's prefix."""
+    if not context_id.startswith(identity.prefix):
+        raise Forbidden(
+            f"This API key can use only contexts whose ids begin with {identity.prefix!r}.",
+            prefix=identity.prefix,
+        )
+
+
+def listed_prefix(identity: Identity, wanted: str) -> str | None:
+    """The prefix of those ids that begin with `wanted` and belong to the key; None if no id can."""
+    if wanted.startswith(identity.prefix):
+        return wanted
+    return identity.prefix if identity.prefix.startswith(wanted) else None
+
+
+def may_use_policy(identity: Identity, name: str) -> bool:
+    """Whether the key may read a policy and refer to it. Policies have instructions and tools, so
+    they are private too. A name without a separator can have no tenant's prefix."""
+    return name.startswith((identity.prefix, SHARED_POLICIES)) or name.isalnum()
+
+
+def check_policy(identity: Identity, name: str) -> None:
+    """Raises `Forbidden` unless `may_use_policy`."""
+    if not may_use_policy(identity, name):
+        raise Forbidden(
+            f"This API key can use only policies whose names begin with {identity.prefix!r} or"
+            f" {SHARED_POLICIES!r}, or have only letters and digits.",
+            prefix=identity.prefix,
+        )
+
+
 def offered_protocols(request: web.Request) -> list[str]:
     """The WebSocket subprotocols that the client offers."""
     return [
@@ -237,10 +274,3 @@ def _host_name(header: str) -> str:
     name, _, rest = header.partition(":")
     # More than one colon means an IPv6 address without brackets.
     return (header if ":" in rest else name).rstrip(".").lower()
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

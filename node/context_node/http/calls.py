@@ -21,7 +21,7 @@ from context_node.config.settings import MIB
 from context_node.contexts.api.errors import InvalidRequest, TooLarge
 from context_node.contexts.api.fields import SEQ_MAX
 from context_node.contexts.shard.audit import Actor, Cause
-from context_node.http import tenants
+from context_node.http import auth
 from context_node.http.compression import REQUEST_CODINGS, decompress
 from context_node.http.environment import ENVIRONMENT
 from context_node.http.responses import ExpectationFailed, UnsupportedMediaType
@@ -202,7 +202,7 @@ def _read_message_id(request: web.Request) -> str:
 def _read_policy_name(request: web.Request) -> str:
     bytes_max = request.app[ENVIRONMENT].limits.id_bytes_max
     name = valid_id(request.match_info["name"], bytes_max, "policy name")
-    tenants.check_policy(request[IDENTITY], name)
+    auth.check_policy(request[IDENTITY], name)
     return name
 
 

@@ -55,21 +55,12 @@ def compress(coding: str, body: bytes) -> bytes:
 def choose(accept_encoding: str) -> str:
     """Select the content coding (RFC 9110, 12.5.3); "" for none. If the client gives zstd and gzip
     the same weight, zstd wins."""
-    quality = {"zstd": -1.0, "gzip": -1.0}
-    wildcard = -1.0
-    for item in accept_encoding.lower().split(","):
-        name, _, parameter = item.strip().partition(";")
-        weight = _weight(parameter)
-        name = name.strip()
-        if name in quality:
-            quality[name] = weight
-        elif name == "*":
-            wildcard = weight
-    best = max(
-        quality,
-        key=lambda name: (quality[name] if quality[name] >= 0 else wildcard, name == "zstd"),
-    )
-    return best if (quality[best] if quality[best] >= 0 else wildcard) > 0 else ""
+    items = (item.partition(";") for item in accept_encoding.lower().split(","))
+    weights = {name.strip(): _weight(parameter) for name, _, parameter in items}
+    for_zstd, for_gzip = (weights.get(name, weights.get("*", 0.0)) for name in ("zstd", "gzip"))
+    if for_zstd > 0 and for_zstd >= for_gzip:
+        return "zstd"
+    return "gzip" if for_gzip > 0 else ""
 
 
 def _weight(parameter: str) -> float:

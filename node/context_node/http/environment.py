@@ -15,7 +15,6 @@ from context_node.cluster.status.reporter import LocalStatus
 from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import Overloaded, Unavailable
 from context_node.http.auth import Access
-from context_node.http.metrics import HttpMetrics
 from context_node.http.routing import Route
 from context_node.http.tickets import Tickets
 from context_node.security.key_format import Identity, Scope
@@ -23,6 +22,25 @@ from context_node.service.service import Service
 
 RETRY_S = 1
 KEY_REVOKED = "key revoked"
+
+
+@dataclass(slots=True)
+class HttpCounts:
+    """The numbers behind the API's metrics, which `middlewares.HttpMetrics` describes. They are
+    plain numbers, because the limits read some of them."""
+
+    in_flight: int = 0
+    connections: int = 0
+    streams: int = 0
+    refused_connections: int = 0
+    closed_idle: int = 0
+    header_timeouts: int = 0
+    rejected_headers: int = 0
+    refused_streams: int = 0
+    slow_readers: int = 0
+    stream_frames: int = 0
+    bytes_in: int = 0
+    bytes_out: int = 0
 
 
 class Slot:
@@ -39,9 +57,6 @@ class Slot:
         """Set the task that sends the stream's frames. `stop` cancels it."""
         self._task = task
 
-    def is_stopped(self) -> bool:
-        return bool(self.stop_reason)
-
     def stop(self, reason: str, code: WSCloseCode = WSCloseCode.GOING_AWAY) -> None:
         """End the stream and send `reason` to its client. Does not wait."""
         if not self.stop_reason:
@@ -54,7 +69,7 @@ class Slot:
 class OpenStreams:
     """The open streams of a node, at most `streams_max`."""
 
-    def __init__(self, streams_max: int, metrics: HttpMetrics) -> None:
+    def __init__(self, streams_max: int, metrics: HttpCounts) -> None:
         self.is_closed = False
         self._streams_max = streams_max
         self._metrics = metrics
@@ -109,7 +124,7 @@ class Environment:
     limits: HttpLimits
     admission: Admission
     storage_limits: StorageLimits
-    metrics: HttpMetrics
+    metrics: HttpCounts
     registry: CollectorRegistry
     """The metrics that `/metrics` returns."""
     streams: OpenStreams
@@ -133,6 +148,11 @@ class Environment:
     recorded_calls: dict[tuple[str, ...], float] = field(default_factory=dict, init=False)
     """When repeated calls last made an audit event, by `clock`."""
     is_draining: bool = field(default=False, init=False)
+
+    @property
+    def refused_overload(self) -> int:
+        """The number of requests, streams and calls of other nodes refused because of overload."""
+        return self.admission.refused + self.metrics.refused_streams
 
     def drain(self) -> None:
         """Fail the readiness check from now on, but continue to serve."""

@@ -8,15 +8,19 @@ import asyncio
 import itertools
 import logging
 import re
+from collections import defaultdict
+from collections.abc import Iterable
 from contextlib import nullcontext
 from itertools import takewhile
 from typing import Any
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
+from prometheus_client import Histogram, disable_created_metrics
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
 
-from context_node.admission.fair_queue import FlowId, Lane
-from context_node.admission.scheduler import Admitted
+from context_node.admission.scheduler import Admitted, FlowId, Lane
 from context_node.config.settings import KIB, HttpLimits
 from context_node.contexts.api.errors import (
     ApiError,
@@ -26,10 +30,9 @@ from context_node.contexts.api.errors import (
     Unavailable,
     drop_tracebacks,
 )
-from context_node.http import auth, compression, tenants
+from context_node.http import auth, compression
 from context_node.http.auth import ANYONE
 from context_node.http.calls import CONTEXT_ID, IDENTITY, REQUEST_ID, RESERVE, TICKET
-from context_node.http.connections import ClientConnection
 from context_node.http.environment import ENVIRONMENT, Environment
 from context_node.http.handlers.streams import reconnect_response
 from context_node.http.responses import (
@@ -42,6 +45,7 @@ from context_node.http.responses import (
 from context_node.http.routing import Route
 from context_node.http.schema.parsing import parse_query
 from context_node.http.schema.queries import StreamQuery
+from context_node.http.server import ClientConnection
 from context_node.http.tickets import Ticket, ticket_in
 from context_node.security.key_format import Identity
 
@@ -51,6 +55,10 @@ UPLOAD_ABOVE_BYTES = 64 * KIB
 UNKNOWN_BODY_BYTES = 512 * KIB
 """What a body without a length counts while it arrives."""
 INTERNAL_ERROR = "Internal error; search the node's log for this request's id."
+
+BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
+NO_ROUTE = "none"
+PREFIX = "contextstore_http"
 
 Task = asyncio.Task[Any]
 
@@ -103,6 +111,7 @@ class Middlewares:
     def __init__(self, environment: Environment, deadlines: Deadlines, boot_id: str) -> None:
         self._environment = environment
         self._deadlines = deadlines
+        self._metrics = HttpMetrics(environment)
         self._ids = (f"{boot_id}-{number:x}" for number in itertools.count(1))
         """Ids for requests that have none."""
 
@@ -125,7 +134,7 @@ class Middlewares:
             metrics.in_flight -= 1
         seconds = environment.clock() - started
         route = environment.routes.get(request.match_info.route)
-        metrics.observe(route, response.status, seconds)
+        self._metrics.observe(route, response.status, seconds)
         if environment.access_log:
             _log_access(request, response.status, seconds)
         if type(response) is web.Response and isinstance(body := response.body, bytes):
@@ -169,7 +178,7 @@ class Middlewares:
                 if route.query is StreamQuery and "Last-Event-ID" in request.headers:
                     return reconnect_response()
                 raise
-            tenants.confine(identity, route, request.match_info)
+            auth.confine(identity, route, request.match_info)
         admitted = None
         if not route.is_exempt:
             body_bytes = _body_bytes(request, environment.limits)
@@ -271,6 +280,89 @@ class Middlewares:
         return error_response(InternalError(INTERNAL_ERROR))
 
 
+class HttpMetrics(Collector):
+    """All metrics of one HTTP API. Registers itself on the environment's registry."""
+
+    def __init__(self, environment: Environment) -> None:
+        self._environment = environment
+        self._requests: defaultdict[tuple[str, int], int] = defaultdict(int)
+        disable_created_metrics()  # type: ignore[no-untyped-call]
+        durations = Histogram(
+            f"{PREFIX}_request_duration_seconds",
+            "Time from a request's headers to its response, by route. Without streams, exports,"
+            " long polls, probes and administration.",
+            ["route"],
+            registry=environment.registry,
+            buckets=BUCKETS_S,
+        )
+        # These series begin at 0. A rate misses all that a series has at its first scrape.
+        timed = [route for route in environment.routes.values() if route.is_timed]
+        self._durations = {route.name: durations.labels(route.path) for route in timed}
+        self._requests.update({(route.path, kind): 0 for route in timed for kind in (2, 4, 5)})
+        environment.registry.register(self)
+
+    def observe(self, route: Route | None, status: int, seconds: float) -> None:
+        """Record a completed request. `route` is None if it matched none."""
+        self._requests[NO_ROUTE if route is None else route.path, status // 100] += 1
+        if route is not None and route.name in self._durations:
+            self._durations[route.name].observe(seconds)
+
+    def collect(self) -> Iterable[Metric]:
+        counts, queue = self._environment.metrics, self._environment.admission.queue
+        requests = CounterMetricFamily(
+            f"{PREFIX}_requests",
+            "Completed requests, by route and status class.",
+            labels=["route", "status"],
+        )
+        for (route, status_class), count in self._requests.items():
+            requests.add_metric([route, f"{status_class}xx"], count)
+        yield requests
+        yield _gauge("requests_in_flight", "Requests in progress.", counts.in_flight)
+        yield _gauge("requests_waiting", "Requests that wait to start.", queue.waiting)
+        yield _gauge(
+            "in_flight_bytes",
+            "Size of requests in progress and unsent responses.",
+            queue.held_bytes,
+        )
+        yield _gauge("connections", "Open connections.", counts.connections)
+        yield _gauge("streams", "Open streams.", counts.streams)
+        yield _counter(
+            "refused_connections",
+            "New connections rejected because all others were busy.",
+            counts.refused_connections,
+        )
+        yield _counter(
+            "closed_idle_connections",
+            "Idle connections closed to make room for new ones.",
+            counts.closed_idle,
+        )
+        yield _counter(
+            "header_timeouts",
+            "Connections closed because they sent no complete headers in time.",
+            counts.header_timeouts,
+        )
+        yield _counter(
+            "rejected_headers",
+            "Connections closed because incomplete headers used too much memory.",
+            counts.rejected_headers,
+        )
+        yield _counter(
+            "closed_slow_readers",
+            "Connections closed because their unread responses held memory that others needed.",
+            counts.slow_readers,
+        )
+        yield _counter(
+            "refused_overload",
+            "Requests, streams and calls of other nodes rejected because of overload.",
+            self._environment.refused_overload,
+        )
+        yield _counter("stream_frames", "Frames sent on streams.", counts.stream_frames)
+        yield _counter("request_body_bytes", "Bytes of request bodies read.", counts.bytes_in)
+        yield _counter(
+            "response_body_bytes", "Bytes of response bodies, including streams.", counts.bytes_out
+        )
+
+
 def _log_access(request: web.Request, status: int, seconds: float) -> None:
     identity = request.get(IDENTITY, ANYONE)
     fields = {
@@ -340,3 +432,11 @@ def _timeout_error(is_write: bool, timeout_s: float) -> ApiError:
             timeout_s=timeout_s,
         )
     return Unavailable("The request took too long; retry shortly.", timeout_s=timeout_s)
+
+
+def _counter(name: str, text: str, value: int) -> Metric:
+    return CounterMetricFamily(f"{PREFIX}_{name}", text, value)
+
+
+def _gauge(name: str, text: str, value: int) -> Metric:
+    return GaugeMetricFamily(f"{PREFIX}_{name}", text, value)

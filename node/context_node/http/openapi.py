@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterable, Iterator
 from functools import cache
 from itertools import pairwise
+from pathlib import Path
 from types import UnionType
 from typing import Any, get_args
 
@@ -19,10 +20,10 @@ import msgspec
 from context_node.contexts.api import searches, views
 from context_node.contexts.api.fields import SEQ_MAX
 from context_node.http.routing import JSON, MERGE_PATCH, MSGPACK, Route
-from context_node.http.schema import bodies, examples, queries, responses
-from context_node.http.schema.examples import Example
+from context_node.http.schema import bodies, queries, responses
 from context_node.http.schema.parsing import METADATA_PREFIX
 
+EXAMPLES = Path(__file__).with_name("schema") / "examples.json"
 REF = "#/components/schemas/{name}"
 PROBLEM = {"$ref": REF.format(name="Problem")}
 ID_SCHEMA = {"type": "string", "pattern": "^[A-Za-z0-9._:~@-]{1,256}$"}
@@ -123,6 +124,20 @@ PARAMETER_SCHEMA = {
 }
 
 
+class Example(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """A request and its response."""
+
+    name: str
+    """The route's operation id."""
+    title: str = "Example"
+    """Differs between the examples of a route."""
+    parameters: dict[str, Any] = {}
+    body: Any = None
+    status: int = 200
+    response: Any = None
+    """JSON or text. None: no body, or a long one."""
+
+
 def document(routes: Iterable[Route], version: str) -> bytes:
     """Generate the document as JSON."""
     text = msgspec.json.encode(build(tuple(routes), version)).decode()
@@ -168,8 +183,22 @@ def build(routes: tuple[Route, ...], version: str) -> dict[str, Any]:
     }
 
 
+def load_examples() -> list[Example]:
+    """The examples in `examples.json`. A test sends them to a node, in the order of the file."""
+    return msgspec.json.decode(EXAMPLES.read_bytes(), type=list[Example])
+
+
+@cache
+def examples_by_name() -> dict[str, list[Example]]:
+    """The examples of each route that has some."""
+    found: dict[str, list[Example]] = {}
+    for example in load_examples():
+        found.setdefault(example.name, []).append(example)
+    return found
+
+
 def _operation(route: Route) -> dict[str, Any]:
-    shown = examples.by_name().get(route.name, [])
+    shown = examples_by_name().get(route.name, [])
     operation: dict[str, Any] = {
         "operationId": route.name,
         "tags": [route.tag],

@@ -98,12 +98,8 @@ def encode_error(code: str, message: str, details: Mapping[str, Any]) -> bytes:
     try:
         return msgspec.json.encode(problem)
     except UnicodeEncodeError:
-        return msgspec.json.encode({"error": code, "message": printable(message), "details": {}})
-
-
-def printable(text: str) -> str:
-    """Replace the characters of `text` that UTF-8 cannot encode."""
-    return text.encode("utf-8", "replace").decode("utf-8")
+        printable = message.encode("utf-8", "replace").decode()
+        return msgspec.json.encode({"error": code, "message": printable, "details": {}})
 
 
 def error_response(error: ApiError) -> web.Response:

@@ -34,9 +34,9 @@ class Confinement(Enum):
     """Such a key gets 403. A new route is closed until it declares something else."""
     PATH = auto()
     """The id in the path must have the prefix. The handler passes other ids and names in the
-    request through `tenants.py`."""
+    request through `auth.py`."""
     HANDLER = auto()
-    """The path has no id. The handler passes all that it names or lists through `tenants.py`."""
+    """The path has no id. The handler passes all that it names or lists through `auth.py`."""
     SHARED = auto()
     """The response is the same for all keys, and says nothing about contexts."""
 

@@ -1,20 +1,30 @@
-"""Serves the application on a socket, and stops gracefully."""
+"""Serves the application on a socket, limits its connections, and stops gracefully.
+
+The limits apply before any key is checked. aiohttp limits each header, but neither the number of
+connections, nor the time and the memory that incomplete headers take. So a `ClientConnection`
+stands between the socket and aiohttp, as TLS does: it is the protocol of the socket, and the
+transport of aiohttp. It parses no HTTP. The middleware `track_request` reports to it when a request
+begins and ends.
+
+"Headers" here means the request line with its headers.
+"""
 
 import asyncio
 import logging
 import ssl
+from collections import OrderedDict
+from collections.abc import Callable
 from functools import partial
+from typing import Any, cast
 
-from aiohttp import web
+from aiohttp import StreamReader, web
 from aiohttp.http_exceptions import HttpProcessingError
+from aiohttp.typedefs import Handler
 
-from context_node.http.connections import (
-    FIELD_BYTES_MAX,
-    HEADERS_BYTES_MAX,
-    ClientConnection,
-    ClientConnections,
-)
-from context_node.http.environment import ENVIRONMENT
+from context_node.admission.scheduler import Admission, Flow
+from context_node.config.settings import HttpLimits
+from context_node.http.environment import ENVIRONMENT, HttpCounts
+from context_node.http.responses import encode_error
 
 logger = logging.getLogger("contextstore.http")
 
@@ -31,6 +41,21 @@ listener a probe would wait a turn for each new client before it."""
 READ_AHEAD_BYTES = 64 * 1024
 """aiohttp stops reading a socket when twice this much of a body is unread."""
 STOP_REASON = "the node is stopping"
+HEADERS_BYTES_MAX = 64 * 1024
+"""Maximum size of a request line, and of the incomplete headers of one connection."""
+FIELD_BYTES_MAX = 16 * 1024
+"""Maximum size of one header."""
+ALL_HEADERS_BYTES_MAX = 16 * 1024 * 1024
+"""Maximum size of the incomplete headers of all connections. Above it, the oldest is closed."""
+DISCARD_BYTES_MAX = 16 * 1024 * 1024
+"""Maximum number of bytes of a rejected body that are read and discarded, so that the client sees
+the response instead of a connection reset."""
+DISCARD_S = 3.0
+"""Maximum time spent on discarding the rest of a rejected request."""
+SLOW_READ_S, SLOW_READ_BYTES = 1.0, 64 * 1024
+"""A client that takes fewer bytes of a response in this time is disconnected, but only if other
+requests wait for memory."""
+END_OF_HEADERS = b"\r\n\r\n"
 
 
 async def serve(
@@ -88,7 +113,7 @@ class HttpServer:
         self,
         runner: web.AppRunner,
         listeners: list[asyncio.Server],
-        connections: ClientConnections,
+        connections: "ClientConnections",
         scheme: str,
     ) -> None:
         self._runner = runner
@@ -113,6 +138,323 @@ class HttpServer:
             await self._runner.cleanup()
         self._connections.close()
         logger.info("stopped listening", extra={"event": "stopped_listening"})
+
+
+@web.middleware
+async def track_request(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Keep the connection busy until the response is sent, then discard an unread body."""
+    connection, body = request.transport, request.content
+    if not isinstance(connection, ClientConnection):  # The client has disconnected.
+        return await handler(request)
+    connection.begin_request(body)
+    response = await handler(request)
+    if not body.is_eof() and "Expect" in request.headers:
+        # The client may omit the body that it announced, so its next bytes are ambiguous.
+        response.force_close()
+    connection.response_bytes = response.content_length or 0
+    await response.prepare(request)
+    await response.write_eof()
+    connection.is_busy = False
+    if not body.is_eof():
+        await _discard(body)
+    return response
+
+
+class ClientConnections:
+    """The open connections of one server, at most `limits.connections_max`."""
+
+    def __init__(self, limits: HttpLimits, metrics: HttpCounts, admission: Admission) -> None:
+        self.admission = admission
+        self.limits = limits
+        self.metrics = metrics
+        self._unauthenticated: OrderedDict[ClientConnection, None] = OrderedDict()
+        """Connections without a request that passed the key check, least recently used first."""
+        self._authenticated: OrderedDict[ClientConnection, None] = OrderedDict()
+        """All other connections, least recently used first."""
+        self._incomplete: dict[ClientConnection, int] = {}
+        """The size of the incomplete headers of each connection that has some, oldest first."""
+        self._incomplete_bytes = 0
+
+    def admit(self, connection: "ClientConnection") -> bool:
+        """Add a connection. At the limit it replaces the longest idle one; False if all are busy.
+
+        Unauthenticated connections are replaced first, so that they cannot displace clients."""
+        if self.metrics.connections >= self.limits.connections_max and not (
+            self._evict_idle(self._unauthenticated) or self._evict_idle(self._authenticated)
+        ):
+            self.metrics.refused_connections += 1
+            return False
+        self._unauthenticated[connection] = None
+        self.metrics.connections += 1
+        return True
+
+    def mark_authenticated(self, connection: "ClientConnection") -> None:
+        if connection in self._unauthenticated:
+            del self._unauthenticated[connection]
+            self._authenticated[connection] = None
+
+    def mark_used(self, connection: "ClientConnection") -> None:
+        if connection in self._authenticated:
+            self._authenticated.move_to_end(connection)
+        elif connection in self._unauthenticated:
+            self._unauthenticated.move_to_end(connection)
+
+    def add_header_bytes(self, connection: "ClientConnection", size: int) -> None:
+        """Count more incomplete headers. Above the limit for all, close the oldest."""
+        self._incomplete[connection] = self._incomplete.get(connection, 0) + size
+        self._incomplete_bytes += size
+        while self._incomplete_bytes > ALL_HEADERS_BYTES_MAX:
+            self.metrics.rejected_headers += 1
+            next(iter(self._incomplete)).disconnect()
+
+    def release_header_bytes(self, connection: "ClientConnection") -> None:
+        self._incomplete_bytes -= self._incomplete.pop(connection, 0)
+
+    def remove(self, connection: "ClientConnection") -> None:
+        self.release_header_bytes(connection)
+        self._unauthenticated.pop(connection, None)
+        self._authenticated.pop(connection, None)
+        self.metrics.connections = len(self._unauthenticated) + len(self._authenticated)
+
+    def close(self) -> None:
+        for connection in (*self._unauthenticated, *self._authenticated):
+            connection.disconnect()
+
+    def _evict_idle(self, among: "OrderedDict[ClientConnection, None]") -> bool:
+        for _ in range(len(among)):
+            connection = next(iter(among))
+            if not connection.is_busy:
+                self.metrics.closed_idle += 1
+                connection.disconnect()
+                return True
+            among.move_to_end(connection)  # The next search starts after it.
+        return False
+
+
+class ClientConnection(asyncio.Protocol, asyncio.Transport):
+    """One client's connection. `create_handler` returns aiohttp's protocol for it."""
+
+    _socket: asyncio.Transport
+
+    def __init__(
+        self, connections: ClientConnections, create_handler: Callable[[], asyncio.Protocol]
+    ) -> None:
+        super().__init__()
+        self.is_busy = False
+        """Whether a request is in progress."""
+        self.is_upgraded = False
+        """Whether the connection is a WebSocket, so that no headers follow."""
+        self.flow: Flow | None = None
+        """The flow of the request in progress, if it was admitted."""
+        self.response_bytes = 0
+        """The size of its response, if known. All of it stays in memory until its end is sent."""
+        self._connections = connections
+        self._handler = create_handler()
+        self._timer: asyncio.TimerHandle | None = None
+        """Ends the wait for the first request, or for the client to read a rejection."""
+        self._is_admitted = False
+        self._is_rejected = False
+        self._body: StreamReader | None = None
+        """The body of the newest request. Bytes after its end belong to the next request."""
+        self._pending_bytes = 0
+        """Bytes that arrived for requests that have not begun."""
+        self._pending_requests = 0
+        """Ends of headers in those bytes. Empty lines in a body count too, so it may be too
+        high."""
+        self._last_bytes = b""
+        """The end of those bytes, as `END_OF_HEADERS` may be split between two reads."""
+        self._is_paused_by_handler = False
+        self._unsent: _Unsent | None = None
+
+    def begin_request(self, body: StreamReader) -> None:
+        was_paused = self._pending_bytes > HEADERS_BYTES_MAX
+        self.is_busy, self._body = True, body
+        self.flow, self.response_bytes = None, 0
+        self._pending_bytes, self._last_bytes = 0, b""
+        if self._pending_requests:
+            self._pending_requests -= 1
+        if was_paused:
+            self._update_reading()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        self._connections.release_header_bytes(self)
+        self._connections.mark_used(self)
+
+    def mark_authenticated(self) -> None:
+        """Record that a request passed the key check."""
+        self._connections.mark_authenticated(self)
+
+    def disconnect(self) -> None:
+        """Close the socket, and release its share of the limits without waiting for the close."""
+        self._connections.remove(self)
+        self._socket.close()
+
+    # The protocol of the socket.
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._socket = cast(asyncio.Transport, transport)
+        self._is_admitted = self._connections.admit(self)
+        if self._is_admitted:
+            self._start_timer(self._connections.limits.header_timeout_s, self._time_out)
+            self._handler.connection_made(self)
+        else:
+            self._socket.abort()
+
+    def data_received(self, data: bytes) -> None:
+        if not self._is_admitted or self._is_rejected:
+            return
+        if not self.is_upgraded and (self._body is None or self._body.is_eof()):
+            self._count_pending(data)
+        if not self._is_rejected:
+            self._handler.data_received(data)
+
+    def pause_writing(self) -> None:
+        self._handler.pause_writing()
+        if self.flow is not None:
+            self._unsent = _Unsent(self._connections, self._socket, self.flow, self.response_bytes)
+
+    def resume_writing(self) -> None:
+        self._release_unsent()
+        self._handler.resume_writing()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._release_unsent()
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._is_admitted:
+            self._connections.remove(self)
+            self._handler.connection_lost(exc)
+
+    # The transport of aiohttp.
+
+    def write(self, data: "bytes | bytearray | memoryview[Any]") -> None:
+        if self.is_busy:
+            self._socket.write(data)
+        else:
+            # Outside of a request, aiohttp writes only its plain-text response to invalid HTTP.
+            text = bytes(data).partition(END_OF_HEADERS)[2].decode(errors="replace")
+            self._reject(text.partition("\n")[0][:200])
+
+    def pause_reading(self) -> None:
+        self._is_paused_by_handler = True
+        self._update_reading()
+
+    def resume_reading(self) -> None:
+        if self._is_paused_by_handler:
+            self._is_paused_by_handler = False
+            self._update_reading()
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        return self._socket.get_extra_info(name, default)
+
+    def is_closing(self) -> bool:
+        return self._socket.is_closing()
+
+    def close(self) -> None:
+        if not self._is_rejected:
+            self._socket.close()
+
+    def abort(self) -> None:
+        self._socket.abort()
+
+    def _release_unsent(self) -> None:
+        if self._unsent is not None:
+            self._unsent.release()
+            self._unsent = None
+
+    def _count_pending(self, data: bytes) -> None:
+        recent = self._last_bytes + data
+        self._last_bytes = recent[-3:]
+        self._pending_requests += recent.count(END_OF_HEADERS)
+        self._pending_bytes += len(data)
+        if not self._pending_requests:
+            self._connections.add_header_bytes(self, len(data))
+        if self._pending_bytes > HEADERS_BYTES_MAX:
+            if self._pending_requests or self.is_busy:
+                self._update_reading()  # The bytes may be a body: wait until its request begins.
+            else:
+                self._reject("the headers are too long")
+
+    def _update_reading(self) -> None:
+        if self._socket.is_closing():
+            return
+        is_full = self._is_paused_by_handler or self._pending_bytes > HEADERS_BYTES_MAX
+        if is_full and not self._is_rejected:
+            self._socket.pause_reading()
+        else:
+            self._socket.resume_reading()
+
+    def _reject(self, why: str) -> None:
+        """Respond with 400, and discard what the client sends until it closes or time is up."""
+        if self._is_rejected or self._socket.is_closing():
+            return
+        self._is_rejected = True
+        self._update_reading()
+        self._socket.write(_bad_http_response(why))
+        if self._socket.can_write_eof():
+            self._socket.write_eof()
+        self._start_timer(DISCARD_S, self.disconnect)
+
+    def _start_timer(self, delay_s: float, callback: Callable[[], None]) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = asyncio.get_running_loop().call_later(delay_s, callback)
+
+    def _time_out(self) -> None:
+        self._connections.metrics.header_timeouts += 1
+        self.disconnect()
+
+
+class _Unsent:
+    """A response that waits for its client, and counts as memory of its flow until `release`."""
+
+    def __init__(
+        self, connections: ClientConnections, socket: asyncio.Transport, flow: Flow, size: int
+    ) -> None:
+        self._admission = connections.admission
+        self._metrics = connections.metrics
+        self._socket = socket
+        self._flow = flow
+        self._left_bytes = socket.get_write_buffer_size()
+        self._size = max(size, self._left_bytes)
+        self._admission.add_unsent(flow, self._size)
+        self._timer = asyncio.get_running_loop().call_later(SLOW_READ_S, self._check)
+
+    def release(self) -> None:
+        self._timer.cancel()
+        self._admission.add_unsent(self._flow, -self._size)
+
+    def _check(self) -> None:
+        before, self._left_bytes = self._left_bytes, self._socket.get_write_buffer_size()
+        if before - self._left_bytes < SLOW_READ_BYTES and self._admission.queue.lacks_memory():
+            self._metrics.slow_readers += 1
+            self._socket.abort()
+        else:
+            self._timer = asyncio.get_running_loop().call_later(SLOW_READ_S, self._check)
+
+
+def _bad_http_response(why: str) -> bytes:
+    message = (
+        "This is not a valid HTTP request, or its headers are too long. The maximum is"
+        f" {HEADERS_BYTES_MAX} bytes, and {FIELD_BYTES_MAX} for each header."
+    )
+    body = encode_error("bad_http", message, {"why": why, "bytes_max": HEADERS_BYTES_MAX})
+    return (
+        b"HTTP/1.1 400 Bad Request\r\nContent-Type: application/json\r\nConnection: close\r\n"
+        b"Content-Length: %d\r\n\r\n%b" % (len(body), body)
+    )
+
+
+async def _discard(body: StreamReader) -> None:
+    """Read the rest of a body, within the limits. If it does not end, aiohttp disconnects."""
+    size = 0
+    try:
+        async with asyncio.timeout(DISCARD_S):
+            while size < DISCARD_BYTES_MAX and (chunk := await body.readany()):
+                size += len(chunk)
+    except (TimeoutError, HttpProcessingError, web.RequestPayloadError, ConnectionError):
+        pass  # The body is truncated or malformed, and the response is already sent.
 
 
 def _log_only_bugs(record: logging.LogRecord) -> bool:

@@ -5,6 +5,6 @@
     ...  # call node.service
     await node.stop()
 
-`parts` and `cluster_parts` build a node, `recovery` reads its disk, and `node` starts and stops it.
-`process` adds signals, the archiver, and the HTTP API and compactors, which `assembly` builds.
+`node` builds, starts and stops a node, with `cluster_parts` if it is in a cluster. `recovery` reads
+its disk. `process` adds signals, the archiver, the compactors and the HTTP API.
 """

@@ -10,9 +10,9 @@ from context_node.archive.cold import ColdReads
 from context_node.archive.connections import read_file, unchecked_hosts
 from context_node.archive.postgres import Postgres, PostgresOptions
 from context_node.config.settings import ArchiverOptions
-from context_node.server.memory import cache_shares
-from context_node.server.metrics import ArchiveMetrics
+from context_node.server.metrics import Metrics, archive_metrics
 from context_node.server.node import Node
+from context_node.server.options import cache_shares
 
 logger = logging.getLogger("contextstore.process")
 
@@ -27,7 +27,7 @@ UNCHECKED = (
 )
 
 
-def connect_archive(node: Node, now_ms: Callable[[], int]) -> tuple[Archiver, ArchiveMetrics]:
+def connect_archive(node: Node, now_ms: Callable[[], int]) -> tuple[Archiver, Metrics]:
     """Return the node's archiver and its metrics.
 
     The archiver gets every event from the start of the node, and copies only while it runs.
@@ -48,7 +48,7 @@ def connect_archive(node: Node, now_ms: Callable[[], int]) -> tuple[Archiver, Ar
         cache_bytes=cache_shares(node.options.memory_bytes).archive,
     )
     node.use_archive(cold, archiver.note, archiver.health)
-    return archiver, ArchiveMetrics(archiver, cold)
+    return archiver, Metrics(lambda: archive_metrics(archiver, cold))
 
 
 def _postgres_options(archive: ArchiverOptions) -> Callable[[], PostgresOptions]:

@@ -7,6 +7,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from context_node.cluster.rpc import NodeHealth
@@ -61,29 +62,22 @@ class Recent:
         return self._seen[-1][1] - self._seen[0][1] if self._seen else 0
 
 
+@dataclass
 class HealthWatch:
     """The conditions of one node. Call `use`, then `run`."""
 
-    def __init__(
-        self,
-        store: ReplicaStore,
-        disk: DiskAccess,
-        data_dir: str,
-        now_ms: Callable[[], int],
-        pauses: Callable[[], int],
-        full_nodes: Callable[[], Iterable[int]],
-        compare: Callable[[], dict[NodeCondition, str]],
-    ) -> None:
-        """- `pauses`: returns the number of stalls of this process since its start.
-        - `full_nodes`: returns the numbers of the other nodes whose disks are full.
-        - `compare`: see `MembersWatch.compare`."""
-        self._store = store
-        self._disk = disk
-        self._data_dir = data_dir
-        self._now_ms = now_ms
-        self._pauses = pauses
-        self._full_nodes = full_nodes
-        self._compare = compare
+    store: ReplicaStore
+    disk: DiskAccess
+    data_dir: str
+    now_ms: Callable[[], int]
+    pauses: Callable[[], int]
+    """Returns the number of stalls of this process since its start."""
+    full_nodes: Callable[[], Iterable[int]]
+    """Returns the numbers of the other nodes whose disks are full."""
+    compare: Callable[[], dict[NodeCondition, str]]
+    """See `MembersWatch.compare`."""
+
+    def __post_init__(self) -> None:
         self._refused: Callable[[], int] = lambda: 0
         self._paused: Callable[[], int] = lambda: 0
         self._credentials: Iterable[Credentials] = ()
@@ -107,7 +101,7 @@ class HealthWatch:
 
     def conditions(self) -> tuple[NodeCondition, ...]:
         """The present conditions of this node."""
-        store, space, compared = self._store, self._store.space, self._compare()
+        store, space, compared = self.store, self.store.space, self.compare()
         known = {
             NodeCondition.RESTARTING: self.is_restarting,
             NodeCondition.STALLED: self._recent_pauses.growth >= PAUSES_MIN,
@@ -128,19 +122,19 @@ class HealthWatch:
 
     def report(self) -> NodeHealth:
         """The conditions, and what they depend on."""
-        space, ends = self._store.space.found, self.certificate_expires_at()
+        space, ends = self.store.space.found, self.certificate_expires_at()
         return NodeHealth(
             self.conditions(),
             None if space is None else space.free_bytes,
             None if space is None else space.size_bytes,
             None if ends is None else f"{datetime.fromtimestamp(ends, UTC):%Y-%m-%dT%H:%M:%SZ}",
-            "; ".join(self._compare().values()),
+            "; ".join(self.compare().values()),
         )
 
     def crashes(self) -> int:
         """The number of recent runs of this node that did not end with a stop."""
-        log = self._store.log
-        return 0 if log is None else log.notes.crashes_since(self._now_ms() - CRASHES_MS)
+        log = self.store.log
+        return 0 if log is None else log.notes.crashes_since(self.now_ms() - CRASHES_MS)
 
     def _has_stopped_replica(self) -> bool:
         since = self._failed_since.values()
@@ -157,7 +151,7 @@ class HealthWatch:
 
     def _is_certificate_expiring(self) -> bool:
         return any(
-            one.ends - self._now_ms() / 1000 < min(ENDING_S, ENDING_SHARE * (one.ends - one.begins))
+            one.ends - self.now_ms() / 1000 < min(ENDING_S, ENDING_SHARE * (one.ends - one.begins))
             for one in self._validities()
         )
 
@@ -171,16 +165,16 @@ class HealthWatch:
         log."""
         loop = asyncio.get_running_loop()
         while True:
-            self._store.space.take(await asyncio.to_thread(self._disk.space, self._data_dir))
+            self.store.space.take(await asyncio.to_thread(self.disk.space, self.data_dir))
             self._close_full_shards()
             self._recent_rejections.take(loop.time(), self._refused())
-            self._recent_pauses.take(loop.time(), self._pauses())
+            self._recent_pauses.take(loop.time(), self.pauses())
             self._note_failed_replicas(loop.time())
             self._log(frozenset(conditions()))
             await asyncio.sleep(LOOK_S)
 
     def _note_failed_replicas(self, now: float) -> None:
-        engine = self._store.engine
+        engine = self.store.engine
         replicas = [] if engine is None else engine.replicas.values()
         failed = [
             one
@@ -191,20 +185,20 @@ class HealthWatch:
 
     def note_stop(self) -> None:
         """The node is being stopped, so this run will not count as a crash. May be repeated."""
-        engine, log = self._store.engine, self._store.log
+        engine, log = self.store.engine, self.store.log
         if engine is not None and not engine.is_failed and log is not None and log.notes.starts:
             engine.with_log(lambda log: log.notes.forget_starts())
 
     def _close_full_shards(self) -> None:
         """Refuse new data in the shards most of whose voters are on full disks. A shard with a
         majority elsewhere goes on; its leadership moves to one of those nodes."""
-        full = set(self._full_nodes())
-        for replica in self._store.shards.all():
+        full = set(self.full_nodes())
+        for replica in self.store.shards.all():
             if replica.failure is not None:
                 continue
             own, voters = replica.group.replica_id, replica.members.voters
             closed = sum(
-                self._store.space.is_full if voter == own else host_node(voter) in full
+                self.store.space.is_full if voter == own else host_node(voter) in full
                 for voter in voters
             )
             replica.note_space(is_full=2 * closed >= len(voters) > 0)

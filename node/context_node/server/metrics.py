@@ -1,12 +1,13 @@
 """Prometheus metrics of a node and its archive.
 
-Except for the sizes in `KeyMetrics`, a scrape reads only counters in memory, so its cost does not
+Except for the sizes in `_key_metrics`, a scrape reads only counters in memory, so its cost does not
 depend on the amount of data.
 """
 
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from prometheus_client import CollectorRegistry, ProcessCollector
@@ -34,462 +35,412 @@ MEASURE_S_MAX = 0.2
 long, so a later scrape has them."""
 
 
+@dataclass(frozen=True)
+class Metrics(Collector):
+    """A collector that calls `read` for each scrape."""
+
+    read: Callable[[], Iterable[Metric]]
+
+    def collect(self) -> Iterable[Metric]:
+        return self.read()
+
+
 def node_registry(
-    node: Node, keyring: KeyRing | None, compactors: Compactors, archive: "ArchiveMetrics | None"
+    node: Node, keyring: KeyRing | None, compactors: Compactors, archive: Metrics | None
 ) -> CollectorRegistry:
     """All metrics of a node."""
+
+    def read() -> Iterator[Metric]:
+        yield from node_metrics(node)
+        yield from shard_metrics(node.shards)
+        yield from _health_metrics(node)
+        yield from _compactor_metrics(compactors, node.runs.due)
+        yield from _key_metrics(keyring, node.admission.rates, node.shards)
+        yield from _embedding_metrics(node.embeddings)
+
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)
-    registry.register(NodeMetrics(node))
-    registry.register(ShardMetrics(node.shards))
-    registry.register(HealthMetrics(node))
-    registry.register(CompactorMetrics(compactors, node.runs.due))
-    registry.register(KeyMetrics(keyring, node.admission.rates, node.shards))
-    registry.register(EmbeddingMetrics(node.embeddings))
+    registry.register(Metrics(read))
     if archive is not None:
         registry.register(archive)
     return registry
 
 
-class NodeMetrics(Collector):
+def node_metrics(node: Node) -> Iterator[Metric]:
     """Metrics of one node. Without an engine (at the start and while the disk is full) it has only
     `ready`, `memory_limit_bytes` and `disk_full_recoveries`."""
-
-    def __init__(self, node: Node) -> None:
-        self._node = node
-
-    def collect(self) -> Iterable[Metric]:
-        node = self._node
-        yield gauge("ready", "1 while the node serves.", int(node.state.is_ready))
-        yield gauge(
-            "memory_limit_bytes",
-            "Memory that the process may use. It sizes its caches by this.",
-            node.options.memory_bytes,
-        )
-        yield counter(
-            "disk_full_recoveries",
-            "Recoveries from a full disk, without a restart of the process.",
-            node.restarts,
-        )
-        engine, maintenance, cluster = node.store.engine, node.maintenance, node.cluster
-        if engine is None or maintenance is None:
-            return
-        backup = node.shards.last_backup
-        yield optional_gauge(
-            "last_backup_timestamp_seconds",
-            "Start of the newest complete backup, in Unix time.",
-            None if backup is None else backup.started_at_ms / 1000,
-        )
-        writer, replicas = engine.writer, list(engine.replicas.values())
-        yield counter("log_commits", "Commits of the log, one fsync each.", writer.commits)
-        yield counter(
-            "log_records",
-            "Records in those commits. Divided by commits: records for each fsync.",
-            writer.records,
-        )
-        yield counter("log_bytes", "Bytes of those records.", writer.record_bytes)
-        yield counter("entries_applied", "Log entries applied.", engine.applied)
-        yield gauge(
-            "log_memory_bytes",
-            "Size of the log entries in memory, of all shards.",
-            sum(replica.log_bytes for replica in replicas),
-        )
-        yield gauge("shards", "Replicas on this node, including the system group.", len(replicas))
-        yield gauge(
-            "shards_stopped",
-            "Replicas that stopped after an error; see the log.",
-            sum(one.failure is not None for one in replicas),
-        )
-        level = cluster.members.level() if cluster is not None else node.options.revision
-        yield gauge("feature_level", "Newest revision of commands that the cluster uses.", level)
-        yield gauge(
-            "commit_mean_seconds",
-            "Running mean of the duration of a log commit.",
-            engine.disk.mean_s,
-        )
-        is_slow = node.store.has_slow_disk
-        yield gauge(
-            "disk_slow",
-            "1 while this node's disk is slow; it hands over its leaderships then.",
-            int(is_slow),
-        )
-        yield gauge(
-            "shards_led", "Groups that this node leads.", sum(one.leads for one in replicas)
-        )
-        yield gauge(
-            "shards_quiesced",
-            "Idle groups that do not tick.",
-            sum(one.is_quiesced for one in replicas),
-        )
-        changes = engine.leaderships
-        yield counter(
-            "leaderships_gained", "Leaderships that this node has gained.", changes.gained
-        )
-        lost = CounterMetricFamily(
-            "contextstore_leaderships_lost",
-            "Leaderships that this node has lost, by reason.",
-            labels=["reason"],
-        )
-        for reason, count in changes.lost.items():
-            lost.add_metric([reason.value], count)
-        yield lost
-        pauses = cluster.heartbeat.pauses.count if cluster is not None else 0
-        yield counter(
-            "pauses",
-            "Stalls of this process for more than half of an election timeout.",
-            pauses,
-        )
-        snapshots = cluster.snapshot_transfers if cluster is not None else None
-        yield counter(
-            "snapshots_taken",
-            "Snapshots taken for replicas on other nodes.",
-            snapshots.taken if snapshots else 0,
-        )
-        yield counter(
-            "snapshots_installed",
-            "Snapshots installed on this node.",
-            snapshots.installed if snapshots else 0,
-        )
-        yield counter(
-            "snapshot_received_bytes",
-            "Bytes of snapshots received from other nodes.",
-            snapshots.received_bytes if snapshots else 0,
-        )
-        yield gauge(
-            "dirty_bytes",
-            "Size of applied changes that are not in the state databases yet.",
-            maintenance.dirty_bytes,
-        )
-        yield gauge("hot_contexts", "Contexts in memory.", maintenance.cache.contexts)
-        yield gauge("hot_bytes", "Estimated memory of those contexts.", maintenance.cache.bytes)
-        yield counter(
-            "window_prefixes_unloaded",
-            "Windows whose older messages left memory; a compaction reads them from disk.",
-            maintenance.cache.unloaded,
-        )
-        yield counter(
-            "contexts_evicted",
-            "Contexts removed from memory; the next use reads them from disk.",
-            maintenance.cache.evicted,
-        )
-        windows = node.windows.counts
-        yield gauge(
-            "window_cache_bytes", "Memory of the rendered windows.", node.windows.size_bytes
-        )
-        yield counter("window_hits", "Reads that wrote only new messages, or none.", windows.hits)
-        yield counter(
-            "window_writes_from_nothing",
-            "Reads that wrote a whole window: the first, and after a rewrite or an eviction.",
-            windows.writes_from_nothing,
-        )
-        yield by_cause(
-            "recalls",
-            "Questions with recall: recalled, or why it was skipped.",
-            node.recalls.outcomes,
-        )
-        yield counter("recalled_tokens", "Tokens of the blocks of recalls.", node.recalls.tokens)
-        yield counter("window_patches", "Windows that were sent as patches.", windows.patches)
-        yield counter(
-            "windows_evicted", "Rendered windows that were dropped to make room.", windows.evictions
-        )
-        yield counter(
-            "flushes", "Writes of applied changes to a state database.", maintenance.flushes
-        )
-        yield counter("checkpoints", "Checkpoints of state databases.", maintenance.checkpoints)
-        yield counter(
-            "vacuums",
-            "Vacuum runs that removed the bytes of purged contexts from the files.",
-            maintenance.vacuum.count,
-        )
+    yield gauge("ready", "1 while the node serves.", int(node.state.is_ready))
+    yield gauge(
+        "memory_limit_bytes",
+        "Memory that the process may use. It sizes its caches by this.",
+        node.options.memory_bytes,
+    )
+    yield counter(
+        "disk_full_recoveries",
+        "Recoveries from a full disk, without a restart of the process.",
+        node.restarts,
+    )
+    engine, maintenance, cluster = node.store.engine, node.maintenance, node.cluster
+    if engine is None or maintenance is None:
+        return
+    backup = node.shards.last_backup
+    yield gauge(
+        "last_backup_timestamp_seconds",
+        "Start of the newest complete backup, in Unix time.",
+        None if backup is None else backup.started_at_ms / 1000,
+    )
+    writer, replicas = engine.writer, list(engine.replicas.values())
+    yield counter("log_commits", "Commits of the log, one fsync each.", writer.commits)
+    yield counter(
+        "log_records",
+        "Records in those commits. Divided by commits: records for each fsync.",
+        writer.records,
+    )
+    yield counter("log_bytes", "Bytes of those records.", writer.record_bytes)
+    yield counter("entries_applied", "Log entries applied.", engine.applied)
+    yield gauge(
+        "log_memory_bytes",
+        "Size of the log entries in memory, of all shards.",
+        sum(replica.log_bytes for replica in replicas),
+    )
+    yield gauge("shards", "Replicas on this node, including the system group.", len(replicas))
+    yield gauge(
+        "shards_stopped",
+        "Replicas that stopped after an error; see the log.",
+        sum(one.failure is not None for one in replicas),
+    )
+    level = cluster.members.level() if cluster is not None else node.options.revision
+    yield gauge("feature_level", "Newest revision of commands that the cluster uses.", level)
+    yield gauge(
+        "commit_mean_seconds",
+        "Running mean of the duration of a log commit.",
+        engine.disk.mean_s,
+    )
+    is_slow = node.store.has_slow_disk
+    yield gauge(
+        "disk_slow",
+        "1 while this node's disk is slow; it hands over its leaderships then.",
+        int(is_slow),
+    )
+    yield gauge("shards_led", "Groups that this node leads.", sum(one.leads for one in replicas))
+    yield gauge(
+        "shards_quiesced",
+        "Idle groups that do not tick.",
+        sum(one.is_quiesced for one in replicas),
+    )
+    changes = engine.leaderships
+    yield counter("leaderships_gained", "Leaderships that this node has gained.", changes.gained)
+    lost = {reason.value: count for reason, count in changes.lost.items()}
+    yield by_cause(
+        "leaderships_lost", "Leaderships that this node has lost, by reason.", lost, "reason"
+    )
+    pauses = cluster.heartbeat.pauses.count if cluster is not None else 0
+    yield counter(
+        "pauses",
+        "Stalls of this process for more than half of an election timeout.",
+        pauses,
+    )
+    snapshots = cluster.snapshot_transfers if cluster is not None else None
+    yield counter(
+        "snapshots_taken",
+        "Snapshots taken for replicas on other nodes.",
+        snapshots.taken if snapshots else 0,
+    )
+    yield counter(
+        "snapshots_installed",
+        "Snapshots installed on this node.",
+        snapshots.installed if snapshots else 0,
+    )
+    yield counter(
+        "snapshot_received_bytes",
+        "Bytes of snapshots received from other nodes.",
+        snapshots.received_bytes if snapshots else 0,
+    )
+    yield gauge(
+        "dirty_bytes",
+        "Size of applied changes that are not in the state databases yet.",
+        maintenance.dirty_bytes,
+    )
+    yield gauge("hot_contexts", "Contexts in memory.", maintenance.cache.contexts)
+    yield gauge("hot_bytes", "Estimated memory of those contexts.", maintenance.cache.bytes)
+    yield counter(
+        "window_prefixes_unloaded",
+        "Windows whose older messages left memory; a compaction reads them from disk.",
+        maintenance.cache.unloaded,
+    )
+    yield counter(
+        "contexts_evicted",
+        "Contexts removed from memory; the next use reads them from disk.",
+        maintenance.cache.evicted,
+    )
+    windows = node.windows.counts
+    yield gauge("window_cache_bytes", "Memory of the rendered windows.", node.windows.size_bytes)
+    yield counter("window_hits", "Reads that wrote only new messages, or none.", windows.hits)
+    yield counter(
+        "window_writes_from_nothing",
+        "Reads that wrote a whole window: the first, and after a rewrite or an eviction.",
+        windows.writes_from_nothing,
+    )
+    yield by_cause(
+        "recalls",
+        "Questions with recall: recalled, or why it was skipped.",
+        node.recalls.outcomes,
+    )
+    yield counter("recalled_tokens", "Tokens of the blocks of recalls.", node.recalls.tokens)
+    yield counter("window_patches", "Windows that were sent as patches.", windows.patches)
+    yield counter(
+        "windows_evicted", "Rendered windows that were dropped to make room.", windows.evictions
+    )
+    yield counter("flushes", "Writes of applied changes to a state database.", maintenance.flushes)
+    yield counter("checkpoints", "Checkpoints of state databases.", maintenance.checkpoints)
+    yield counter(
+        "vacuums",
+        "Vacuum runs that removed the bytes of purged contexts from the files.",
+        maintenance.vacuum.count,
+    )
 
 
-class ShardMetrics(Collector):
+def shard_metrics(shards: ShardDirectory) -> Iterator[Metric]:
     """What the replicas of this node hold, by shard, as of their last flush. A sum over nodes would
     count every replica; the dashboard takes the one with the highest `shard_stored_index`."""
-
-    def __init__(self, shards: ShardDirectory) -> None:
-        self._shards = shards
-
-    def collect(self) -> Iterable[Metric]:
-        yield gauge("cluster_shards", "Shards of the cluster.", self._shards.count)
-        # A replica that waits for its first snapshot has applied nothing.
-        stores = [
-            one.store
-            for one in self._shards.all()
-            if one.shard != SYSTEM_SHARD and one.store.applied().index
-        ]
-        families = [
-            GaugeMetricFamily(f"contextstore_shard_{name}", text, labels=["shard"])
-            for name, text in (
-                ("stored_index", "The log entry up to which the other values count."),
-                ("contexts", "Contexts, also deleted ones until they are purged."),
-                ("messages", "Messages in their histories."),
-                ("saved_tokens", "Tokens of their histories, less those of their windows."),
-                ("windows_over_budget", "Windows of active contexts that exceed their budget."),
-                ("size_bytes", "Size of the used pages of the state database."),
-            )
-        ]
-        for store in stores:
-            values = (store.applied().index, *store.shard_totals)
-            for family, value in zip(families, values, strict=True):
-                family.add_metric([str(store.shard)], value)
-        yield from families
+    yield gauge("cluster_shards", "Shards of the cluster.", shards.count)
+    # A replica that waits for its first snapshot has applied nothing.
+    stores = [
+        one.store for one in shards.all() if one.shard != SYSTEM_SHARD and one.store.applied().index
+    ]
+    families = [
+        GaugeMetricFamily(f"contextstore_shard_{name}", text, labels=["shard"])
+        for name, text in (
+            ("stored_index", "The log entry up to which the other values count."),
+            ("contexts", "Contexts, also deleted ones until they are purged."),
+            ("messages", "Messages in their histories."),
+            ("saved_tokens", "Tokens of their histories, less those of their windows."),
+            ("windows_over_budget", "Windows of active contexts that exceed their budget."),
+            ("size_bytes", "Size of the used pages of the state database."),
+        )
+    ]
+    for store in stores:
+        values = (store.applied().index, *store.shard_totals)
+        for family, value in zip(families, values, strict=True):
+            family.add_metric([str(store.shard)], value)
+    yield from families
 
 
-class HealthMetrics(Collector):
+def _health_metrics(node: Node) -> Iterator[Metric]:
     """The conditions of all nodes and shards as this node knows them, and what its own depend on.
     Complete also while the node has no engine."""
-
-    def __init__(self, node: Node) -> None:
-        self._node = node
-
-    def collect(self) -> Iterable[Metric]:
-        node, watch = self._node, self._node.cluster.watch if self._node.cluster else None
-        conditions = GaugeMetricFamily(
-            "contextstore_node_condition",
-            "1 for each condition of a node, as this node knows it; see the runbook.",
-            labels=["node", "condition"],
-        )
-        for name, condition in sorted(set(node.conditions())):
-            conditions.add_metric([name, condition], 1)
-        yield conditions
-        yield erasure_counts()
-        yield gauge(
-            "nodes_unreachable",
-            "Members of the cluster to which this node has no connection.",
-            watch.count_unreachable() if watch else 0,
-        )
-        idle = [one for one in node.shards.all() if one.shard != SYSTEM_SHARD and not one.leads]
-        yield optional_gauge(
-            "shards_leaderless",
-            "Shards that take no writes because they have lost their quorum, as far as this node"
-            " knows.",
-            watch.count_leaderless() if watch else len(idle),
-        )
-        yield gauge(
-            "shards_under_replicated",
-            "Shards with fewer complete replicas than wanted.",
-            watch.count_under_replicated() if watch else 0,
-        )
-        yield counter(
-            "corruptions",
-            "Corrupt databases that were found, also those that are repaired.",
-            node.store.directory.corruptions,
-        )
-        yield counter(
-            "scrubs", "Complete checks of all data.", node.scrub.count if node.scrub else 0
-        )
-        space = node.store.space.found
-        yield optional_gauge(
-            "disk_free_bytes",
-            "Free space for the data directory.",
-            None if space is None else space.free_bytes,
-        )
-        yield optional_gauge(
-            "disk_size_bytes",
-            "Size of the file system of the data directory.",
-            None if space is None else space.size_bytes,
-        )
-        yield optional_gauge(
-            "certificate_expiry_timestamp_seconds",
-            "Unix time at which the first of the node's certificates ends.",
-            node.health.certificate_expires_at(),
-        )
-        yield gauge(
-            "recent_crashes",
-            "Runs of this node in the last 10 minutes that ended without a stop.",
-            node.health.crashes(),
-        )
+    watch = node.cluster.watch if node.cluster else None
+    conditions = GaugeMetricFamily(
+        "contextstore_node_condition",
+        "1 for each condition of a node, as this node knows it; see the runbook.",
+        labels=["node", "condition"],
+    )
+    for name, condition in sorted(set(node.conditions())):
+        conditions.add_metric([name, condition], 1)
+    yield conditions
+    yield erasure_counts()
+    yield gauge(
+        "nodes_unreachable",
+        "Members of the cluster to which this node has no connection.",
+        watch.count_unreachable() if watch else 0,
+    )
+    idle = [one for one in node.shards.all() if one.shard != SYSTEM_SHARD and not one.leads]
+    yield gauge(
+        "shards_leaderless",
+        "Shards that take no writes because they have lost their quorum, as far as this node"
+        " knows.",
+        watch.count_leaderless() if watch else len(idle),
+    )
+    yield gauge(
+        "shards_under_replicated",
+        "Shards with fewer complete replicas than wanted.",
+        watch.count_under_replicated() if watch else 0,
+    )
+    yield counter(
+        "corruptions",
+        "Corrupt databases that were found, also those that are repaired.",
+        node.store.directory.corruptions,
+    )
+    yield counter("scrubs", "Complete checks of all data.", node.scrub.count if node.scrub else 0)
+    space = node.store.space.found
+    yield gauge(
+        "disk_free_bytes",
+        "Free space for the data directory.",
+        None if space is None else space.free_bytes,
+    )
+    yield gauge(
+        "disk_size_bytes",
+        "Size of the file system of the data directory.",
+        None if space is None else space.size_bytes,
+    )
+    yield gauge(
+        "certificate_expiry_timestamp_seconds",
+        "Unix time at which the first of the node's certificates ends.",
+        node.health.certificate_expires_at(),
+    )
+    yield gauge(
+        "recent_crashes",
+        "Runs of this node in the last 10 minutes that ended without a stop.",
+        node.health.crashes(),
+    )
 
 
-class ArchiveMetrics(Collector):
+def archive_metrics(archiver: "Archiver", cold: "ColdReads") -> Iterator[Metric]:
     """Metrics of a node's archiver, for the shards that the node leads, and of its reads of trimmed
     messages."""
-
-    def __init__(self, archiver: "Archiver", cold: "ColdReads") -> None:
-        self._archiver = archiver
-        self._cold = cold
-
-    def collect(self) -> Iterable[Metric]:
-        archiver, counters = self._archiver, self._archiver.counters
-        is_healthy = counters.is_healthy and not archiver.lost_contexts
-        yield gauge(
-            "archive_healthy",
-            "1 if the archiver's last round succeeded and no archived message is lost.",
-            int(is_healthy),
-        )
-        yield gauge(
-            "archive_lag_messages",
-            "Messages that are not archived yet, of the shards that this node leads.",
-            archiver.lag_messages,
-        )
-        yield gauge("archive_lag_bytes", "Bytes of those messages.", archiver.lag_bytes)
-        yield gauge("archive_lag_seconds", "Age of the oldest of those messages.", archiver.lag_s)
-        yield gauge(
-            "archive_late",
-            "1 while the archive is more than archive_lag_warn_bytes behind.",
-            int(counters.is_late),
-        )
-        yield counter("archive_messages", "Messages copied to the archive.", counters.messages)
-        yield counter("archive_bytes", "Bytes of those messages.", counters.bytes)
-        yield counter("archive_batches", "Transactions that copied messages.", counters.batches)
-        yield counter(
-            "archive_erased_contexts",
-            "Purged contexts that were erased from the archive.",
-            counters.erased,
-        )
-        yield counter(
-            "archive_trimmed_messages",
-            "Archived messages that were removed from the nodes.",
-            counters.trimmed,
-        )
-        yield by_cause(
-            "archive_failures", "Failed rounds of the archiver, by cause.", counters.failures
-        )
-        cold = self._cold
-        yield counter(
-            "archive_cold_reads",
-            "Queries to Postgres for trimmed messages.",
-            cold.reads,
-        )
-        yield counter(
-            "archive_cold_messages", "Messages that those queries returned.", cold.messages
-        )
-        yield counter(
-            "archive_cold_cached_messages",
-            "Trimmed messages that were read from the cache instead.",
-            cold.cached_messages,
-        )
-        yield by_cause(
-            "archive_cold_failures",
-            "Failed reads of trimmed messages, by cause.",
-            cold.failures,
-        )
+    counters = archiver.counters
+    is_healthy = counters.is_healthy and not archiver.lost_contexts
+    yield gauge(
+        "archive_healthy",
+        "1 if the archiver's last round succeeded and no archived message is lost.",
+        int(is_healthy),
+    )
+    yield gauge(
+        "archive_lag_messages",
+        "Messages that are not archived yet, of the shards that this node leads.",
+        archiver.lag_messages,
+    )
+    yield gauge("archive_lag_bytes", "Bytes of those messages.", archiver.lag_bytes)
+    yield gauge("archive_lag_seconds", "Age of the oldest of those messages.", archiver.lag_s)
+    yield gauge(
+        "archive_late",
+        "1 while the archive is more than archive_lag_warn_bytes behind.",
+        int(counters.is_late),
+    )
+    yield counter("archive_messages", "Messages copied to the archive.", counters.messages)
+    yield counter("archive_bytes", "Bytes of those messages.", counters.bytes)
+    yield counter("archive_batches", "Transactions that copied messages.", counters.batches)
+    yield counter(
+        "archive_erased_contexts",
+        "Purged contexts that were erased from the archive.",
+        counters.erased,
+    )
+    yield counter(
+        "archive_trimmed_messages",
+        "Archived messages that were removed from the nodes.",
+        counters.trimmed,
+    )
+    yield by_cause(
+        "archive_failures", "Failed rounds of the archiver, by cause.", counters.failures
+    )
+    yield counter(
+        "archive_cold_reads",
+        "Queries to Postgres for trimmed messages.",
+        cold.reads,
+    )
+    yield counter("archive_cold_messages", "Messages that those queries returned.", cold.messages)
+    yield counter(
+        "archive_cold_cached_messages",
+        "Trimmed messages that were read from the cache instead.",
+        cold.cached_messages,
+    )
+    yield by_cause(
+        "archive_cold_failures",
+        "Failed reads of trimmed messages, by cause.",
+        cold.failures,
+    )
 
 
-class CompactorMetrics(Collector):
+def _compactor_metrics(compactors: Compactors, due: DueContexts) -> Iterator[Metric]:
     """Metrics of the compactors that run outside the state machine, for the shards that the node
     leads."""
-
-    def __init__(self, compactors: Compactors, due: DueContexts) -> None:
-        self._compactors = compactors
-        self._due = due
-
-    def collect(self) -> Iterable[Metric]:
-        counters = self._compactors.counters
-        yield gauge(
-            "compactions_due",
-            "Contexts whose window waits for a summary, a webhook, a plugin or a worker.",
-            len(self._due),
-        )
-        yield gauge("compactions_running", "Runs of compactors on this node.", counters.running)
-        yield counter("compactions_done", "Runs that shortened a window.", counters.done)
-        yield by_cause("compactions_failed", "Runs without a result, by cause.", counters.failures)
-        yield counter("compactions_seconds", "Total duration of all runs.", counters.seconds)
-        yield gauge(
-            "compactor_endpoints_paused",
-            "Endpoints that are not called, because they kept failing.",
-            self._compactors.paused_count(),
-        )
+    counters = compactors.counters
+    yield gauge(
+        "compactions_due",
+        "Contexts whose window waits for a summary, a webhook, a plugin or a worker.",
+        len(due),
+    )
+    yield gauge("compactions_running", "Runs of compactors on this node.", counters.running)
+    yield counter("compactions_done", "Runs that shortened a window.", counters.done)
+    yield by_cause("compactions_failed", "Runs without a result, by cause.", counters.failures)
+    yield counter("compactions_seconds", "Total duration of all runs.", counters.seconds)
+    yield gauge(
+        "compactor_endpoints_paused",
+        "Endpoints that are not called, because they kept failing.",
+        compactors.paused_count(),
+    )
 
 
-class KeyMetrics(Collector):
+def _key_metrics(
+    keyring: KeyRing | None, rates: KeyRates, shards: ShardDirectory
+) -> Iterator[Metric]:
     """Metrics of the API keys that have a prefix or a limit. `/metrics` needs no key, so the label
     is the key's id, and never its name or its prefix."""
-
-    def __init__(self, keyring: KeyRing | None, rates: KeyRates, shards: ShardDirectory) -> None:
-        self._keyring = keyring
-        self._rates = rates
-        self._shards = shards
-
-    def collect(self) -> Iterable[Metric]:
-        known = [] if self._keyring is None else self._keyring.identities()
-        keys = [key for key in known if key.is_restricted]
-        requests = CounterMetricFamily(
-            "contextstore_key_requests",
-            "Requests of a key, including refused ones.",
-            labels=["key"],
-        )
-        refused = CounterMetricFamily(
-            "contextstore_key_refused",
-            "Responses with status 429, by limit.",
-            labels=["key", "limit"],
-        )
-        limits = GaugeMetricFamily(
-            "contextstore_key_storage_limit_bytes", "The storage limit of a key.", labels=["key"]
-        )
-        for key in keys:
-            counts = self._rates.counts.get(key.key_id, KeyCounts())
-            requests.add_metric([key.key_id], counts.requests)
-            refused.add_metric([key.key_id, "rate"], counts.rate_limited)
-            refused.add_metric([key.key_id, "storage"], counts.storage_limited)
-            if key.storage_bytes is not None:
-                limits.add_metric([key.key_id], key.storage_bytes)
-        used = GaugeMetricFamily(
-            "contextstore_key_storage_bytes",
-            "Size of the contexts with a key's prefix in the shards that this node leads.",
-            labels=["key"],
-        )
-        with suppress(StorageError):
-            for key, size in zip(keys, self._sizes([key.prefix for key in keys]), strict=False):
-                used.add_metric([key.key_id], size)
-        return requests, refused, limits, used
-
-    def _sizes(self, prefixes: list[str]) -> list[int]:
-        """The size for each prefix; none after `MEASURE_S_MAX`."""
-        sizes, until_s = [0] * len(prefixes), time.monotonic() + MEASURE_S_MAX
-        for replica in self._shards.all():
-            if time.monotonic() > until_s:
-                return []
-            if replica.leads:
-                for position, totals in enumerate(replica.totals(prefixes)):
-                    sizes[position] += totals.bytes
-        return sizes
+    known = [] if keyring is None else keyring.identities()
+    keys = [key for key in known if key.is_restricted]
+    requests = CounterMetricFamily(
+        "contextstore_key_requests",
+        "Requests of a key, including refused ones.",
+        labels=["key"],
+    )
+    refused = CounterMetricFamily(
+        "contextstore_key_refused",
+        "Responses with status 429, by limit.",
+        labels=["key", "limit"],
+    )
+    limits = GaugeMetricFamily(
+        "contextstore_key_storage_limit_bytes", "The storage limit of a key.", labels=["key"]
+    )
+    for key in keys:
+        counts = rates.counts.get(key.key_id, KeyCounts())
+        requests.add_metric([key.key_id], counts.requests)
+        refused.add_metric([key.key_id, "rate"], counts.rate_limited)
+        refused.add_metric([key.key_id, "storage"], counts.storage_limited)
+        if key.storage_bytes is not None:
+            limits.add_metric([key.key_id], key.storage_bytes)
+    used = GaugeMetricFamily(
+        "contextstore_key_storage_bytes",
+        "Size of the contexts with a key's prefix in the shards that this node leads.",
+        labels=["key"],
+    )
+    with suppress(StorageError):
+        for key, size in zip(keys, _sizes(shards, [key.prefix for key in keys]), strict=False):
+            used.add_metric([key.key_id], size)
+    yield from (requests, refused, limits, used)
 
 
-class EmbeddingMetrics(Collector):
+def _sizes(shards: ShardDirectory, prefixes: list[str]) -> list[int]:
+    """The size for each prefix; none after `MEASURE_S_MAX`."""
+    sizes, until_s = [0] * len(prefixes), time.monotonic() + MEASURE_S_MAX
+    for replica in shards.all():
+        if time.monotonic() > until_s:
+            return []
+        if replica.leads:
+            for position, totals in enumerate(replica.totals(prefixes)):
+                sizes[position] += totals.bytes
+    return sizes
+
+
+def _embedding_metrics(embeddings: "Embeddings | None") -> Iterator[Metric]:
     """Metrics of the embedding model and of its queue. They are 0 on a node without a model."""
-
-    def __init__(self, embeddings: "Embeddings | None") -> None:
-        self._embeddings = embeddings
-
-    def collect(self) -> Iterable[Metric]:
-        embeddings = self._embeddings
-        counters = EmbeddingCounters() if embeddings is None else embeddings.indexer.counters
-        queued = 0 if embeddings is None else embeddings.indexer.queued
-        yield gauge(
-            "embeddings_available",
-            "1 if the embedding model has responded since its last failure.",
-            embeddings is not None and embeddings.is_available,
-        )
-        yield gauge("embeddings_queued", "Contexts that wait for vectors.", queued)
-        yield counter("embeddings_done", "Messages that the model embedded.", counters.messages)
-        yield by_cause("embeddings_failed", "Failures of embedding, by cause.", counters.failures)
-        yield counter(
-            "embeddings_fallbacks",
-            "Searches of a context that only keywords served.",
-            counters.fallbacks,
-        )
+    counters = EmbeddingCounters() if embeddings is None else embeddings.indexer.counters
+    queued = 0 if embeddings is None else embeddings.indexer.queued
+    yield gauge(
+        "embeddings_available",
+        "1 if the embedding model has responded since its last failure.",
+        embeddings is not None and embeddings.is_available,
+    )
+    yield gauge("embeddings_queued", "Contexts that wait for vectors.", queued)
+    yield counter("embeddings_done", "Messages that the model embedded.", counters.messages)
+    yield by_cause("embeddings_failed", "Failures of embedding, by cause.", counters.failures)
+    yield counter(
+        "embeddings_fallbacks",
+        "Searches of a context that only keywords served.",
+        counters.fallbacks,
+    )
 
 
 def counter(name: str, text: str, value: float) -> Metric:
     return CounterMetricFamily(f"contextstore_{name}", text, value)
 
 
-def gauge(name: str, text: str, value: float) -> Metric:
+def gauge(name: str, text: str, value: float | None) -> Metric:
+    """A gauge; without a sample if `value` is None."""
     return GaugeMetricFamily(f"contextstore_{name}", text, value)
 
 
-def optional_gauge(name: str, text: str, value: float | None) -> Metric:
-    """A gauge without a value where `value` is None."""
-    family = GaugeMetricFamily(f"contextstore_{name}", text, labels=[])
-    if value is not None:
-        family.add_metric([], value)
-    return family
-
-
-def by_cause(name: str, meaning: str, counts: Mapping[str, int]) -> Metric:
-    family = CounterMetricFamily(f"contextstore_{name}", meaning, labels=["cause"])
+def by_cause(name: str, meaning: str, counts: Mapping[str, int], label: str = "cause") -> Metric:
+    family = CounterMetricFamily(f"contextstore_{name}", meaning, labels=[label])
     for cause, count in sorted(counts.items()):
         family.add_metric([cause], count)
     return family

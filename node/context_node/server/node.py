@@ -1,4 +1,4 @@
-"""Starts and stops a node.
+"""A node: builds its parts, starts and stops them, and passes the events of replicas to them.
 
 After a failure of the log the node discards the engine and its memory, and reads the disk again
 (P10).
@@ -6,26 +6,280 @@ After a failure of the log the node discards the engine and its memory, and read
 
 import asyncio
 import zlib
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from functools import partial
+from typing import TYPE_CHECKING, Any
 
+from context_node.admission.scheduler import Admission
+from context_node.cluster.consistency_check import note_comparison
 from context_node.cluster.membership import StoreRemoved
+from context_node.cluster.reports import share_rates
+from context_node.cluster.status.reporter import LocalStatus
+from context_node.compactors.scheduler import Scheduler
+from context_node.contexts.api.errors import ApiError
+from context_node.contexts.shard.commands import NEWEST
+from context_node.contexts.shard.shard_state import Event
 from context_node.embeddings.store import remove_vectors
+from context_node.health.cluster_view import ArchiveView
+from context_node.replication.engine import Engine
 from context_node.replication.maintenance.loop import Maintenance
 from context_node.replication.maintenance.scrub import Scrub
-from context_node.server.parts import NodeParts
+from context_node.replication.replica import Replica, ReplicaOptions
+from context_node.replication.replica_store import ReplicaStore
+from context_node.server.cluster_parts import ClusterParts
+from context_node.server.health import HealthWatch
+from context_node.server.options import NodeOptions
+from context_node.server.recovery import Recovery
+from context_node.service.appends.deltas import OpenRevisions
+from context_node.service.files.upkeep import FileMover, IdleUploads
+from context_node.service.history import Cold, HistoryReader
+from context_node.service.preparation import MessagePreparer
+from context_node.service.privacy.expiry import Expiry
+from context_node.service.routing import OperationRouter
+from context_node.service.search.recalls import RecallCounts, Recaller
+from context_node.service.search.searcher import Searcher
+from context_node.service.service import NodeState, Service, ServiceParts
+from context_node.service.streams.subscriptions import notify_subscriptions
+from context_node.service.windows.window_reads import WindowCache
+from context_node.storage.data_directory import DataDirectory
+from context_node.storage.disk import Worker
 from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError
+from context_node.storage.log.log_file import LogOptions
+from context_node.storage.log.log_store import LogStore
+from context_node.storage.state.state_store import StateOptions
+from context_node.transport.mesh import Transport
+
+if TYPE_CHECKING:
+    from context_node.embeddings.embeddings import Embeddings
+
 
 PROBE_BYTES = 8 << 20
 """Minimum free space at which a node recovers from a full disk."""
 
 
-class Node(NodeParts):
+class Node:
     """The whole service of one process. Call `start`, use `service`, call `stop`."""
 
-    restarts = 0
-    """Number of recoveries from a full disk or a corrupt log without a restart of the process."""
-    _is_starting_over = False
+    def __init__(
+        self,
+        options: NodeOptions,
+        *,
+        now_ms: Callable[[], int],
+        random_bytes: Callable[[int], bytes],
+        on_fatal: Callable[[BaseException], None],
+        make_worker: Callable[[asyncio.AbstractEventLoop, str], Worker] = Worker,
+        make_transport: Callable[..., Transport] = Transport,
+    ) -> None:
+        """Connect the parts to each other. None of them runs yet. `on_fatal` is called when the
+        process must exit. Raises `SecretError`."""
+        self.options = options
+        self._loop = asyncio.get_running_loop()
+        self.state = NodeState(options.node_name)
+        self.restarts = 0
+        """Number of recoveries from a full disk or a corrupt log without a restart of the
+        process."""
+        self._is_starting_over = False
+        self.maintenance: Maintenance | None = None
+        self.scrub: Scrub | None = None
+        self.tasks = Tasks(self._task_failed)
+        """Tasks that the node needs: the process exits if one fails."""
+        self._harmless_tasks = Tasks(self._harmless_task_failed)
+        self._lasting_tasks = Tasks(self._harmless_task_failed)
+        """They go on while the node recovers from a fault of its disk."""
+        self._now_ms = now_ms
+        self._random_bytes = random_bytes
+        self._on_fatal = on_fatal
+        self._make_worker = make_worker
+        self._maintenance_worker = make_worker(self._loop, "checkpoint")
+        self._archive_note: Callable[[Replica, Event], None] | None = None
+        self._archive_health: Callable[[], ArchiveView | None] = lambda: None
+        self.windows = WindowCache(options.window_cache_bytes)
+        self.open_revisions = OpenRevisions()
+        self.recalls = RecallCounts()
+        self.store = self._make_store()
+        self.shards = self.store.shards
+        self.health = self._make_health()
+        """Measures while the caller runs it."""
+        self.cluster = self._make_cluster(make_transport) if options.cluster.is_on else None
+        self.admin = None if self.cluster is None else self.cluster.admin
+        self.overview = self.admin or self._make_status()
+        self.histories = HistoryReader()
+        self.embeddings = self._make_embeddings()
+        self.expiry = Expiry(
+            self.shards,
+            options.rules,
+            options.retention or "",
+            has_archive=options.archive.is_on,
+            now_ms=now_ms,
+        )
+        self.runs = Scheduler(self.store, options.rules, now_ms)
+        """For the compactors, which the caller runs."""
+        self.admission = Admission(options.limits.admission)
+        if self.cluster is not None:
+            members, connections = self.cluster.members, self.cluster.connections
+            share_rates(self.admission.rates, members, connections, self.admission.clock)
+        self.service = self._make_service()
+        self.idle_uploads = IdleUploads(self.shards, now_ms)
+        self.file_mover = None
+        if options.bucket is not None:
+            self.file_mover = FileMover(
+                self.shards, options.bucket, lambda: self.store.cluster_id, now_ms, random_bytes
+            )
+        self._recovery = Recovery(self.store, self.cluster, self.health, options, now_ms)
+
+    def _make_store(self) -> ReplicaStore:
+        options = self.options
+        log = LogOptions(wal_bytes_max=options.wal_bytes_max, synchronous=options.log_synchronous)
+        state = StateOptions(
+            synchronous=options.state_synchronous,
+            exclusive=options.exclusive_state,
+            has_index=options.search_index,
+        )
+        directory = DataDirectory(
+            str(options.data_dir),
+            options.shards,
+            log,
+            state,
+            options.disk,
+            options.state_cache_bytes,
+        )
+        return ReplicaStore(
+            directory,
+            options.shards,
+            ReplicaOptions(
+                queued_bytes_max=options.proposal_queue_bytes_max,
+                revision=options.revision,
+                election_ticks=options.cluster.election_ticks,
+                heartbeat_ticks=options.cluster.heartbeat_ticks,
+                disk_reserve_bytes=options.disk_reserve_bytes,
+            ),
+            loop=self._loop,
+            random_bytes=self._random_bytes,
+            worker=self._maintenance_worker,
+            on_event=self._on_event,
+            on_compared=self._on_compared,
+            on_purge=self._on_unreported_purge,
+            level=self._level,
+        )
+
+    def _make_health(self) -> HealthWatch:
+        return HealthWatch(
+            self.store,
+            self.options.disk,
+            str(self.options.data_dir),
+            self._now_ms,
+            pauses=lambda: 0 if self.cluster is None else self.cluster.heartbeat.pauses.count,
+            full_nodes=lambda: () if self.cluster is None else self.cluster.reports.full_nodes(),
+            compare=lambda: {} if self.cluster is None else self.cluster.watch.compare(),
+        )
+
+    def _make_embeddings(self) -> "Embeddings | None":
+        if self.options.embeddings.model is None:
+            return None
+        from context_node.embeddings.embeddings import Embeddings  # It loads NumPy.
+
+        return Embeddings(
+            self.options.embeddings,
+            self.shards,
+            self.histories,
+            data_dir=str(self.options.data_dir),
+            jitter=lambda: self._random_bytes(1)[0] / 256,
+        )
+
+    def _make_status(self) -> LocalStatus:
+        return LocalStatus(
+            store=self.store,
+            name=self.options.node_name,
+            version=self.options.version,
+            revision=self.options.revision,
+            ready=self.state.ready,
+            archive_health=lambda: self._archive_health(),
+            health=self.health.report,
+        )
+
+    def _make_cluster(self, make_transport: Callable[..., Transport]) -> ClusterParts:
+        return ClusterParts(
+            self.options,
+            self.store,
+            now_ms=self._now_ms,
+            random_bytes=self._random_bytes,
+            worker=self._maintenance_worker,
+            make_transport=make_transport,
+            local=self._make_status(),
+            policy_errors=lambda: self.runs.errors(),
+            conditions=self.health.conditions,
+            spawn=self.tasks.spawn,
+            spawn_harmless=self._harmless_tasks.spawn,
+        )
+
+    def _make_service(self) -> Service:
+        options, cluster, router = self.options, self.cluster, None
+        if cluster is not None:
+            router = OperationRouter(
+                self.shards, cluster.members, cluster.reports, cluster.endpoint, self.admission
+            )
+        preparer = MessagePreparer(options.counting_threads)
+        searcher = Searcher(is_on=options.search_index, embeddings=self.embeddings)
+        parts = ServiceParts(
+            shards=self.shards,
+            histories=self.histories,
+            preparer=preparer,
+            cache=self.windows,
+            open_revisions=self.open_revisions,
+            runs=self.runs,
+            searcher=searcher,
+            recaller=Recaller(
+                searcher, self.histories, preparer, self.recalls, options.recall_timeout_ms / 1000
+            ),
+            router=router,
+            rules=options.rules,
+            defaults=options.defaults,
+            stream_lag_max=options.stream_lag_messages_max,
+            upload_bytes_per_second=options.limits.upload_bytes_per_second,
+            has_archive=options.archive.is_on,
+            bucket=options.bucket,
+            embeddings=self.embeddings,
+            worker=self._maintenance_worker,
+            cluster_id=lambda: self.store.cluster_id,
+            now_ms=self._now_ms,
+            random_bytes=self._random_bytes,
+        )
+        return Service(parts, self.state)
+
+    def _make_engine(self, log: LogStore) -> Engine:
+        worker, boot = self._make_worker(self._loop, "commit"), self._random_bytes(8)
+        if self.cluster is None:
+            return Engine(self._loop, log, boot=boot, worker=worker, on_failure=self._log_failed)
+        return Engine(
+            self._loop,
+            log,
+            boot=boot,
+            worker=worker,
+            on_failure=self._log_failed,
+            send=self.cluster.raft_messages.send,
+            on_snapshot=self.cluster.snapshot_transfers.install,
+            slow_disk_s=self.cluster.options.slow_disk_s,
+        )
+
+    def use_archive(
+        self,
+        cold: Cold,
+        note: Callable[[Replica, Event], None],
+        health: Callable[[], ArchiveView | None] = lambda: None,
+    ) -> None:
+        """Read trimmed messages from `cold`, and pass every event of every replica to `note` before
+        subscribers get it. `note` must be quick and must not raise. `health` is for reports."""
+        self.histories.cold = cold
+        self._archive_note = note
+        self._archive_health = health
+
+    def conditions(self) -> list[tuple[str, str]]:
+        """The conditions of all nodes as this one knows them, each with the node's name."""
+        if self.cluster is None:
+            return [(self.options.node_name, condition) for condition in self.health.conditions()]
+        return [(node.name, condition) for node, condition in self.cluster.watch.conditions()]
+
+    # --- start and stop ---------------------------------------------------------------------------
 
     async def start(self) -> None:
         """Recover from the disk and serve.
@@ -58,8 +312,7 @@ class Node(NodeParts):
     async def _serve(self) -> None:
         """Recover the replicas, start the background tasks, and accept requests."""
         engine, notes = await self._recovery.open(
-            partial(self._make_engine, on_failure=self._log_failed),
-            is_process_start=not self._is_starting_over,
+            self._make_engine, is_process_start=not self._is_starting_over
         )
         phase = zlib.crc32(notes.identity.store_uuid.encode()) / (1 << 32)
         self.maintenance = Maintenance(
@@ -175,3 +428,97 @@ class Node(NodeParts):
             self.restarts += 1
             self._is_starting_over = False
             return
+
+    # --- events of replicas -------------------------------------------------------------------
+
+    def _on_event(self, replica: Replica, event: Event) -> None:
+        if event.kind == "discarded":
+            self._note_purge()
+            return
+        if event.kind in ("purged", "message_erased", "erased"):
+            # Every replica vacuums its files. After an erasure in the archive, the bytes to remove
+            # are those of the context's id.
+            self._note_purge()
+            if event.kind == "erased":
+                return
+            self.windows.forget(event.context_id)
+            self.open_revisions.take(event.context_id)
+            if self.histories.cold is not None:
+                self.histories.cold.forget(event.context_id)
+        if self._archive_note is not None:
+            self._archive_note(replica, event)
+        self.runs.due.note(replica, event)
+        if self.embeddings is not None:
+            self.embeddings.indexer.note(replica, event)
+        notify_subscriptions(replica, event)
+
+    def _on_compared(self, replica: Replica, mark: str) -> None:
+        if self.cluster is not None:
+            self.cluster.consistency_checks.note(replica, mark)
+
+    async def _compare(self, replica: Replica) -> bool:
+        """See `Scrub`."""
+        try:
+            return self.admin is None or note_comparison(
+                replica, await self.admin.compare(replica.shard)
+            )
+        except ApiError:
+            return False
+
+    def _on_unreported_purge(self, shard: int) -> None:
+        self.windows.forget_shard(shard)
+        self.open_revisions.clear()
+        self._note_purge()
+
+    def _note_purge(self) -> None:
+        if self.maintenance is not None:
+            self.maintenance.vacuum.note_purge()
+
+    def _level(self) -> int:
+        return NEWEST if self.cluster is None else self.cluster.members.level()
+
+    # --- failed tasks -------------------------------------------------------------------------
+
+    def _task_failed(self, _task: "asyncio.Task[None]", error: BaseException) -> None:
+        engine = self.store.engine
+        if isinstance(error, StoreRemoved) and engine is not None and not engine.is_failed:
+            # So the next start does not use the replicas that are still on the disk.
+            engine.with_log(lambda log: log.notes.note_removed())
+        self._on_fatal(error)
+
+    def _harmless_task_failed(self, task: "asyncio.Task[None]", error: BaseException) -> None:
+        self._loop.call_exception_handler(
+            {"message": f"{task.get_name()} failed", "exception": error, "task": task}
+        )
+
+
+class Tasks:
+    """The background tasks of one owner, which handles their failures and cancels them.
+    `on_failure` is called with each failed task and its error."""
+
+    def __init__(self, on_failure: Callable[["asyncio.Task[None]", BaseException], None]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._on_failure = on_failure
+        self._running: dict[asyncio.Task[None], None] = {}
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        """Run a coroutine in the background."""
+        task: asyncio.Task[None] = self._loop.create_task(work, name=name)
+        self._running[task] = None
+        task.add_done_callback(self._done)
+
+    def _done(self, task: "asyncio.Task[None]") -> None:
+        self._running.pop(task, None)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._on_failure(task, error)
+
+    def has(self, name: str) -> bool:
+        """Whether a task of this name is running."""
+        return any(task.get_name() == name for task in self._running)
+
+    async def cancel(self) -> None:
+        """Cancel every task except the calling one, and wait until they have ended."""
+        tasks = [task for task in self._running if task is not asyncio.current_task()]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,7 +1,18 @@
-"""The options of a node: its settings, and what follows from them."""
+"""The options of a node: its settings, and what follows from them.
+
+The sizes of the caches follow from the memory limit of the process:
+
+    shares = cache_shares(settings.memory_limit or memory_limit())
+
+docs/design/storage.md ("Caches follow the memory limit") has the measurements.
+"""
 
 import os
+from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from pathlib import Path, PurePosixPath
+from typing import NamedTuple
 
 import msgspec
 
@@ -9,14 +20,25 @@ from context_node import __version__
 from context_node.backup.destination import Destination, open_destination
 from context_node.backup.errors import BackupError
 from context_node.cluster.members import address
-from context_node.config.settings import ClusterOptions, Settings
+from context_node.config.settings import MIB, ClusterOptions, Settings
 from context_node.contexts.shard.commands import NEWEST, Defaults, Rules
 from context_node.security.tls import Credentials
 from context_node.server.exits import CannotStart
-from context_node.server.memory import cache_shares, memory_limit
 from context_node.service.preparation import defaults_for
 from context_node.storage.disk import REAL_DISK, DiskAccess
 from context_node.storage.sqlite import Synchronous
+
+UNLIMITED_BYTES = 512 * MIB
+"""The limit that a process without one assumes, unless the machine has less. Other programs may
+share the machine."""
+
+RESERVED_BYTES = 256 * MIB
+"""Memory that is no cache: the code, one vocabulary, the log and changes that wait for a flush."""
+
+CACHED_SHARE = 0.8
+"""The share of the other memory that caches get. The rest is for requests and fragmentation."""
+
+CACHES_BYTES_MIN = 32 * MIB
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -87,6 +109,57 @@ def node_options(settings: Settings, peer_tls: Credentials | None = None) -> Nod
         window_cache_bytes=caches.windows,
         state_cache_bytes=caches.pages,
     )
+
+
+class CacheShares(NamedTuple):
+    """The maximum size of each cache, in bytes."""
+
+    windows: int
+    """Windows as they were written for reads."""
+    contexts: int
+    """Loaded contexts."""
+    pages: int
+    """SQLite's page caches of all state databases."""
+    archive: int
+    """Messages that were read from the archive."""
+
+
+def cache_shares(limit_bytes: int) -> CacheShares:
+    """The caches of a process that may use `limit_bytes`. Rendered windows get most: they save the
+    most time per byte, and the kernel caches pages too."""
+    percent = max(CACHES_BYTES_MIN, int((limit_bytes - RESERVED_BYTES) * CACHED_SHARE)) // 100
+    return CacheShares(
+        windows=74 * percent, contexts=15 * percent, pages=7 * percent, archive=4 * percent
+    )
+
+
+def memory_limit(root: Path = Path("/")) -> int:
+    """The memory that this process may use, in bytes: the lowest limit of its cgroup and the
+    cgroups above it. `root` is the directory with `proc` and `sys`."""
+    machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    limits = []
+    for path in _limit_files(root):
+        with suppress(OSError, ValueError):  # no such level, or "max"
+            limits.append(int(path.read_text()))
+    # Version 1 has a huge number for "no limit".
+    return min([each for each in limits if each < machine], default=min(machine, UNLIMITED_BYTES))
+
+
+def _limit_files(root: Path) -> Iterator[Path]:
+    """The files that may have a limit; see cgroups(7). A container sees its own cgroup at the top
+    of the mount, even if /proc names the path on the host."""
+    try:
+        lines = (root / "proc/self/cgroup").read_text().splitlines()
+    except OSError:
+        return
+    for line in lines:
+        _, controllers, name = line.split(":", 2)
+        group = PurePosixPath(name.lstrip("/"))
+        for level in (group, *group.parents):
+            if not controllers:
+                yield root / "sys/fs/cgroup" / level / "memory.max"
+            elif "memory" in controllers.split(","):
+                yield root / "sys/fs/cgroup/memory" / level / "memory.limit_in_bytes"
 
 
 def _check_addresses(cluster: ClusterOptions) -> None:

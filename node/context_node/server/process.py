@@ -1,4 +1,5 @@
-"""Runs a node as a process: starts it, reports that it is ready, and stops it on a signal.
+"""Runs a node as a process: adds the HTTP API and the compactors, starts it, reports that it is
+ready, and stops it on a signal.
 
 The order of a stop matters: readiness fails; the node serves for `drain_s` more, until load
 balancers have noticed; it refuses new requests and finishes current ones; it stores everything and
@@ -13,11 +14,15 @@ import errno
 import gc
 import logging
 import os
+import random
+import resource
 import signal
 import sys
-from collections.abc import Collection, Coroutine, Iterable, Iterator
+import time
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import cache
 from typing import Any
 
 import apsw
@@ -27,21 +32,26 @@ from aiohttp import web
 
 from context_node import __version__
 from context_node.admin import balancer
+from context_node.cluster.members import address
 from context_node.compactors.runner import STOP_S as COMPACTORS_STOP_S
+from context_node.compactors.runner import Compactors
 from context_node.config.settings import Settings
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.api.requests import ListContexts
+from context_node.http.app import build_app
 from context_node.http.server import HttpServer, serve
 from context_node.security.api_keys import KeyRing
 from context_node.security.cluster_secrets import ClusterSecrets, SecretError
+from context_node.security.ticket_key import ticket_key
 from context_node.security.tls import Credentials
-from context_node.server.assembly import build_compactors, build_http_api, client_url, now_ms
 from context_node.server.exits import WORK_FAILED, CannotStart, stopped_by
-from context_node.server.node import Node
+from context_node.server.metrics import Metrics, node_registry
+from context_node.server.node import Node, Tasks
 from context_node.server.options import node_options
 from context_node.server.reload import Reloaded, credentials, key_ring, reload_all, watch_files
 from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError
 from context_node.telemetry.logs import configure_logging
+from context_node.telemetry.tracing import TracingError, create_tracer
 from context_node.tokens import preload
 
 logger = logging.getLogger("contextstore.process")
@@ -53,6 +63,26 @@ AFTER_CORRUPTION = (
 
 STOP_TIMEOUT_S = 30.0
 """Maximum time of a stop, in addition to `drain_s` and the request timeout."""
+
+COLLECTED_AFTER = (30_000, 1, 40)
+"""Thresholds of the cyclic garbage collector (`gc.set_threshold`).
+
+Requests leave almost no cycles, so a collection blocks the event loop for nothing. The first
+threshold is above the objects of some hundred waiting requests, whose number swings under load. A
+full collection runs after two million surviving objects. Python's own rule, that a quarter of all
+objects must be new, does not help while there are few objects.
+"""
+
+FILES_RESERVED = 160
+"""Open files reserved for the log, listening sockets, pipes, and connections that are being
+refused."""
+
+FILES_PER_SHARD = 3
+"""Open files of one shard: its state database, the write-ahead log and the index of that. With 32
+shards, 256 files are reserved in total."""
+
+CONNECTIONS_MIN = 16
+"""Minimum number of connections, regardless of the limit of open files."""
 
 
 @dataclass(slots=True)
@@ -78,16 +108,6 @@ class Shutdown:
                 reason += f". {AFTER_CORRUPTION}"
             logger.critical("the node failed", extra={"event": "node_failed", "reason": reason})
         self.requested.set()
-
-    def watch(self, work: Coroutine[Any, Any, None], name: str) -> "asyncio.Task[None]":
-        """Start a task whose failure stops the process."""
-        task = asyncio.create_task(work, name=name)
-        task.add_done_callback(self._task_ended)
-        return task
-
-    def _task_ended(self, task: "asyncio.Task[None]") -> None:
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self.failed(error)
 
 
 def run_process(settings: Settings, *, warnings: Iterable[str] = (), is_dev: bool) -> int:
@@ -138,26 +158,36 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
         ("cluster_secret", secrets),
     ]
     files = [Reloaded(name, one) for name, one in named if one is not None]
-    listen_to_signals(shutdown, files)
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, shutdown.signalled, number)
+    loop.add_signal_handler(signal.SIGHUP, reload_all, files)
     archiver, archive_metrics = None, None
     if settings.archive.is_on:
         from context_node.server.archive import connect_archive  # It loads asyncpg.
 
         archiver, archive_metrics = connect_archive(node, now_ms)
-    compactors = build_compactors(node)
+    compactors = Compactors(
+        node.runs,
+        node.service.compactions.compact,
+        node.service.files.with_files,
+        settings.compactors,
+        now_ms=now_ms,
+        jitter=random.random,
+    )
     http_api = build_http_api(node, keyring, secrets, archive_metrics, compactors)
     # Listen before the node is ready, so that probes find a live process and clients get the reason
     # for the wait.
     server = await listen(http_api, settings, client_tls)
     if node.cluster is not None:
         node.cluster.membership.advertise(client_url(settings, server.port))
-    files_watch = shutdown.watch(watch_files(files), "files")
+    tasks = Tasks(lambda _task, error: shutdown.failed(error))
+    tasks.spawn(watch_files(files), "files")
     node.health.use(
-        lambda: server.environment.metrics.refused_overload,
+        lambda: server.environment.refused_overload,
         compactors.paused_count,
         [one for one in (client_tls, peer_tls) if one is not None],
     )
-    services: list[asyncio.Task[None]] = []
     try:
         with explained_start_errors(settings):
             if node.cluster is not None:
@@ -168,29 +198,130 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
         if not shutdown.requested.is_set():
             if node.admin is not None and settings.cluster.rebalance == "auto":
                 balancing = balancer.run(node.admin, repair_after_s=settings.cluster.repair_after_s)
-                services.append(shutdown.watch(balancing, "balancer"))
+                tasks.spawn(balancing, "balancer")
             if archiver is not None:
-                services.append(shutdown.watch(archiver.run(), "archive"))
-            services.append(shutdown.watch(compactors.run(), "compactors"))
-            services.append(shutdown.watch(node.health.run(node.conditions), "health"))
+                tasks.spawn(archiver.run(), "archive")
+            tasks.spawn(compactors.run(), "compactors")
+            tasks.spawn(node.health.run(node.conditions), "health")
             relieve_collector()
             await report_ready(settings, node, server, is_dev)
             await shutdown.requested.wait()
     finally:
-        for task in (files_watch, *services):
-            task.cancel()
+        cancelling = asyncio.create_task(tasks.cancel())
         # The compactors report their unfinished runs, which needs a working node.
-        await asyncio.wait([files_watch, *services], timeout=COMPACTORS_STOP_S)
+        await asyncio.wait([cancelling], timeout=COMPACTORS_STOP_S)
         await stop(settings, node, server, shutdown)
-        await asyncio.gather(files_watch, *services, return_exceptions=True)
+        await cancelling
     return WORK_FAILED if shutdown.fatal is not None else 0
 
 
-def listen_to_signals(shutdown: Shutdown, files: Collection[Reloaded]) -> None:
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, shutdown.signalled, number)
-    loop.add_signal_handler(signal.SIGHUP, reload_all, files)
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+def build_http_api(
+    node: Node,
+    keyring: KeyRing | None,
+    secrets: ClusterSecrets | None,
+    archive_metrics: Metrics | None,
+    compactors: Compactors,
+) -> web.Application:
+    settings = node.options
+    try:
+        tracer = create_tracer(settings.node_name, __version__)
+    except TracingError as error:
+        raise CannotStart(str(error)) from error
+    return build_app(
+        node.service,
+        version=__version__,
+        node_name=settings.node_name,
+        limits=replace(settings.limits, connections_max=connections_max(settings)),
+        admission=node.admission,
+        keyring=keyring,
+        open_mode=settings.open_mode,
+        registry=node_registry(node, keyring, compactors, archive_metrics),
+        cors_origins=settings.cors_origins,
+        host=settings.host,
+        allowed_hosts=allowed_hosts(settings),
+        access_log=settings.access_log,
+        tracer=tracer,
+        admin=node.admin,
+        overview=node.overview,
+        ticket_keys=ticket_keys(settings, secrets),
+    )
+
+
+def client_url(settings: Settings, port: int) -> str:
+    """The URL that a node advertises to clients. `port` is the one that it listens on."""
+    cluster = settings.cluster
+    if cluster.client_url is not None:
+        return cluster.client_url
+    host = settings.host
+    if host in ("0.0.0.0", "::"):
+        host = address(cluster.peer_address)[0] if cluster.peer_address else cluster.peer_host
+    scheme = "http" if settings.tls_cert_file is None else "https"
+    return f"{scheme}://[{host}]:{port}" if ":" in host else f"{scheme}://{host}:{port}"
+
+
+def allowed_hosts(settings: Settings) -> tuple[str, ...]:
+    """The setting, and the host that a node of a cluster advertises."""
+    if not settings.cluster.is_on:
+        return settings.allowed_hosts
+    return (*settings.allowed_hosts, client_url(settings, settings.port).partition("://")[2])
+
+
+def ticket_keys(
+    settings: Settings, secrets: ClusterSecrets | None
+) -> Callable[[], tuple[bytes, ...]]:
+    """The keys of stream tickets, read at the first ticket: then the data directory exists."""
+    if secrets is not None:
+        return lambda: secrets.keys(b"ctxp ticket")
+    own = cache(ticket_key)
+    return lambda: (own(settings.data_dir),)
+
+
+def connections_max(settings: Settings) -> int:
+    """The setting `connections_max`, or fewer, with a warning, if the limit of open files does not
+    allow as many."""
+    files_max = raise_files_limit()
+    allowed = connections_within(files_max, settings.shards)
+    if allowed >= settings.limits.connections_max:
+        return settings.limits.connections_max
+    logger.warning(
+        "the limit of open files allows fewer connections",
+        extra={
+            "event": "connections_lowered",
+            "connections_max": allowed,
+            "wished": settings.limits.connections_max,
+            "open_files_max": files_max,
+        },
+    )
+    return allowed
+
+
+def raise_files_limit() -> int:
+    """Raise the soft limit of open files to the hard limit, which needs no privilege. Returns the
+    limit in force.
+
+    The soft limit is often 1024 for programs that use select(2); this program does not.
+    """
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    try:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    except (OSError, ValueError):
+        return soft  # some systems refuse a limit above the kernel's own (macOS: "unlimited")
+    return hard
+
+
+def connections_within(files_max: int, shards: int) -> int:
+    """The number of connections that a limit of `files_max` open files allows, at least
+    CONNECTIONS_MIN.
+
+    Files for the databases are reserved first: many clients must not make a write to disk fail.
+    """
+    if files_max == resource.RLIM_INFINITY:
+        return 2**31
+    return max(CONNECTIONS_MIN, files_max - FILES_RESERVED - FILES_PER_SHARD * shards)
 
 
 async def listen(app: web.Application, settings: Settings, tls: Credentials | None) -> HttpServer:
@@ -262,16 +393,6 @@ def explained_start_errors(settings: Settings) -> Iterator[None]:
         ) from error
     except RuntimeError as error:  # a peer address in use, a refused join, an unsafe SQLite
         raise CannotStart(str(error)) from error
-
-
-COLLECTED_AFTER = (30_000, 1, 40)
-"""Thresholds of the cyclic garbage collector (`gc.set_threshold`).
-
-Requests leave almost no cycles, so a collection blocks the event loop for nothing. The first
-threshold is above the objects of some hundred waiting requests, whose number swings under load. A
-full collection runs after two million surviving objects. Python's own rule, that a quarter of all
-objects must be new, does not help while there are few objects.
-"""
 
 
 def relieve_collector() -> None:

@@ -6,6 +6,7 @@ The recovered data is durable before the node serves (P9).
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 
 from context_node.cluster.members import recorded_nodes
 from context_node.cluster.membership import StoreCopied, StoreRemoved
@@ -29,35 +30,29 @@ REPLICATED_NODES_MIN = 3
 """A smaller cluster has one replica of each shard, so it cannot repair one."""
 
 
+@dataclass(frozen=True, slots=True)
 class Recovery:
-    """Opens the replicas of `store`. `cluster` is None for a node without a cluster."""
+    """Opens the replicas of `store`."""
 
-    def __init__(
-        self,
-        store: ReplicaStore,
-        cluster: ClusterParts | None,
-        health: HealthWatch,
-        options: NodeOptions,
-        now_ms: Callable[[], int],
-    ) -> None:
-        self._store = store
-        self._cluster = cluster
-        self._health = health
-        self._options = options
-        self._now_ms = now_ms
+    store: ReplicaStore
+    cluster: ClusterParts | None
+    """None for a node without a cluster."""
+    health: HealthWatch
+    options: NodeOptions
+    now_ms: Callable[[], int]
 
     async def open(
         self, make_engine: Callable[[LogStore], Engine], *, is_process_start: bool
     ) -> tuple[Engine, LogNotes]:
         """Read the log, join the cluster and open the replicas. Raises as `Node.start`, and then
         leaves no file and no port open."""
-        store, cluster = self._store, self._cluster
+        store, cluster = self.store, self.cluster
         store.directory.create()
-        now_ms = self._now_ms()
+        now_ms = self.now_ms()
         log = store.open_log(now_ms)
         try:
             if log.notes.is_removed and cluster is not None and cluster.options.renew_removed:
-                log = store.clear(self._now_ms())
+                log = store.clear(self.now_ms())
             if is_process_start:
                 await self._note_start(log, now_ms)
             recovered = await self._recover(log)
@@ -81,7 +76,7 @@ class Recovery:
     def replace_corrupt_log(self, error: StorageCorrupt) -> bool:
         """Give a member an empty log, with which it returns to the cluster without replicas: they
         may have forgotten votes and entries (P14). False if that is no cure for `error`."""
-        directory = self._store.directory
+        directory = self.store.directory
         if error.path != directory.log_path:
             return False
         directory.note_corruption(error)
@@ -107,7 +102,7 @@ class Recovery:
                 raise engine.failure or AssertionError("an engine fails with a reason")
             for replica in waiting:
                 if replica.failure is not None:
-                    stopped = StorageFailed(str(self._options.data_dir), "start", replica.failure)
+                    stopped = StorageFailed(str(self.options.data_dir), "start", replica.failure)
                     raise replica.store.corruption or stopped
                 if not replica.leads:
                     replica.group.campaign()
@@ -115,36 +110,33 @@ class Recovery:
             for replica in replicas.values():
                 if (
                     replica.is_healthy
-                    and replica.machine.changes.pending_bytes
-                    > self._options.maintenance.flush_bytes
+                    and replica.machine.changes.pending_bytes > self.options.maintenance.flush_bytes
                 ):
                     replica.flush()
             await asyncio.sleep(0.001)
-        if self._cluster is None and not all(
-            replica.is_only_voter for replica in replicas.values()
-        ):
-            self._store.close()
-            raise StorageFailed(str(self._options.data_dir), "start", BELONGS)
+        if self.cluster is None and not all(replica.is_only_voter for replica in replicas.values()):
+            self.store.close()
+            raise StorageFailed(str(self.options.data_dir), "start", BELONGS)
 
     async def report_failure(self, error: BaseException) -> None:
         """Tell the other nodes why this one ends."""
-        if self._cluster is not None and not isinstance(error, StoreRemoved | StoreCopied):
-            restarting = (NodeCondition.RESTARTING,) if self._health.is_restarting else ()
+        if self.cluster is not None and not isinstance(error, StoreRemoved | StoreCopied):
+            restarting = (NodeCondition.RESTARTING,) if self.health.is_restarting else ()
             reason = str(error) or type(error).__name__
-            await self._cluster.status.send_notice((*restarting, NodeCondition.FAILED), reason)
+            await self.cluster.status.send_notice((*restarting, NodeCondition.FAILED), reason)
 
     async def _note_start(self, log: LogStore, now_ms: int) -> None:
         """Record the start before the recovery, which needs the most memory. A node that keeps
         crashing says so to the others at once. It may crash again before its first report."""
         log.notes.note_start(now_ms)
         log.notes.commit()
-        if self._cluster is not None and self._health.is_restarting:
-            await self._cluster.status.send_notice((NodeCondition.RESTARTING,), "")
+        if self.cluster is not None and self.health.is_restarting:
+            await self.cluster.status.send_notice((NodeCondition.RESTARTING,), "")
 
     async def _recover(self, log: LogStore) -> dict[int, RecoveredShard]:
         """The replicas of this node: those that the log names, or new ones in an empty
         directory."""
-        store, cluster = self._store, self._cluster
+        store, cluster = self.store, self.cluster
         recovered = log.recover()
         if cluster is not None:
             cluster.bootstrap.check_cluster(log, bool(recovered))
@@ -154,14 +146,14 @@ class Recovery:
                 recovered = store.bootstrap(log)
         elif not recovered and cluster is None:
             # A member stays a member after all its replicas have moved away.
-            raise StorageFailed(str(self._options.data_dir), "start", BELONGS)
+            raise StorageFailed(str(self.options.data_dir), "start", BELONGS)
         store.check(log, recovered)
-        if cluster is None and log.notes.level < self._options.revision:
+        if cluster is None and log.notes.level < self.options.revision:
             # Without other nodes, no agreement on the feature level is needed.
-            log.notes.note_level(self._options.revision)
+            log.notes.note_level(self.options.revision)
             log.commit()
         store.remove_leftovers(recovered)
         return recovered if cluster is None else await cluster.bootstrap.enter(log, recovered)
 
     def _is_replicated(self, nodes: bytes) -> bool:
-        return self._cluster is not None and len(recorded_nodes(nodes)) >= REPLICATED_NODES_MIN
+        return self.cluster is not None and len(recorded_nodes(nodes)) >= REPLICATED_NODES_MIN

@@ -14,7 +14,7 @@ from context_node.contexts.compaction.plan import Strategy
 from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY, parse_strategy
 from context_node.contexts.shard.commands import AppendMessages, Defaults, RewriteWindow
 from context_node.contexts.shard.prepared_messages import PreparedMessage
-from context_node.http.handlers.new_messages import new_messages
+from context_node.http.schema.parsing import new_messages
 from context_node.service.preparation import defaults_for, preamble_change, prepare_all
 from context_node.service.windows.window_reads import WindowView
 from formats.validators import Submission

@@ -1,4 +1,4 @@
-"""Runs a node with an archive in the test's process, assembled as in `server/assembly.py`."""
+"""Runs a node with an archive in the test's process, assembled as in `server/process.py`."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable

@@ -1,13 +1,21 @@
-"""The commands `restore` and `verify-archive` with their options and help."""
+"""The commands `restore` and `verify-archive`: their options, help and summaries."""
 
+import os
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import click
 
-from context_node.cli.archive.jobs import open_archive, run_restore
+from context_node.archive.errors import ArchiveError
+from context_node.archive.postgres import PostgresOptions
+from context_node.archive.reader import ArchiveReader
+from context_node.backup.destination import open_destination
+from context_node.backup.erasures import KnownErasures, load_erasures
+from context_node.backup.errors import BackupError
+from context_node.cli.archive.restorer import PROBLEMS_SHOWN_MAX, Restorer, RestoreReport
 from context_node.cli.archive.verifier import FINDINGS_MAX, LATE, Verifier, VerifyReport
 from context_node.cli.remote.client import REQUEST_ERRORS, connected, reason
 from context_node.cli.remote.options import (
@@ -17,7 +25,36 @@ from context_node.cli.remote.options import (
     quiet_option,
 )
 from context_node.cli.remote.progress import ProgressBar
-from context_node.server.exits import WorkFailed
+from context_node.server.exits import CannotStart, WorkFailed
+
+URI = "CONTEXTSTORE_ARCHIVE_POSTGRES"
+
+
+@asynccontextmanager
+async def open_archive(
+    file: Path | None, schema: str, connections: int
+) -> AsyncIterator[ArchiveReader]:
+    """Open the archive whose URI is in `file`, or else in the environment. Raises `CannotStart` if
+    that fails, `WorkFailed` if a later read fails."""
+    try:
+        uri = os.environ.get(URI, "").strip() if file is None else read_file(file)
+    except ArchiveError as error:
+        raise CannotStart(f"{error}.") from error
+    if file is None and not uri:
+        raise CannotStart(
+            f"The URI of the archive is missing. Set --archive-postgres-file FILE or {URI}."
+        )
+    archive = ArchiveReader(PostgresOptions(uri, schema), connections)
+    try:
+        try:
+            await archive.open()
+        except ArchiveError as error:
+            raise CannotStart(f"The archive cannot be read: {error}.") from error
+        yield archive
+    except ArchiveError as error:
+        raise WorkFailed(f"Reading the archive failed: {error}.") from error
+    finally:
+        await archive.close()
 
 
 def archive_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -104,18 +141,78 @@ async def restore_command(
         contextstore restore --from-postgres --archive-postgres-file uri --archive-schema before
         contextstore restore --from-postgres --url http://node:4000 --resume
     """
-    await run_restore(
-        archive_postgres_file,
-        archive_schema,
-        url,
-        key,
-        resume=resume,
-        verify=not no_verify,
-        repeats_erasures=not no_erasures,
-        erasures_from=erasures_from,
-        concurrency=concurrency,
-        quiet=quiet,
+    started = time.monotonic()
+    async with (
+        open_archive(archive_postgres_file, archive_schema, concurrency + 1) as archive,
+        connected(url, key) as client,
+    ):
+        totals = await archive.totals()
+        known = KnownErasures() if no_erasures else await _known_erasures(archive, erasures_from)
+        with ProgressBar("restore", totals.messages, unit=" messages", quiet=quiet) as progress:
+            restorer = Restorer(
+                client, archive, progress, concurrency=concurrency, resume=resume, known=known
+            )
+            await restorer.check_target()
+            await restorer.policies()
+            report = await restorer.run()
+        _print_restored(report, time.monotonic() - started)
+        if not no_verify:
+            started = time.monotonic()
+            with ProgressBar("verify", totals.contexts, unit=" contexts", quiet=quiet) as progress:
+                sums = await restorer.verify(progress)
+            click.echo(
+                f"Verified {sums.contexts:,} contexts, {sums.messages:,} messages,"
+                f" {sums.size_bytes:,} bytes in {time.monotonic() - started:.1f} s; blake2b of"
+                f" everything: {sums.digest.hexdigest()}"
+            )
+    if report.failed:
+        click.echo("Not restored, or different from the archive:")
+        for context_id in sorted(report.failed)[:PROBLEMS_SHOWN_MAX]:
+            click.echo(f"  {context_id}")
+        if len(report.failed) > PROBLEMS_SHOWN_MAX:
+            click.echo(f"  … and {len(report.failed) - PROBLEMS_SHOWN_MAX:,} more")
+        raise WorkFailed(
+            f"{len(report.failed):,} contexts failed; see above. Retry them with the same command"
+            " and --resume."
+        )
+
+
+async def _known_erasures(archive: ArchiveReader, destination_url: str | None) -> KnownErasures:
+    """The erasures that the archive and a destination of backups have records of."""
+    known = KnownErasures()
+    known.add(archive.cluster_id, await archive.erasures())
+    if destination_url is not None:
+        try:
+            destination = open_destination(destination_url, os.environ)
+            await load_erasures(destination, known, [archive.cluster_id])
+        except BackupError as error:
+            raise CannotStart(str(error)) from None
+    return known
+
+
+def _print_restored(report: RestoreReport, seconds: float) -> None:
+    rate = f" ({report.messages / seconds:,.0f} messages/s)" if report.messages and seconds else ""
+    click.echo(
+        f"Restored {report.contexts:,} contexts, {report.policies:,} policies: {report.messages:,}"
+        f" messages, {report.size_bytes:,} bytes in {seconds:.1f} s{rate}."
     )
+    if report.present:
+        click.echo(f"{report.present:,} contexts already existed.")
+    if report.cut:
+        click.echo(
+            f"{report.cut:,} contexts lack their newest messages, because these had not reached the"
+            " archive. Their windows were rebuilt."
+        )
+    if seqs := [seq for some in report.erased.values() for seq in some]:
+        click.echo(
+            f"{seqs.count(0):,} contexts and {len(seqs) - seqs.count(0):,} messages stay erased,"
+            " although the archive still had them."
+        )
+    if report.older:
+        click.echo(
+            f"{report.older:,} purged contexts were skipped, because newer contexts have the same"
+            " ids."
+        )
 
 
 @click.command("verify-archive")
@@ -172,20 +269,19 @@ async def verify_command(
     ):
         totals = await archive.totals(prefix)
         with ProgressBar("verify", totals.contexts, unit=" contexts", quiet=quiet) as progress:
+            verifier = Verifier(client, archive, progress, concurrency=concurrency)
             try:
-                report = await Verifier(client, archive, progress, concurrency=concurrency).run(
-                    prefix
-                )
+                report = await verifier.run(prefix)
             except REQUEST_ERRORS as error:
                 raise WorkFailed(f"Reading the cluster failed: {reason(error)}") from error
-    print_verified(report, time.monotonic() - started)
+    _print_verified(report, time.monotonic() - started)
     if report.differences:
         raise WorkFailed(f"{report.differences:,} differences; see above.")
     if strict and report.kinds[LATE]:
         raise WorkFailed(f"{report.kinds[LATE]:,} contexts are not completely archived yet.")
 
 
-def print_verified(report: VerifyReport, seconds: float) -> None:
+def _print_verified(report: VerifyReport, seconds: float) -> None:
     if report.findings:
         wide = max(len(finding.kind) for finding in report.findings)
         long = min(60, max(len(finding.context_id) for finding in report.findings))

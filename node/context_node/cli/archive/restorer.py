@@ -7,11 +7,11 @@ At most `concurrency` contexts are in progress, each with one part in memory. A 
 not stop the others.
 """
 
-import asyncio
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import aclosing
 from dataclasses import dataclass, field
+from hashlib import blake2b
 
 import msgspec
 
@@ -19,7 +19,9 @@ from context_node.archive.reader import ArchivedContextRow, ArchiveReader, Messa
 from context_node.backup.copies import ContextCopy, CopiedMessage, chunks
 from context_node.backup.erasures import KnownErasures
 from context_node.backup.row_checks import MALFORMED
+from context_node.cli.archive.verifier import Comparison, compare_messages
 from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context, reason
+from context_node.cli.remote.concurrency import for_each, in_order
 from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.shard.context import (
     ContextMeta,
@@ -60,6 +62,21 @@ class RestoreReport:
     """The ids of failed contexts."""
 
 
+class VerifiedTotals:
+    """The totals of a verification. The digest covers the id and history digest of each context,
+    ordered by id."""
+
+    def __init__(self) -> None:
+        self.contexts = self.messages = self.size_bytes = 0
+        self.digest = blake2b(digest_size=32)
+
+    def add(self, context_id: str, compared: Comparison) -> None:
+        self.contexts += 1
+        self.messages += compared.messages
+        self.size_bytes += compared.size_bytes
+        self.digest.update(context_id.encode() + b"\0" + compared.digest)
+
+
 class ContextFailed(Exception):
     """A context could not be restored. The message has the reason."""
 
@@ -78,7 +95,7 @@ class Restorable:
     """Its own instructions and tools, as stored."""
 
 
-async def restorable(archive: ArchiveReader, row: ArchivedContextRow) -> Restorable:
+async def _restorable(archive: ArchiveReader, row: ArchivedContextRow) -> Restorable:
     """Determine how much of a context can be restored. Raises `ArchiveError` or `ContextFailed`."""
     record = await archive.record(row)
     if record is None:
@@ -104,7 +121,7 @@ async def restorable(archive: ArchiveReader, row: ArchivedContextRow) -> Restora
 
 
 class Restorer:
-    """One run of a restore. Call `check_target`, `policies` and `run`, in this order."""
+    """One run of a restore. Call `check_target`, `policies`, `run` and `verify`, in this order."""
 
     def __init__(
         self,
@@ -112,9 +129,9 @@ class Restorer:
         archive: ArchiveReader,
         progress: ProgressBar,
         *,
-        concurrency: int = 8,
-        resume: bool = False,
-        known: KnownErasures | None = None,
+        concurrency: int,
+        resume: bool,
+        known: KnownErasures,
     ) -> None:
         self.report = RestoreReport()
         self._client, self._archive, self._progress = client, archive, progress
@@ -122,7 +139,7 @@ class Restorer:
         self._policies: set[str] = set()
         """The names of the archive's policies."""
         self._done = 0
-        self._known = known or KnownErasures()
+        self._known = known
 
     async def check_target(self) -> None:
         """Raise `CannotStart` if the cluster is not empty, unless this resumes a restore."""
@@ -155,32 +172,69 @@ class Restorer:
 
     async def run(self) -> RestoreReport:
         """Restore all contexts. Raises `ArchiveError` or `WorkFailed`."""
-        free = asyncio.Semaphore(self._concurrency)
-        newest = ""
-        try:
-            async with asyncio.TaskGroup() as tasks, aclosing(self._archive.contexts()) as rows:
-                async for row in rows:
-                    if row.id == newest:
-                        # An older context with this id was purged, but the purge had not reached
-                        # the archive.
-                        self.report.older += 1
-                        continue
-                    newest = row.id
-                    await free.acquire()
-                    tasks.create_task(self._context(row, free))
-        except ExceptionGroup as errors:
-            raise errors.exceptions[0] from None
+        async with aclosing(self._archive.contexts()) as rows:
+            await for_each(self._newest(rows), self._context, self._concurrency)
         return self.report
 
-    async def _context(self, row: ArchivedContextRow, free: asyncio.Semaphore) -> None:
-        try:
-            await self._restore(await restorable(self._archive, row))
-        except (ContextFailed, *REQUEST_ERRORS) as failure:
-            self.failed(row.id, reason(failure))
-        finally:
-            free.release()
+    async def verify(self, progress: ProgressBar) -> VerifiedTotals:
+        """Compare all restored histories with the archive. A context that differs counts as
+        failed. Raises `ArchiveError`."""
+        totals, left_out = VerifiedTotals(), {*self.report.failed, *self.report.erased}
 
-    def failed(self, context_id: str, why: str) -> None:
+        async def count(row: ArchivedContextRow, compared: Awaitable[Comparison]) -> None:
+            try:
+                totals.add(row.id, await compared)
+            except (ContextFailed, *REQUEST_ERRORS) as failure:
+                self._failed(row.id, str(failure))
+            progress.reached(
+                totals.contexts,
+                f"{totals.contexts:,} contexts, {totals.messages:,} messages,"
+                f" {totals.size_bytes / 1e6:,.0f} MB",
+            )
+
+        async with aclosing(self._archive.contexts()) as rows:
+            restored = (row async for row in self._newest(rows) if row.id not in left_out)
+            await in_order(restored, self._compare, count, self._concurrency)
+        return totals
+
+    async def _compare(self, row: ArchivedContextRow) -> Comparison:
+        """Raises `ContextFailed` unless the history is the same in cluster and archive."""
+        context = await _restorable(self._archive, row)
+        found = await compare_messages(
+            self._client, self._archive, row.id, row.incarnation, context.last_seq, context.opened
+        )
+        if (
+            unequal := found.missing.count
+            + found.differing.count
+            + found.patched.count
+            + found.newer
+        ):
+            raise ContextFailed(
+                f"Its history differs from the archive: {found.messages + found.newer:,} messages"
+                f" in the cluster, {unequal:,} of them different or missing in the archive."
+            )
+        return found
+
+    async def _newest(
+        self, rows: AsyncIterator[ArchivedContextRow]
+    ) -> AsyncIterator[ArchivedContextRow]:
+        """The first row of each id. The others are of older contexts, whose purge had not reached
+        the archive."""
+        self.report.older, newest = 0, ""
+        async for row in rows:
+            if row.id == newest:
+                self.report.older += 1
+            else:
+                newest = row.id
+                yield row
+
+    async def _context(self, row: ArchivedContextRow) -> None:
+        try:
+            await self._restore(await _restorable(self._archive, row))
+        except (ContextFailed, *REQUEST_ERRORS) as failure:
+            self._failed(row.id, reason(failure))
+
+    def _failed(self, context_id: str, why: str) -> None:
         """Count a failed context and print the reason."""
         failed = self.report.failed
         failed.add(context_id)

@@ -1,8 +1,11 @@
-"""`contextstore verify-archive`: compares each context of a cluster with its archive.
+"""Compares a cluster with its archive, for `contextstore verify-archive` and after a restore.
 
-Both lists are ordered by id and read in parallel, with at most `concurrency` contexts in progress.
-Messages that are not archived yet are reported separately from missing ones. Differences that
-concurrent changes can cause are checked again before they are reported.
+Both lists of contexts are ordered by id and read in parallel, with at most `concurrency` contexts
+in progress. Messages that are not archived yet are reported separately from missing ones.
+Differences that concurrent changes can cause are checked again before they are reported.
+
+A history is compared message by message. Memory use is limited to a page of the archive and a chunk
+of the export.
 """
 
 import asyncio
@@ -11,20 +14,32 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from hashlib import blake2b
 from typing import Any, NamedTuple
 
+import msgspec
+
 from context_node.archive.errors import ArchiveError
-from context_node.archive.reader import ArchivedContextRow, ArchiveReader, Stray
+from context_node.archive.reader import ArchivedContextRow, ArchiveReader, MessageRow, Stray
 from context_node.archive.rows import verified
 from context_node.backup.row_checks import MALFORMED
-from context_node.cli.archive.comparison import Ranges, archived_bodies, compare_messages
-from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context, list_contexts
+from context_node.cli.remote.client import (
+    HISTORY_RETRY_S,
+    REQUEST_ERRORS,
+    context_path,
+    find_context,
+    lines,
+    list_contexts,
+)
+from context_node.cli.remote.concurrency import for_each
 from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.shard.context import read_meta, read_open_message
 from context_node.contexts.window.items import info_decoder
+from context_node.messages.file_members import for_clients
+from context_node.messages.file_stubs import file_keys, split_at_stubs, written
+from context_node.service.history import patched_body
 from contextstore import AsyncStore, NotFound, ServerError, Unavailable
 
-PAGE_BYTES = 1 << 20
 FINDINGS_MAX = 1_000
 AGAIN_S = 3.0
 """Time before rows that seem left over are checked again, because purges reach the archive with a
@@ -34,6 +49,12 @@ SUSPECTS_MAX = 10_000
 """Maximum number of such rows to check again. A running purge would not leave more."""
 
 LATE = "not archived yet"
+
+EXPORT = "/export?media=reference"
+"""A reference has the hash of its file, so contents need not be downloaded."""
+
+PAGE_BYTES = 1 << 20
+RANGES_MAX = 20
 
 
 class Discrepancy(NamedTuple):
@@ -70,7 +91,7 @@ class Verifier:
         archive: ArchiveReader,
         progress: ProgressBar,
         *,
-        concurrency: int = 8,
+        concurrency: int,
     ) -> None:
         self.report = VerifyReport()
         self._client, self._archive, self._progress = client, archive, progress
@@ -80,43 +101,27 @@ class Verifier:
     async def run(self, prefix: str) -> VerifyReport:
         """Compare all contexts whose id starts with `prefix`. Raises `ContextStoreError` or
         `ArchiveError`."""
-        free = asyncio.Semaphore(self._concurrency)
-        try:
-            async with (
-                asyncio.TaskGroup() as tasks,
-                aclosing(self._archive.contexts(prefix)) as rows,
-                aclosing(list_contexts(self._client, prefix, status="any")) as views,
-            ):
-                async for view, archived in merged_by_id(views, rows):
-                    await free.acquire()
-                    tasks.create_task(self._one(view, archived, free))
-        except ExceptionGroup as errors:
-            raise errors.exceptions[0] from None
+        async with (
+            aclosing(self._archive.contexts(prefix)) as rows,
+            aclosing(list_contexts(self._client, prefix, status="any")) as views,
+        ):
+            pairs = _merged_by_id(views, rows)
+            await for_each(pairs, lambda pair: self._one(*pair), self._concurrency)
         await self._left_over()
         async with aclosing(self._archive.stray(prefix)) as strays:
             async for stray in strays:
                 await self._stray(stray)
         return self.report
 
-    async def _one(
-        self,
-        view: dict[str, Any] | None,
-        rows: Sequence[ArchivedContextRow],
-        free: asyncio.Semaphore,
-    ) -> None:
-        try:
-            own = None if view is None else int(view["incarnation"])
-            for row in rows:
-                if row.incarnation != own and len(self._suspects) < SUSPECTS_MAX:
-                    self._suspects.append(row._replace(node_data=None))
-                elif row.incarnation != own:
-                    self._report_left_over(row)
-            if view is not None:
-                await self._context(
-                    view, next((row for row in rows if row.incarnation == own), None)
-                )
-        finally:
-            free.release()
+    async def _one(self, view: dict[str, Any] | None, rows: Sequence[ArchivedContextRow]) -> None:
+        own = None if view is None else int(view["incarnation"])
+        for row in rows:
+            if row.incarnation != own and len(self._suspects) < SUSPECTS_MAX:
+                self._suspects.append(row._replace(node_data=None))
+            elif row.incarnation != own:
+                self._report_left_over(row)
+        if view is not None:
+            await self._context(view, next((row for row in rows if row.incarnation == own), None))
         report = self.report
         report.contexts += 1
         text = (
@@ -154,11 +159,8 @@ class Verifier:
         )
 
     async def _context(self, view: dict[str, Any], row: ArchivedContextRow | None) -> None:
-        context_id, incarnation, upto = (
-            view["id"],
-            int(view["incarnation"]),
-            int(view["archived_seq"]),
-        )
+        context_id, incarnation = view["id"], int(view["incarnation"])
+        upto = int(view["archived_seq"])
         late = int(view["last_seq"]) - upto
         if late and row is not None:
             late -= await self._has_open_message(row, int(view["last_seq"]))
@@ -176,6 +178,8 @@ class Verifier:
                 else f"the context's row has {position}"
             )
             self._found("missing", context_id, f"{upto:,} messages were confirmed, but {state}")
+        if not upto:
+            return
         try:
             result = await compare_messages(
                 self._client, self._archive, context_id, incarnation, upto
@@ -251,10 +255,10 @@ class Verifier:
         if present is None or int(present["incarnation"]) != incarnation:
             return
         missing, seq = Ranges(), 0
-        async for body in archived_bodies(self._archive, context_id, incarnation, upto):
+        async for body in _archived_bodies(self._archive, context_id, incarnation, upto):
             seq += 1
             if body is None:
-                missing.add(seq, seq)
+                missing.add(seq)
         if missing.count:
             self._found("missing", context_id, f"{missing.count:,} messages: {missing}")
         self._found("unreadable", context_id, f"the cluster does not return it: {failure}")
@@ -279,17 +283,115 @@ class Verifier:
         self._found("left over", stray.id, what)
 
 
-async def merged_by_id(
+@dataclass(slots=True)
+class Ranges:
+    """A set of seqs as ranges, for display. Only the first `RANGES_MAX` ranges are shown."""
+
+    count: int = 0
+    """The total number of seqs."""
+    ranges: list[tuple[int, int]] = field(default_factory=list)
+
+    def add(self, seq: int) -> None:
+        """Calls must be in ascending order."""
+        self.count += 1
+        if self.ranges and self.ranges[-1][1] == seq - 1:
+            self.ranges[-1] = (self.ranges[-1][0], seq)
+        elif len(self.ranges) <= RANGES_MAX:
+            self.ranges.append((seq, seq))
+
+    def __str__(self) -> str:
+        texts = [
+            f"{first}" if first == last else f"{first}-{last}"
+            for first, last in self.ranges[:RANGES_MAX]
+        ]
+        return ", ".join(texts) + (", …" if len(self.ranges) > RANGES_MAX else "")
+
+
+@dataclass(slots=True)
+class Comparison:
+    """The result of `compare_messages`."""
+
+    messages: int = 0
+    """The number of compared messages."""
+    size_bytes: int = 0
+    missing: Ranges = field(default_factory=Ranges)
+    """Messages that the archive does not have."""
+    differing: Ranges = field(default_factory=Ranges)
+    """Messages with different bytes."""
+    patched: Ranges = field(default_factory=Ranges)
+    """Messages that differ only in their metadata, as they do until a patch is archived."""
+    newer: int = 0
+    """The number of further messages in the cluster."""
+    digest: bytes = b""
+    """The hash of the cluster's compared messages, each followed by a newline."""
+
+
+async def compare_messages(
+    client: AsyncStore,
+    archive: ArchiveReader,
+    context_id: str,
+    incarnation: int,
+    upto: int,
+    opened: MessageRow | None = None,
+) -> Comparison:
+    """Compare the messages up to seq `upto` in the cluster and in the archive. The last message may
+    be `opened`, which has no row. Raises `ContextStoreError` or `ArchiveError`."""
+
+    async def read(chunks: AsyncIterator[bytes]) -> Comparison:
+        result, digest = Comparison(), blake2b(digest_size=32)
+        patched = await archive.patched(context_id, incarnation)
+        patches = {row.seq: row.members for row in patched or ()}
+        bodies = _archived_bodies(archive, context_id, incarnation, upto)
+        async for line in lines(chunks):
+            if result.messages == upto:
+                result.newer += 1  # Read newer messages too, so that the connection can be reused.
+                continue
+            result.messages = seq = result.messages + 1
+            result.size_bytes += len(line)
+            digest.update(line + b"\n")
+            body = opened.raw if opened and opened.seq == seq else await anext(bodies, None)
+            if body is None:
+                result.missing.add(seq)
+                continue
+            if body and seq in patches:
+                body = patched_body(body, patches[seq])
+            body = await _with_references(archive, context_id, incarnation, body)
+            if body != line:
+                is_patched = _differs_in_metadata_only(body, line)
+                (result.patched if is_patched else result.differing).add(seq)
+        if result.messages < upto:
+            raise Unavailable(f"the cluster returned only {result.messages} of {upto} messages")
+        result.digest = digest.digest()
+        return result
+
+    return await client.download(context_path(context_id) + EXPORT, read, retry_s=HISTORY_RETRY_S)
+
+
+async def _archived_bodies(
+    archive: ArchiveReader, context_id: str, incarnation: int, upto: int
+) -> AsyncIterator[bytes | None]:
+    """The archived messages from seq 1 to `upto`, with None for each missing one."""
+    seq = 1
+    while seq <= upto:
+        page = await archive.messages(context_id, incarnation, seq, upto, bytes_max=PAGE_BYTES)
+        if page:
+            end = page[-1].seq + 1
+        else:
+            end = min(await archive.next_seq(context_id, incarnation, seq) or upto + 1, upto + 1)
+        bodies = {message.seq: message.raw for message in page}
+        for each in range(seq, end):
+            yield bodies.get(each)
+        seq = end
+
+
+async def _merged_by_id(
     views: AsyncIterator[dict[str, Any]], rows: AsyncIterator[ArchivedContextRow]
 ) -> AsyncIterator[tuple[dict[str, Any] | None, list[ArchivedContextRow]]]:
     """Merge both lists, which are ordered by id. Yields the cluster's context (None if missing) and
     the archive's rows for each id."""
     view, row = await anext(views, None), await anext(rows, None)
     while view is not None or row is not None:
-        ids = ([str(view["id"])] if view is not None else []) + (
-            [row.id] if row is not None else []
-        )
-        context_id = min(ids)
+        context_id = min(([view["id"]] if view else []) + ([row.id] if row else []))
         here, there = None, []
         if view is not None and view["id"] == context_id:
             here, view = view, await anext(views, None)
@@ -297,3 +399,24 @@ async def merged_by_id(
             there.append(row)
             row = await anext(rows, None)
         yield here, there
+
+
+async def _with_references(
+    archive: ArchiveReader, context_id: str, incarnation: int, body: bytes
+) -> bytes:
+    """A message as `EXPORT` has it. Files for which a format has no reference are inline."""
+    if not (keys := file_keys([body])):
+        return body
+    pieces: list[bytes] = []
+    for piece in split_at_stubs(for_clients(body, keys, context_id), keys):
+        if isinstance(piece, bytes):
+            pieces.append(piece)
+        else:
+            content = await archive.file(context_id, incarnation, piece.digest)
+            pieces += written([content or b""], piece.spelling)
+    return b"".join(pieces)
+
+
+def _differs_in_metadata_only(body: bytes, line: bytes) -> bool:
+    rest = {"metadata": None, "source": None}
+    return bool(body) and msgspec.json.decode(body) | rest == msgspec.json.decode(line) | rest

@@ -1,4 +1,4 @@
-"""The commands of `contextstore backup` with their options and help."""
+"""The commands of `contextstore backup`: their options, help, results and exit codes."""
 
 import os
 import re
@@ -7,17 +7,22 @@ from pathlib import Path
 from typing import Any
 
 import click
+import msgspec
 
 from context_node.backup.catalog import Entry, check_backup, find_backup, survey
 from context_node.backup.destination import open_destination
 from context_node.backup.erasures import save_erasures
-from context_node.backup.errors import BackupDamaged
+from context_node.backup.errors import BackupDamaged, BackupFailed, BackupRefused
+from context_node.backup.format import Manifest
 from context_node.backup.pruning import Retention, prune
 from context_node.cli.archive.commands import archive_options, no_erasures_option
-from context_node.cli.backup.creation import NodeSource, back_up_cluster, node_errors
-from context_node.cli.backup.offline import back_up_directories
-from context_node.cli.backup.restorer import run_restore
-from context_node.cli.backup.results import contents, exit_codes, print_result, summary
+from context_node.cli.backup.creation import (
+    NodeSource,
+    back_up_cluster,
+    back_up_directories,
+    node_errors,
+)
+from context_node.cli.backup.restorer import restore_backup
 from context_node.cli.cluster.text import table
 from context_node.cli.remote.client import open_client
 from context_node.cli.remote.options import (
@@ -30,6 +35,7 @@ from context_node.cli.remote.options import (
 from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.window.items import timestamp
 from context_node.health.cluster_view import bytes_text
+from context_node.server.exits import CannotStart, WorkFailed
 
 COLUMNS = ("NAME", "STATE", "STARTED", "CLUSTER", "CONTEXTS", "MESSAGES", "SIZE", "SENT")
 SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
@@ -46,7 +52,19 @@ def duration_s(_context: click.Context, _option: click.Parameter, text: str | No
     return sum(int(number) * SECONDS[unit] for number, unit in re.findall(r"(\d+)(\D)", text))
 
 
-@click.group("backup")
+class _BackupGroup(click.Group):
+    """Ends its commands with 1 for `BackupFailed`, and with 2 for `BackupRefused`."""
+
+    def invoke(self, ctx: click.Context) -> Any:
+        try:
+            return super().invoke(ctx)
+        except BackupFailed as error:
+            raise WorkFailed(str(error)) from None
+        except BackupRefused as error:
+            raise CannotStart(str(error)) from None
+
+
+@click.group("backup", cls=_BackupGroup)
 def backup() -> None:
     """Back up a running cluster, and restore it.
 
@@ -105,23 +123,24 @@ async def create_command(
         contextstore backup create s3://backups/chat --name before-upgrade
         contextstore backup create ./rescued --from-data-dir /var/lib/contextstore
     """
-    with exit_codes():
-        if directories:
-            manifest = await back_up_directories(
-                destination_url,
-                directories,
-                archive_postgres_file,
-                archive_schema,
-                name=name,
-                quiet=quiet,
-            )
-        else:
-            manifest = await back_up_cluster(
-                destination_url, url, key, name=name, is_full=full, exists_ok=exists_ok, quiet=quiet
-            )
+    if directories:
+        manifest = await back_up_directories(
+            destination_url,
+            directories,
+            archive_postgres_file,
+            archive_schema,
+            name=name,
+            quiet=quiet,
+        )
+    else:
+        manifest = await back_up_cluster(
+            destination_url, url, key, name=name, is_full=full, exists_ok=exists_ok, quiet=quiet
+        )
     sent = bytes_text(manifest.sent_bytes)
-    sentence = f"Backup {manifest.name} is complete: {contents(manifest)}, of which {sent} are new."
-    print_result(summary(manifest), sentence, as_json=as_json)
+    sentence = (
+        f"Backup {manifest.name} is complete: {_contents(manifest)}, of which {sent} are new."
+    )
+    _print_result(_summary(manifest), sentence, as_json=as_json)
 
 
 @backup.command("restore")
@@ -161,16 +180,20 @@ async def restore_command(
         contextstore backup restore s3://backups/chat --url http://new:4000
         contextstore backup restore /var/backups/contextstore --name before-upgrade
     """
-    await run_restore(
-        destination_url,
-        url,
-        key,
-        name=name,
-        archive=(archive_postgres_file, archive_schema),
-        repeats_erasures=not no_erasures,
-        as_json=as_json,
-        quiet=quiet,
-    )
+    with node_errors():
+        destination = open_destination(destination_url, os.environ)
+        async with open_client(url, key) as client:
+            manifest, was_restored = await restore_backup(
+                client,
+                destination,
+                name,
+                archive=(archive_postgres_file, archive_schema),
+                repeats_erasures=not no_erasures,
+                quiet=quiet,
+            )
+    state = "was restored before; nothing was changed" if was_restored else "is restored"
+    sentence = f"Backup {manifest.name} {state}: {_contents(manifest)}."
+    _print_result(_summary(manifest), sentence, as_json=as_json)
 
 
 @backup.command("erasures")
@@ -189,7 +212,7 @@ async def erasures_command(destination_url: str, url: str, key: str | None, as_j
     \b
         contextstore backup erasures s3://backups/chat
     """
-    with exit_codes(), node_errors():
+    with node_errors():
         async with open_client(url, key) as client:
             source = NodeSource(client)
             origin = await source.origin()
@@ -197,7 +220,7 @@ async def erasures_command(destination_url: str, url: str, key: str | None, as_j
             count = await save_erasures(
                 destination, source, origin, lambda sentence: click.echo(sentence, err=True)
             )
-    print_result({"erasures": count}, f"Saved {count:,} new records of erasures.", as_json=as_json)
+    _print_result({"erasures": count}, f"Saved {count:,} new records of erasures.", as_json=as_json)
 
 
 @backup.command("list")
@@ -214,14 +237,13 @@ async def list_command(destination_url: str, as_json: bool) -> None:
     \b
         contextstore backup list s3://backups/chat
     """
-    with exit_codes():
-        entries = (await survey(open_destination(destination_url, os.environ))).entries
+    entries = (await survey(open_destination(destination_url, os.environ))).entries
     lines = (
         table([COLUMNS, *map(_row, entries)]) if entries else [f"{destination_url} has no backup."]
     )
     notes = [f"{entry.name}: {note}" for entry in entries for note in _notes(entry)]
     text = "\n".join([*lines, "", *notes] if notes else lines)
-    print_result({"backups": [_described(entry) for entry in entries]}, text, as_json=as_json)
+    _print_result({"backups": [_described(entry) for entry in entries]}, text, as_json=as_json)
 
 
 @backup.command("verify")
@@ -242,17 +264,16 @@ async def verify_command(
     \b
         contextstore backup verify s3://backups/chat --name before-upgrade
     """
-    with exit_codes():
-        destination = open_destination(destination_url, os.environ)
-        manifest = await find_backup(destination, name)
-        with ProgressBar("verify", manifest.bytes, unit="B", is_bytes=True, quiet=quiet) as bar:
-            await check_backup(
-                destination, manifest, lambda done: bar.reached(done, f"{bytes_text(done)} read")
-            )
+    destination = open_destination(destination_url, os.environ)
+    manifest = await find_backup(destination, name)
+    with ProgressBar("verify", manifest.bytes, unit="B", quiet=quiet) as bar:
+        await check_backup(
+            destination, manifest, lambda done: bar.reached(done, f"{bytes_text(done)} read")
+        )
     for warning in manifest.warnings:
         click.echo(warning, err=True)
-    sentence = f"Backup {manifest.name} is intact: {contents(manifest)}."
-    print_result(summary(manifest), sentence, as_json=as_json)
+    sentence = f"Backup {manifest.name} is intact: {_contents(manifest)}."
+    _print_result(_summary(manifest), sentence, as_json=as_json)
 
 
 @backup.command("prune")
@@ -295,9 +316,8 @@ async def prune_command(
     if name is not None and (keep_last, keep_for, cluster) != (None, None, ""):
         raise click.UsageError("Give either --name, or --keep-last, --keep-for and --cluster.")
     retention = Retention(keep_last, None if keep_for is None else keep_for * 1000)
-    with exit_codes():
-        destination = open_destination(destination_url, os.environ)
-        pruned = await prune(destination, retention, time.time_ns() // 1_000_000, name, cluster)
+    destination = open_destination(destination_url, os.environ)
+    pruned = await prune(destination, retention, time.time_ns() // 1_000_000, name, cluster)
     finished = [entry for entry in pruned.kept if entry.is_finished]
     lines = [f"Removed {entry.name} ({_state(entry)})." for entry in pruned.removed]
     lines += [
@@ -311,7 +331,7 @@ async def prune_command(
         "kept": len(finished),
         "freed_bytes": pruned.freed_bytes,
     }
-    print_result(result, "\n".join(lines), as_json=as_json)
+    _print_result(result, "\n".join(lines), as_json=as_json)
 
 
 def _state(entry: Entry) -> str:
@@ -343,8 +363,33 @@ def _described(entry: Entry) -> dict[str, Any]:
     return {
         "name": entry.name,
         "started_at": timestamp(entry.started_at_ms),
-        **({} if manifest is None else summary(manifest) | {"cluster_id": manifest.cluster_id}),
+        **({} if manifest is None else _summary(manifest) | {"cluster_id": manifest.cluster_id}),
         "id": entry.id,
         "state": _state(entry),
         "notes": _notes(entry),
     }
+
+
+def _summary(manifest: Manifest) -> dict[str, Any]:
+    """A backup, for `--json`."""
+    finished = manifest.finished_at_ms
+    return {
+        "name": manifest.name,
+        "started_at": timestamp(manifest.started_at_ms),
+        "finished_at": None if finished is None else timestamp(finished),
+        "contexts": manifest.contexts,
+        "messages": manifest.messages,
+        "bytes": manifest.bytes,
+        "sent_bytes": manifest.sent_bytes,
+    }
+
+
+def _contents(manifest: Manifest) -> str:
+    """What a backup has, as part of a sentence."""
+    size = bytes_text(manifest.bytes)
+    return f"{manifest.contexts:,} contexts, {manifest.messages:,} messages, {size}"
+
+
+def _print_result(value: object, sentence: str, *, as_json: bool) -> None:
+    """Print the value as one line of JSON, or else the sentence."""
+    click.echo(msgspec.json.encode(value).decode() if as_json else sentence)

@@ -1,28 +1,45 @@
-"""Runs `contextstore backup create`: the nodes as the source of a backup."""
+"""Runs `contextstore backup create`. The source of a backup is a running cluster, or with
+`--from-data-dir` the data directories of stopped nodes."""
 
 import os
+import tempfile
+import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, closing, contextmanager
+from functools import partial
+from pathlib import Path
 
+import apsw
 import click
 import msgspec
 
+from context_node.archive.reader import ArchiveReader
+from context_node.backup import pages
 from context_node.backup.creation import Creation, NameTaken, Progress
 from context_node.backup.destination import Destination, open_destination
 from context_node.backup.erasures import save_erasures
 from context_node.backup.errors import BackupError, BackupFailed, BackupRefused
 from context_node.backup.format import Manifest
+from context_node.backup.offline.repair import ReadArchive, read_file_page
+from context_node.backup.offline.survivors import Survivors, open_survivors
 from context_node.backup.pages import BackupInput, Origin, Query
+from context_node.cli.archive.commands import URI, open_archive
 from context_node.cli.remote.client import open_client, reason
 from context_node.cli.remote.progress import ProgressBar
+from context_node.contexts.shard.commands import StoredMessage
 from context_node.health.cluster_view import bytes_text
 from context_node.server.exits import CannotStart
+from context_node.storage.disk import REAL_DISK
+from context_node.storage.errors import StorageError
+from context_node.storage.sqlite import connect
 from contextstore import AsyncStore, ContextStoreError, ServerError, Unavailable
 
 PATH = "/v1/cluster/backup"
 MSGPACK = "application/msgpack"
 NICENESS = 10
 """The command often runs on the machine of a node, whose requests come first."""
+
+ARCHIVE_PAGE_BYTES = 8 << 20
 
 
 class NodeSource:
@@ -52,6 +69,20 @@ class NodeSource:
         }
         with node_errors():
             await self._client.request("PUT", PATH, body)
+
+
+class FileSource:
+    """Recovered state databases, by group. `bucket` is the object storage of files."""
+
+    def __init__(self, paths: dict[int, Path], bucket: Destination | None = None) -> None:
+        self._bucket = bucket
+        self._paths = paths
+
+    async def ask(self, shard: int, query: pages.Query, index_min: int | None) -> bytes:
+        with closing(connect(str(self._paths[shard]), REAL_DISK)) as connection:
+            if isinstance(query, pages.FileQuery):
+                return await read_file_page(connection, self._bucket, query)
+            return pages.read_page(connection, query)
 
 
 @contextmanager
@@ -85,7 +116,7 @@ async def back_up_cluster(
             origin = await source.origin()
             destination = open_destination(destination_url, os.environ, create=True)
             try:
-                manifest = await create_backup(
+                manifest = await _create_backup(
                     destination, source, origin, name=name, is_full=is_full, quiet=quiet
                 )
             except NameTaken as error:
@@ -100,7 +131,51 @@ async def back_up_cluster(
     return manifest
 
 
-async def create_backup(
+async def back_up_directories(
+    destination_url: str,
+    directories: Sequence[Path],
+    archive_file: Path | None,
+    archive_schema: str,
+    *,
+    name: str | None,
+    quiet: bool,
+) -> Manifest:
+    """Make a backup of what these directories have. Raises `BackupError`, and as `open_archive`."""
+    destination = open_destination(destination_url, os.environ, create=True)
+    async with AsyncExitStack() as stack:
+        try:
+            scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            survivors = stack.enter_context(open_survivors(directories, scratch))
+            read = None
+            if archive_file is not None or os.environ.get(URI):
+                opening = open_archive(archive_file, archive_schema, 1)
+                archive = await stack.enter_async_context(opening)
+                if survivors.cluster_id and archive.cluster_id != survivors.cluster_id:
+                    raise BackupRefused(
+                        "The archive belongs to another cluster; check --archive-schema."
+                    )
+                read = partial(_archived, archive)
+            source = await _recover(survivors, read, quiet)
+        except (OSError, StorageError, apsw.Error) as error:
+            raise BackupFailed(
+                f"The directories cannot be copied: {error}. The copies need as much space as"
+                " the data, in the folder that TMPDIR names."
+            ) from error
+        except msgspec.DecodeError as error:
+            raise BackupRefused("The log is of a newer version; use that one.") from error
+        origin = Origin(survivors.cluster_id, survivors.shards, time.time_ns() // 1_000_000)
+        warnings = survivors.warnings()
+        manifest = await _create_backup(
+            destination, source, origin, name=name, is_full=True, quiet=quiet, warnings=warnings
+        )
+    for warning in manifest.warnings:
+        click.echo(f"Warning: {warning}", err=True)
+    if not manifest.warnings:
+        click.echo("These directories have every write that was acknowledged.", err=True)
+    return manifest
+
+
+async def _create_backup(
     destination: Destination,
     source: BackupInput,
     origin: Origin,
@@ -129,3 +204,25 @@ async def create_backup(
             on_progress=show,
             on_notice=bar.say,
         ).run()
+
+
+async def _recover(survivors: Survivors, read: ReadArchive | None, quiet: bool) -> FileSource:
+    paths = {}
+    url = os.environ.get("CONTEXTSTORE_FILES_URL")
+    bucket = open_destination(url, os.environ) if url else None
+    with ProgressBar("recover", len(survivors.groups), unit=" shards", quiet=quiet) as progress:
+        for done, shard in enumerate(survivors.groups, 1):
+            paths[shard] = await survivors.recover(shard, read, bucket)
+            progress.reached(done, f"{done} shards")
+    return FileSource(paths, bucket)
+
+
+async def _archived(
+    archive: ArchiveReader, context_id: str, incarnation: int, first: int, last: int
+) -> list[StoredMessage]:
+    found: list[StoredMessage] = []
+    read = partial(archive.messages, context_id, incarnation, bytes_max=ARCHIVE_PAGE_BYTES)
+    while first <= last and (rows := await read(first, last)):
+        found += [StoredMessage(row.seq, row.raw, row.info) for row in rows if not row.is_damaged]
+        first = rows[-1].seq + 1
+    return found

@@ -12,16 +12,14 @@ from pathlib import Path
 import click
 import msgspec
 
-from context_node.backup.catalog import check_backup, find_backup
-from context_node.backup.destination import Destination, open_destination
-from context_node.backup.erasures import KnownErasures
+from context_node.backup.catalog import check_backup, find_backup, list_entries
+from context_node.backup.destination import Destination
+from context_node.backup.erasures import KnownErasures, load_erasures, shard_erasures
 from context_node.backup.errors import BackupDamaged, BackupRefused
 from context_node.backup.format import Manifest
 from context_node.backup.resharding import RestorePlan, backup_id_in, plan_restore, restore_id
-from context_node.cli.backup import erasures
-from context_node.cli.backup.creation import MSGPACK, node_errors
-from context_node.cli.backup.results import contents, exit_codes, print_result, summary
-from context_node.cli.remote.client import open_client
+from context_node.cli.archive.commands import URI, open_archive
+from context_node.cli.backup.creation import MSGPACK, NodeSource
 from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.apply.loads import check_can_restore
@@ -36,55 +34,34 @@ ERASURES_AT_ONCE = 100
 _PATH = "/v1/cluster/restore"
 
 
-async def run_restore(
-    destination_url: str,
-    url: str,
-    key: str | None,
-    *,
-    name: str | None,
-    archive: tuple[Path | None, str],
-    repeats_erasures: bool,
-    as_json: bool,
-    quiet: bool,
-) -> None:
-    """Restore the backup of this name, or find that the cluster has it. Without a name it is the
-    one that the cluster has begun to restore, or else the newest. `archive` is the file and the
-    schema of an archive with further records of erasures. Raises `WorkFailed` and `CannotStart`."""
-    with exit_codes(), node_errors():
-        destination = open_destination(destination_url, os.environ)
-        async with open_client(url, key) as client:
-            found = await _call(client, "GET")
-            manifest = await _choose(destination, name, found)
-            backup = restore_id(manifest)
-            is_done = all(one.backup == backup and not one.is_running for one in found.shards)
-            if not is_done:
-                known = KnownErasures()
-                if repeats_erasures:
-                    await erasures.add_from_destination(known, destination)
-                    await erasures.add_from_cluster(known, client)
-                    await erasures.add_from_archive(known, *archive)
-                await _restore(client, destination, manifest, found, known, quiet)
-    state = "was restored before; nothing was changed" if is_done else "is restored"
-    sentence = f"Backup {manifest.name} {state}: {contents(manifest)}."
-    print_result(summary(manifest), sentence, as_json=as_json)
-
-
-async def _restore(
+async def restore_backup(
     client: AsyncStore,
     destination: Destination,
-    manifest: Manifest,
-    found: ClusterRestore,
-    known: KnownErasures,
+    name: str | None,
+    *,
+    archive: tuple[Path | None, str],
+    repeats_erasures: bool,
     quiet: bool,
-) -> None:
+) -> tuple[Manifest, bool]:
+    """Restore the backup of this name. Without a name it is the one that the cluster has begun to
+    restore, or else the newest. Returns the backup, and whether the cluster had it already.
+
+    `archive` is the file and the schema of an archive with further records of erasures. Raises
+    `BackupError`, `ContextStoreError`, and as `open_archive`."""
+    found = await _call(client, "GET")
+    manifest = await _choose(destination, name, found)
+    backup = restore_id(manifest)
+    if all(one.backup == backup and not one.is_running for one in found.shards):
+        return manifest, True
+    known = await _erasures(client, destination, *archive) if repeats_erasures else KnownErasures()
     try:
-        check_can_restore(found, restore_id(manifest))
+        check_can_restore(found, backup)
     except Unprocessable as error:
         raise BackupRefused(error.message) from None
     for warning in manifest.warnings:
         _say(f"Warning: {warning}")
     plan = await _checked(destination, manifest, len(found.shards), known, quiet)
-    found = await _call(client, "PUT", (restore_id(manifest), plan.policies, True))
+    found = await _call(client, "PUT", (backup, plan.policies, True))
     for policy in found.kept_policies:
         _say(f"The cluster's policy {policy} differs from that of the backup, and stays.")
     with ProgressBar("restore", manifest.messages, unit=" messages", quiet=quiet) as progress:
@@ -94,6 +71,7 @@ async def _restore(
             f"Erased {seqs.count(0):,} contexts and {len(seqs) - seqs.count(0):,} messages again,"
             " which were erased after the backup."
         )
+    return manifest, False
 
 
 async def _choose(destination: Destination, name: str | None, found: ClusterRestore) -> Manifest:
@@ -104,6 +82,23 @@ async def _choose(destination: Destination, name: str | None, found: ClusterRest
         with suppress(BackupRefused):  # It is in another destination.
             return await find_backup(destination, backup_id_in(begun[0]))
     return await find_backup(destination, name)
+
+
+async def _erasures(
+    client: AsyncStore, destination: Destination, archive_file: Path | None, archive_schema: str
+) -> KnownErasures:
+    """The records of erasures in the destination, in the cluster, and in the archive if one is
+    named. The cluster that a restore fills may be the one that has erased."""
+    known, source = KnownErasures(), NodeSource(client)
+    manifests = [entry.manifest for entry in await list_entries(destination) if entry.manifest]
+    await load_erasures(destination, known, {manifest.cluster_id for manifest in manifests})
+    origin = await source.origin()
+    for shard in range(origin.shards):
+        known.add(origin.cluster_id, [one.event async for one in shard_erasures(source, shard)])
+    if archive_file is not None or os.environ.get(URI):
+        async with open_archive(archive_file, archive_schema, 1) as archive:
+            known.add(archive.cluster_id, await archive.erasures())
+    return known
 
 
 async def _checked(

@@ -1,10 +1,17 @@
 """The commands `contextstore cluster …` with their options and help.
 
 Commands that change the cluster may be repeated, and continue after an interruption.
+
+The file with the cluster's secret has one secret per line, newest first. During a rotation it has
+two, and nodes accept both. They reload the file when it changes. It is replaced atomically, keeps
+its owner and permissions, and is never world-readable. The message of an error explains the
+solution and contains no secret.
 """
 
 import asyncio
 import json
+import os
+import secrets
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -18,13 +25,12 @@ from tqdm import tqdm  # type: ignore[import-untyped]
 
 from context_node.admin import balancer
 from context_node.admin.client import AdminClient, AdminError, TlsOptions
-from context_node.cli.cluster import secret_file
 from context_node.cli.cluster.text import comparison_text, shard_name, status_text
-from context_node.cli.remote.options import json_option, node_options, resumable
-from context_node.cli.remote.own_node import own_key, trusted
-from context_node.health.cluster_view import ClusterView, cluster_info
+from context_node.cli.remote.options import json_option, node_options, own_key, resumable, trusted
+from context_node.health.cluster_view import ClusterView, cluster_info, secret_name
 from context_node.health.headline import headline, is_healthy
 from context_node.placement.planner import MOVES_MAX, plan
+from context_node.security.files import replace_file
 from context_node.server.exits import WORK_FAILED, WorkFailed
 
 REBALANCE_EVERY_S = 0.3
@@ -90,7 +96,7 @@ def init(file: Path) -> None:
     \b
         contextstore cluster init secret
     """
-    secret_file.create(file)
+    _create_secret(file)
     click.echo(
         f"The cluster secret is in {file}. Start the first node:\n\n  contextstore serve "
         f"--cluster-secret-file {file} --node-name n1\n"
@@ -134,7 +140,13 @@ async def rotate(file: Path, finish: bool, unchecked: bool, url: str, key: str |
     if finish:
         await finish_rotation(url, key, file, checked=not unchecked)
         return
-    secret_file.begin_change(file)
+    known = _read_secrets(file)
+    if len(known) > 1:
+        raise WorkFailed(
+            f"{file} already has a new and an old secret. When every node has this file, complete"
+            " the change with --finish."
+        )
+    _write_secrets(file, [secrets.token_hex(32), *known])
     click.echo(
         f"{file} now has a new secret, and the old one on the second line. Copy the file to every "
         f"node, then run:\n"
@@ -145,23 +157,62 @@ async def rotate(file: Path, finish: bool, unchecked: bool, url: str, key: str |
 async def finish_rotation(url: str, key: str | None, file: Path, *, checked: bool) -> None:
     """Remove the old secret from the file. If `checked`, first check that every node accepts the
     new one."""
-    new = secret_file.change_under_way(file)
-    if new is None:
+    new, *old = _read_secrets(file)
+    if not old:
         click.echo(f"{file} has only one secret; there is nothing to finish.")
         return
     if checked:
         async with connected(url, key) as admin:
             view = await admin.get_cluster()
-        if late := [node.name for node in view.nodes if new not in node.secrets]:
+        if late := [node.name for node in view.nodes if secret_name(new) not in node.secrets]:
             raise WorkFailed(
                 f"These nodes are unavailable or do not have the new secret yet: "
                 f"{', '.join(late)}. Copy {file} to them first."
             )
-    secret_file.end_change(file)
+    _write_secrets(file, [new])
     click.echo(
         f"{file} now has only the new secret. Copy it to every node, so that they reject the old "
         f"one."
     )
+
+
+def _create_secret(file: Path) -> None:
+    """Create a file with a new secret. Only its owner can read it. Raises `WorkFailed`, for
+    example if the file exists."""
+    try:
+        with open(file, "x", opener=lambda path, flags: os.open(path, flags, 0o600)) as out:
+            out.write(secrets.token_hex(32) + "\n")
+    except FileExistsError:
+        raise WorkFailed(
+            f"{file} already exists; change its secret with: contextstore cluster secret rotate"
+            f" {file}"
+        ) from None
+    except OSError as error:
+        raise WorkFailed(f"{file} cannot be written: {error.strerror}.") from error
+
+
+def _read_secrets(file: Path) -> list[str]:
+    try:
+        lines = [line.strip() for line in file.read_text().splitlines() if line.strip()]
+    except (OSError, UnicodeDecodeError) as error:
+        raise WorkFailed(
+            f"{file} cannot be read: {getattr(error, 'strerror', None) or 'it is not text'}."
+        ) from error
+    if not lines:
+        raise WorkFailed(f"{file} is empty; create a secret with: contextstore cluster init FILE")
+    return lines
+
+
+def _write_secrets(file: Path, lines: list[str]) -> None:
+    # Replace the target of a symbolic link, not the link.
+    file = file.resolve()
+    try:
+        # The node may run as another user and have access through the file's group.
+        replace_file(file, "".join(f"{line}\n" for line in lines).encode(), file.stat())
+    except OSError as error:
+        raise WorkFailed(
+            f"{file} cannot be replaced: {error.strerror}. Run this as its owner."
+        ) from error
 
 
 @cluster.command("status")
@@ -445,6 +496,7 @@ async def finalize(admin: AdminClient) -> None:
     level = min(node.revision for node in view.nodes)
     if level > before:
         await admin.raise_level(level)
+        click.echo(f"Feature level {before} → {level}.")
     elif any(node.revision > before for node in view.nodes):
         behind = ", ".join(
             f"{node.name} ({node.version or 'unavailable'})"
@@ -454,8 +506,6 @@ async def finalize(admin: AdminClient) -> None:
         raise WorkFailed(
             f"Some nodes still run the previous version: {behind}. Upgrade them first."
         )
-    if level > before:
-        click.echo(f"Feature level {before} → {level}.")
     else:
         click.echo(f"Nothing to do: every node supports feature level {before}, but no higher one.")
 

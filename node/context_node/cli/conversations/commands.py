@@ -91,9 +91,7 @@ async def import_command(
     options = ImportOptions(prefix, token_budget, concurrency, batch, trust_policies)
     with open_conversations(file) as conversations:
         async with connected(url, key) as client:
-            with ProgressBar(
-                "import", conversations.size, unit="B", is_bytes=True, quiet=quiet
-            ) as progress:
+            with ProgressBar("import", conversations.size, unit="B", quiet=quiet) as progress:
                 report = await Importer(client, options, progress).run(conversations)
     seconds = time.monotonic() - started
     rate = f" ({report.appended / seconds:,.0f} messages/s)" if report.appended and seconds else ""

@@ -9,8 +9,7 @@ import asyncio
 import os
 import shutil
 import tempfile
-from collections import deque
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -29,8 +28,9 @@ from context_node.cli.remote.client import (
     list_contexts,
     reason,
 )
+from context_node.cli.remote.concurrency import in_order
 from context_node.cli.remote.progress import ProgressBar
-from context_node.http.schema.exported import exported_fields
+from context_node.http.schema.responses import exported_fields
 from context_node.server.exits import CannotStart
 from contextstore import AsyncStore, NotFound
 
@@ -72,21 +72,15 @@ class Exporter:
         selects all active contexts.
 
         `after` is the last id that an earlier run wrote; contexts up to it are skipped."""
-        waiting: deque[tuple[str, asyncio.Task[Exported]]] = deque()
-        try:
+
+        async def remaining() -> AsyncIterator[dict[str, Any]]:
             async for view in self._selected(selector) if selector else list_contexts(self._client):
-                if after and view["id"] <= after:
+                if view["id"] > after:
+                    yield view
+                else:
                     self.report.skipped += 1
-                    continue
-                waiting.append((view["id"], asyncio.create_task(self._fetch(view))))
-                if len(waiting) >= self._concurrency:
-                    await self._write(*waiting.popleft())
-            while waiting:
-                await self._write(*waiting.popleft())
-        finally:
-            for _, task in waiting:
-                task.cancel()
-            await asyncio.gather(*(task for _, task in waiting), return_exceptions=True)
+
+        await in_order(remaining(), self._fetch, self._write, self._concurrency)
         self._out.flush()
         return self.report
 
@@ -102,17 +96,17 @@ class Exporter:
         for context_id in sorted(ids):
             yield {"id": context_id}
 
-    async def _write(self, context_id: str, task: "asyncio.Task[Exported]") -> None:
+    async def _write(self, view: dict[str, Any], fetched: Awaitable[Exported]) -> None:
         try:
-            exported = await task
+            exported = await fetched
         except NotFound:
             return  # The context was purged after it was listed.
         except REQUEST_ERRORS as failure:
             self.report.failed += 1
-            self._progress.say(f"{context_id}: {reason(failure)}")
+            self._progress.say(f"{view['id']}: {reason(failure)}")
             return
         with exported.line as line:
-            await asyncio.to_thread(copy, line, self._out)
+            await asyncio.to_thread(shutil.copyfileobj, line, self._out, 1 << 20)
         self.report.contexts += 1
         self.report.messages += exported.messages
         self._progress.reached(
@@ -132,10 +126,10 @@ class Exporter:
             name = fields.pop("policy")["ref"]
             fields |= await self._policies.fields(name)
         path = context_path(view["id"]) + "/export"
-        return await self._client.download(path, partial(spool, fields), retry_s=HISTORY_RETRY_S)
+        return await self._client.download(path, partial(_spool, fields), retry_s=HISTORY_RETRY_S)
 
 
-async def spool(fields: dict[str, Any], chunks: AsyncIterator[bytes]) -> Exported:
+async def _spool(fields: dict[str, Any], chunks: AsyncIterator[bytes]) -> Exported:
     """Write a context's `fields` and the messages in `chunks` to a temporary file, as one line."""
     with ExitStack() as on_error:
         file = on_error.enter_context(tempfile.SpooledTemporaryFile(max_size=SPOOL_BYTES))
@@ -145,13 +139,9 @@ async def spool(fields: dict[str, Any], chunks: AsyncIterator[bytes]) -> Exporte
             file.write(b"," + message if count else message)
             count += 1
         file.write(b"]}\n")
+        file.seek(0)
         on_error.pop_all()
     return Exported(file, count)
-
-
-def copy(line: IO[bytes], out: IO[bytes]) -> None:
-    line.seek(0)
-    shutil.copyfileobj(line, out, 1 << 20)
 
 
 def resume_point(path: Path) -> str:
@@ -159,11 +149,11 @@ def resume_point(path: Path) -> str:
     none. Raises `CannotStart` if the file is not an export."""
     try:
         with path.open("r+b") as file:
-            end = whole_lines_end(file)
+            end = _line_start(file, file.seek(0, os.SEEK_END))
             file.truncate(end)
             if not end:
                 return ""
-            file.seek(line_start(file, end - 1))
+            file.seek(_line_start(file, end - 1))
             found = msgspec.json.decode(file.readline())
             return str(found["id"])
     except FileNotFoundError:
@@ -177,12 +167,7 @@ def resume_point(path: Path) -> str:
         ) from error
 
 
-def whole_lines_end(file: IO[bytes]) -> int:
-    """The position after the last complete line."""
-    return line_start(file, file.seek(0, os.SEEK_END))
-
-
-def line_start(file: IO[bytes], before: int) -> int:
+def _line_start(file: IO[bytes], before: int) -> int:
     """The position after the last newline in the first `before` bytes; 0 if there is none."""
     while before > 0:
         start = max(0, before - TAIL_BYTES)

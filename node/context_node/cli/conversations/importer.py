@@ -10,20 +10,22 @@ each one in order. A failed conversation does not stop the others.
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field, replace
+from functools import partial
 from hashlib import blake2b
 from typing import Any
 from weakref import WeakValueDictionary
 
 import msgspec
 
-from context_node.cli.conversations.files import ConversationFile, Entry
+from context_node.cli.conversations.files import Conversation, ConversationFile, Entry
 from context_node.cli.conversations.named_policies import ImportedPolicies, PolicyMissing
-from context_node.cli.conversations.records import Conversation
 from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context, reason
+from context_node.cli.remote.concurrency import for_each
 from context_node.cli.remote.progress import ProgressBar
 from context_node.formats import FormatError, read
+from context_node.http.schema.responses import policy_for_request
 from contextstore import AsyncStore, Conflict, TooLarge
 
 BATCH_BYTES_MAX = 4 << 20
@@ -76,22 +78,10 @@ class Importer:
     async def run(self, file: ConversationFile) -> ImportReport:
         """Import every conversation. Raises `AccessDenied` if the node rejects the API key, and
         `CannotStart` if the file has no conversations."""
-        free = asyncio.Semaphore(self._options.concurrency)
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                while True:
-                    await free.acquire()
-                    # In a thread, because standard input may be a slow pipe, and running requests
-                    # must not wait for it.
-                    entry = await asyncio.to_thread(file.next)
-                    if entry is None:
-                        break
-                    tasks.create_task(self._entry(entry, file, free))
-        except ExceptionGroup as errors:
-            raise errors.exceptions[0] from None
+        await for_each(_entries(file), partial(self._entry, file), self._options.concurrency)
         return self.report
 
-    async def _entry(self, entry: Entry, file: ConversationFile, free: asyncio.Semaphore) -> None:
+    async def _entry(self, file: ConversationFile, entry: Entry) -> None:
         try:
             if entry.conversation is None:
                 raise ImportFailed(entry.problem)
@@ -106,8 +96,6 @@ class Importer:
             self.report.contexts += 1
         except (ImportFailed, PolicyMissing, *REQUEST_ERRORS) as failure:
             self._failed(entry, reason(failure))
-        finally:
-            free.release()
         self._progress.reached(file.position, self._figures())
 
     def _failed(self, entry: Entry, problem: str) -> None:
@@ -159,13 +147,7 @@ class Importer:
         if self._options.token_budget is not None:
             config["token_budget"] = self._options.token_budget
         if isinstance(config.get("policy"), dict):
-            # Exported lines may have the generation of a named policy, which requests do not
-            # accept.
-            config["policy"] = {
-                name: value
-                for name, value in config["policy"].items()
-                if name in ("strategy", "config", "ref", "recall")
-            }
+            config["policy"] = policy_for_request(config["policy"])
             if isinstance(ref := config["policy"].get("ref"), str):
                 await self._policies.ensure(ref, conversation.named_policy)
         found = await find_context(self._client, conversation.id)
@@ -219,13 +201,16 @@ class Importer:
                     "Another client appended to the context during the import. Run the import again"
                     " to compare the messages."
                 ) from error
-            position = (
-                f"messages {first + 1} to {first + len(bodies)}: "
-                if len(bodies) > 1
-                else f"message {first + 1}: "
-            )
-            raise ImportFailed(position + reason(error)) from error
+            last = first + len(bodies)
+            position = f"messages {first + 1} to {last}" if len(bodies) > 1 else f"message {last}"
+            raise ImportFailed(f"{position}: {reason(error)}") from error
         self.report.appended += len(bodies)
+
+
+async def _entries(file: ConversationFile) -> AsyncIterator[Entry]:
+    # In a thread, because standard input may be a slow pipe, and running requests must not wait.
+    while (entry := await asyncio.to_thread(file.next)) is not None:
+        yield entry
 
 
 def batches(

@@ -1,20 +1,26 @@
 """Connects a command to a node through the Python client, which retries and finds leaders.
 
-async with connected(url, key) as client:
-    view = await client.request("GET", context_path("chat-1"))
+    async with connected(url, key) as client:
+        view = await client.request("GET", context_path("chat-1"))
+
+The client's requests go through aiohttp. An import or a restore sends several requests for each
+context. With httpx's own connection pool, they take several times as much CPU time, and more with
+each further connection.
 """
 
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+import asyncio
+import ssl
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from functools import wraps
 from typing import Any
 from urllib.parse import quote
 
+import aiohttp
 import httpx
+from yarl import URL
 
-from context_node.cli.remote.options import interruptible, node_options
-from context_node.cli.remote.own_node import own_key, trusted
-from context_node.cli.remote.transport import AiohttpTransport
+from context_node.cli.remote.options import interruptible, node_options, own_key, trusted
 from context_node.server.exits import CannotStart, WorkFailed
 from contextstore import (
     AccessDenied,
@@ -69,7 +75,7 @@ async def connected(url: str, key: str | None) -> AsyncIterator[AsyncStore]:
 async def open_client(url: str, key: str | None) -> AsyncIterator[AsyncStore]:
     """A client of the node at `url`. Raises `CannotStart` if no node responds."""
     secret_key = None if key else own_key(url)
-    async with httpx.AsyncClient(transport=AiohttpTransport(trusted(url))) as http:
+    async with httpx.AsyncClient(transport=_AiohttpTransport(trusted(url))) as http:
         try:
             client = AsyncStore(
                 url,
@@ -155,3 +161,51 @@ async def _check_node(http: httpx.AsyncClient, url: str) -> None:
             f"The server at {url} is not a Context Store node (GET /health/live returned"
             f" {status}). Check --url."
         )
+
+
+class _AiohttpTransport(httpx.AsyncBaseTransport):
+    """Lets httpx send its requests through aiohttp. Has any number of connections, and uses no
+    proxy. Create it in a running event loop."""
+
+    def __init__(self, tls: ssl.SSLContext) -> None:
+        connector = aiohttp.TCPConnector(limit=0, ssl=tls)
+        self._session = aiohttp.ClientSession(connector=connector, auto_decompress=False)
+
+    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+        limits_s = request.extensions["timeout"]
+        timeout = aiohttp.ClientTimeout(connect=limits_s["connect"], sock_read=limits_s["read"])
+        with _as_httpx_errors():
+            async with asyncio.timeout(limits_s["write"]):  # aiohttp has no timeout for writes.
+                response = await self._session.request(
+                    request.method,
+                    URL(str(request.url), encoded=True),
+                    headers=request.headers,
+                    data=request.content or None,
+                    allow_redirects=False,
+                    timeout=timeout,
+                )
+        return httpx.Response(response.status, headers=response.raw_headers, stream=_Body(response))
+
+    async def aclose(self) -> None:
+        await self._session.close()
+
+
+class _Body(httpx.AsyncByteStream):
+    def __init__(self, response: aiohttp.ClientResponse) -> None:
+        self._response = response
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        with _as_httpx_errors():
+            async for chunk in self._response.content.iter_any():
+                yield chunk
+
+    async def aclose(self) -> None:
+        self._response.release()
+
+
+@contextmanager
+def _as_httpx_errors() -> Iterator[None]:
+    try:
+        yield
+    except (aiohttp.ClientError, OSError) as error:
+        raise httpx.TransportError(str(error) or type(error).__name__) from error

@@ -12,17 +12,10 @@ LINE_EVERY_S = 5.0
 
 
 class ProgressBar:
-    """The progress towards `total` (None if unknown). A context manager."""
+    """The progress towards `total` (None if unknown). The unit of bytes is `B`. A context
+    manager."""
 
-    def __init__(
-        self,
-        what: str,
-        total: int | None,
-        *,
-        unit: str,
-        is_bytes: bool = False,
-        quiet: bool = False,
-    ) -> None:
+    def __init__(self, what: str, total: int | None, *, unit: str, quiet: bool) -> None:
         self._what = what
         self._total = total
         self._quiet = quiet
@@ -34,7 +27,7 @@ class ProgressBar:
                 total=total,
                 desc=what,
                 unit=unit,
-                unit_scale=is_bytes,
+                unit_scale=unit == "B",
                 unit_divisor=1024,
                 file=sys.stderr,
                 leave=False,

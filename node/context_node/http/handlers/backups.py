@@ -1,4 +1,8 @@
-"""Handlers for `contextstore backup create`."""
+"""Handlers for `contextstore backup create`, `contextstore backup restore` and `contextstore
+restore`. Bodies with rows are MessagePack, because they have the rows as a node stores them. The
+leader of each shard validates them."""
+
+from typing import Annotated
 
 import msgspec
 from aiohttp import web
@@ -6,24 +10,43 @@ from aiohttp import web
 from context_node.backup.pages import Origin, PageRequest
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.shard.cluster_state import BackupRecord
-from context_node.http.calls import Call
-from context_node.http.routing import ADMIN, MSGPACK, Routes
+from context_node.contexts.shard.commands import PolicyRecord
+from context_node.contexts.shard.loads import ClusterRestore, Completion, LoadPart
+from context_node.http.calls import Call, valid_id
+from context_node.http.routing import ADMIN, CONTEXT, MSGPACK, Routes
 from context_node.http.schema.bodies import BackupBody
 
 BACKUP = "/v1/cluster/backup"
 BODY_BYTES_MAX = 64 * 1024
 
+RESTORE = "/v1/cluster/restore"
+BACKUP_CHARACTERS_MAX = 512
+ID_BYTES_MAX = 4096
+"""The other cluster may have had a higher `id_bytes_max`."""
+
+Erasures = Annotated[list[tuple[str, int]], msgspec.Meta(max_length=1_000)]
+
 # Exempt, because the node paces these calls itself, and a backup must finish under load.
-routes = Routes("Cluster", is_exempt=True, errors=(422,), body_bytes_max=lambda _: BODY_BYTES_MAX)
+backup_routes = Routes(
+    "Cluster", is_exempt=True, errors=(422,), body_bytes_max=lambda _: BODY_BYTES_MAX
+)
+restore_routes = Routes(
+    "Cluster",
+    errors=(422,),
+    body_types=(MSGPACK,),
+    body_bytes_max=lambda limits: limits.restore_bytes_max,
+)
 
 
-@routes.add("GET", BACKUP, ADMIN, errors=())
+@backup_routes.add("GET", BACKUP, ADMIN, errors=())
 async def get_backup_origin(call: Call) -> Origin:
     """Show what a backup records about the cluster."""
     return await call.service.backups.backup_origin()
 
 
-@routes.add("POST", BACKUP, ADMIN, is_write=False, body_types=(MSGPACK,), content_type=MSGPACK)
+@backup_routes.add(
+    "POST", BACKUP, ADMIN, is_write=False, body_types=(MSGPACK,), content_type=MSGPACK
+)
 async def read_backup_page(call: Call, body: PageRequest) -> web.Response:
     """Read rows of a shard (only for `contextstore backup create`).
 
@@ -35,9 +58,68 @@ async def read_backup_page(call: Call, body: PageRequest) -> web.Response:
     return web.Response(body=page, content_type=MSGPACK)
 
 
-@routes.add("PUT", BACKUP, ADMIN)
+@backup_routes.add("PUT", BACKUP, ADMIN)
 async def note_backup(call: Call, body: BackupBody) -> None:
     """Record a complete backup.
 
     `GET /v1/cluster` and the metrics show the one that began last."""
     await call.service.backups.note_backup(BackupRecord(**msgspec.structs.asdict(body)))
+
+
+@restore_routes.add("GET", RESTORE, ADMIN, errors=())
+async def get_restore(call: Call) -> ClusterRestore:
+    """Show how far a backup is restored."""
+    return await call.service.backups.get_restore()
+
+
+@restore_routes.add("PUT", RESTORE, ADMIN)
+async def begin_restore(call: Call, body: tuple[str, list[PolicyRecord], bool]) -> ClusterRestore:
+    """Begin a restore (only for `contextstore backup restore` and `contextstore restore`).
+
+    The binary format of the body changes with the command. May be repeated."""
+    backup, policies, is_backup = body
+    if not 0 < len(backup) <= BACKUP_CHARACTERS_MAX:
+        raise InvalidRequest("The name of the backup is empty or too long.", field="body")
+    for record in policies:
+        valid_id(record.name, ID_BYTES_MAX, "policy name")
+    restores = call.service.backups
+    # The shards stay open during a restore from the archive, which loads one context at a time.
+    return await (restores.begin_restore if is_backup else restores.add_policies)(backup, policies)
+
+
+@restore_routes.add("POST", RESTORE, ADMIN, is_repeated=True)
+async def restore_part(call: Call, body: tuple[int, LoadPart]) -> None:
+    """Restore part of a backup (only for `contextstore backup restore`).
+
+    The binary format of the body changes with the command. May be repeated."""
+    shard, part = body
+    _check_shard(call, shard)
+    for batch in part.batches:
+        if batch.end is not None:
+            valid_id(batch.end.id, ID_BYTES_MAX)
+    await call.service.backups.restore_part(shard, part)
+
+
+@restore_routes.add("PATCH", RESTORE, ADMIN, is_repeated=True)
+async def repeat_erasures(call: Call, body: tuple[int, str, Erasures]) -> None:
+    """Repeat erasures in a restored backup (only for `contextstore backup restore`).
+
+    The binary format of the body changes with the command. May be repeated."""
+    _check_shard(call, body[0])
+    await call.service.backups.repeat_erasures(*body, call.actor("restore"))
+
+
+@restore_routes.add("POST", CONTEXT + "/restore", ADMIN, errors=(409, 422), is_repeated=True)
+async def restore_context(
+    call: Call, context_id: str, body: tuple[LoadPart, Completion | None]
+) -> None:
+    """Restore part of an archived context (only for `contextstore restore`).
+
+    The binary format of the body changes with the command. Parts may be repeated. The context
+    exists once its last part has arrived."""
+    await call.service.loads.restore_context(context_id, *body, call.actor("restore"))
+
+
+def _check_shard(call: Call, shard: int) -> None:
+    if not 0 <= shard < call.service.shard_map().shards:
+        raise InvalidRequest(f"The cluster has no shard {shard}.", field="body")

@@ -1,4 +1,5 @@
-"""Handlers for administrators: the state of the cluster, and single changes to it.
+"""Handlers that show the cluster and its API keys with their limits and usage, and make single
+changes to the cluster.
 
 Every change may be repeated. A change with an older `epoch` than the newest seen is rejected, so
 that a replaced administrator cannot undo the changes of its successor.
@@ -6,12 +7,14 @@ that a replaced administrator cannot undo the changes of its successor.
 
 import msgspec
 
+from context_node.admission.rates import KeyCounts
 from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.members import ShardMap
 from context_node.contexts.api.errors import InvalidRequest, Unprocessable
 from context_node.health.cluster_view import ClusterView, SelfView, ShardComparison
 from context_node.http.calls import Call
-from context_node.http.routing import ADMIN, READ, SHARED, Routes
+from context_node.http.environment import Environment
+from context_node.http.routing import ADMIN, HANDLER, READ, SHARED, Routes
 from context_node.http.schema.bodies import (
     BeginBody,
     ClusterBody,
@@ -20,12 +23,20 @@ from context_node.http.schema.bodies import (
     MembersBody,
     NodeBody,
 )
-from context_node.http.schema.responses import NodePoliciesResponse
+from context_node.http.schema.responses import (
+    KeyErrors,
+    KeyResponse,
+    KeysResponse,
+    KeyUsage,
+    NodePoliciesResponse,
+)
+from context_node.security.key_format import Identity, Scope
 
 BODY_BYTES_MAX = 64 * 1024
 SHARD = "/v1/cluster/shards/{shard}"
 
 routes = Routes("Cluster", is_exempt=True, errors=(422,), body_bytes_max=lambda _: BODY_BYTES_MAX)
+key_routes = Routes("Keys")
 
 
 @routes.add("GET", "/v1/shards", READ, SHARED, errors=())
@@ -123,6 +134,42 @@ async def compare_replicas(call: Call, shard: int) -> ShardComparison:
 
     Each replica hashes its whole state directly after the same log entry. Writes continue."""
     return await _admin(call).compare(shard)
+
+
+@key_routes.add("GET", "/v1/key", READ, HANDLER)
+async def get_key(call: Call) -> KeyResponse:
+    """Show the prefix, limits and usage of the key that asks."""
+    return (await _describe_keys(call.environment, [call.identity]))[0]
+
+
+@key_routes.add("GET", "/v1/keys", ADMIN)
+async def list_keys(call: Call) -> KeysResponse:
+    """List the prefixes, limits and usage of all keys."""
+    keyring = call.environment.access.keyring
+    identities = [] if keyring is None else keyring.identities()
+    return KeysResponse(await _describe_keys(call.environment, identities))
+
+
+async def _describe_keys(environment: Environment, identities: list[Identity]) -> list[KeyResponse]:
+    totals = await environment.service.lists.totals([identity.prefix for identity in identities])
+    rates, keys = environment.admission.rates, []
+    for identity, used in zip(identities, totals, strict=True):
+        counts = [each.get(identity.key_id, KeyCounts()) for each in (rates.counts, rates.reported)]
+        key = KeyResponse(
+            id=identity.key_id,
+            name=identity.name,
+            scopes=[scope.value for scope in Scope if scope in identity.scopes],
+            prefix=identity.prefix,
+            requests_per_second=identity.requests_per_second,
+            storage_bytes=identity.storage_bytes,
+            usage=KeyUsage(used.contexts, used.messages, used.bytes),
+            refused=KeyErrors(
+                sum(each.rate_limited for each in counts),
+                sum(each.storage_limited for each in counts),
+            ),
+        )
+        keys.append(key)
+    return keys
 
 
 def _admin(call: Call) -> ClusterAdmin:

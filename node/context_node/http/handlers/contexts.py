@@ -1,11 +1,17 @@
-"""Handlers for contexts and their metadata: create, change, show, list, delete, fork, restore."""
+"""Handlers for contexts and their metadata: create, change, show, list, delete, fork, restore.
+
+Policies have the same settings as contexts, so their handlers use the checks in this file.
+"""
 
 import re
+from collections.abc import Callable
+from typing import Any
 
 import msgspec
 from msgspec import UNSET
 
-from context_node.contexts.api.errors import InvalidRequest, Unavailable
+from context_node.config.settings import HttpLimits
+from context_node.contexts.api.errors import InvalidRequest, TooLarge, Unavailable
 from context_node.contexts.api.fields import RETENTION_PATTERN
 from context_node.contexts.api.requests import (
     ChooseBranch,
@@ -17,10 +23,9 @@ from context_node.contexts.api.requests import (
 )
 from context_node.contexts.api.searches import RecallSettings
 from context_node.contexts.api.views import ContextView, Recall
-from context_node.http import tenants
+from context_node.formats.preamble import check_instructions, check_tools, unwrapped
+from context_node.http import auth
 from context_node.http.calls import Call, valid_id
-from context_node.http.handlers.new_messages import check_metadata
-from context_node.http.handlers.preambles import instructions_json, tools_json
 from context_node.http.routing import (
     CONTEXT,
     HANDLER,
@@ -33,8 +38,11 @@ from context_node.http.routing import (
     Routes,
 )
 from context_node.http.schema.bodies import BranchBody, ContextBody, ForkBody, PatchBody, PolicyBody
+from context_node.http.schema.parsing import check_metadata
 from context_node.http.schema.queries import DeleteQuery, ListQuery, ReadQuery
 from context_node.http.schema.responses import ContextsResponse
+from context_node.messages.parts import encode_json
+from context_node.messages.shapes import FormatError
 from context_node.security.key_format import Identity
 from context_node.service.contexts.writes import GENERATED_ID_BYTES
 
@@ -95,8 +103,8 @@ async def list_contexts(call: Call, query: ListQuery, filters: dict[str, str]) -
     the order `-last_message_at`, a context without messages counts from its creation."""
     call.check_page_limit(query.limit)
     for source_id in filter(None, (query.forked_from, query.descends_from)):
-        tenants.check_context(call.identity, source_id)
-    prefix = tenants.listed_prefix(call.identity, query.prefix)
+        auth.check_context(call.identity, source_id)
+    prefix = auth.listed_prefix(call.identity, query.prefix)
     if prefix is None:
         return ContextsResponse([], None)
     operation = ListContexts(**msgspec.structs.asdict(query) | {"prefix": prefix}, metadata=filters)
@@ -130,7 +138,7 @@ async def fork_context(call: Call, context_id: str, body: ForkBody, key: str | N
         if given is not None:
             raise InvalidRequest("Give either id or prefix, not both.", field="prefix")
         prefix = valid_id(body.prefix, max(0, limits.id_bytes_max - GENERATED_ID_BYTES), "prefix")
-    tenants.check_context(identity, given or prefix)
+    auth.check_context(identity, given or prefix)
     fork_id = given or call.service.writes.new_id(prefix, identity.key_id, key)
     operation, on_progress = Fork(body.seq, body.metadata, key), call.environment.renew_deadline
     view = await call.service.forks.fork_context(context_id, operation, fork_id, on_progress)
@@ -219,7 +227,7 @@ def policy_choice(body: PolicyBody, identity: Identity) -> PolicyChoice:
                 f"{field} is only allowed with strategy; the policy that ref names has its own.",
                 field=field,
             )
-        tenants.check_policy(identity, body.ref)
+        auth.check_policy(identity, body.ref)
         return PolicyChoice(ref=body.ref)
     return PolicyChoice(strategy, body.config or {}, recall=recall_settings(body.recall))
 
@@ -257,3 +265,33 @@ def shown_context(call: Call, view: ContextView) -> ContextView:
     if call.may_read:
         return view
     return msgspec.structs.replace(view, metadata={}, preview=None, instructions=UNSET, tools=UNSET)
+
+
+def instructions_json(value: Any, limits: HttpLimits) -> bytes:
+    """The JSON of valid instructions; no bytes for None. Raises `InvalidRequest`, `TooLarge`."""
+    return _checked_preamble(value, "instructions", check_instructions, limits)
+
+
+def tools_json(value: Any, limits: HttpLimits) -> bytes:
+    """The same for tools."""
+    return _checked_preamble(unwrapped(value), "tools", check_tools, limits)
+
+
+def _checked_preamble(
+    value: Any, field: str, check: Callable[[Any], None], limits: HttpLimits
+) -> bytes:
+    if value is None:
+        return b""
+    data = encode_json(value)
+    if len(data) > limits.message_bytes_max:
+        raise TooLarge(
+            f"{field} has {len(data)} bytes; at most {limits.message_bytes_max} are allowed, as for"
+            " a message.",
+            field=field,
+            bytes=len(data),
+        )
+    try:
+        check(value)
+    except FormatError as error:
+        raise InvalidRequest(str(error), field=field) from None
+    return data

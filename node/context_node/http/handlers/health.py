@@ -1,17 +1,26 @@
-"""Handlers for health checks, metrics, the API documentation and the console.
+"""Handlers for health checks, metrics, and the pages that a node serves: the console at `/`, the
+API reference at `/docs` and the runbook.
 
 These routes need no key and also respond under overload. `/metrics` contains rates and sizes, never
 ids.
+
+The files of the pages are public. The scripts of the first two, which `console/` builds, send
+requests with the key of the user. A page is built at its first request, because the pages take
+longer to build than the rest of an app and most nodes never serve them.
 """
 
 import asyncio
+import re
+from base64 import b64encode
 from collections.abc import Callable
-from functools import partial
+from dataclasses import dataclass
+from functools import cache, partial
+from hashlib import sha256
+from importlib.resources import files
 
 from aiohttp import web
 from prometheus_client import generate_latest
 
-from context_node.http import pages
 from context_node.http.calls import Call
 from context_node.http.routing import Routes
 from context_node.http.schema.responses import HealthResponse
@@ -19,6 +28,17 @@ from context_node.http.schema.responses import HealthResponse
 routes = Routes("Node", is_exempt=True, ignores_query=True)
 
 METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+CONSOLE = "console/index.html"
+REFERENCE = "console/reference.html"
+RUNBOOK = "http/runbook.html"
+
+
+@dataclass(frozen=True, slots=True)
+class StaticPage:
+    """The body and the headers of a static response."""
+
+    body: bytes
+    headers: dict[str, str]
 
 
 @routes.add("GET", "/health/live", None)
@@ -59,21 +79,82 @@ async def get_openapi(call: Call) -> web.Response:
 async def get_docs(call: Call) -> web.Response:
     """This documentation as a page."""
     needs_key = call.environment.access.keyring is not None
-    return await _static_page(partial(pages.reference, needs_key=needs_key))
+    return await _static_page(partial(reference, needs_key=needs_key))
 
 
 @routes.add("GET", "/runbook", None, content_type="text/html")
 async def get_runbook(call: Call) -> web.Response:
     """What to do when something is wrong, as a page."""
-    return await _static_page(pages.runbook)
+    return await _static_page(runbook)
 
 
 @routes.add("GET", "/", None, content_type="text/html")
 async def get_console(call: Call) -> web.Response:
     """The console: conversations and their windows, in a browser."""
-    return await _static_page(pages.console)
+    return await _static_page(console)
 
 
-async def _static_page(build: Callable[[], pages.StaticPage]) -> web.Response:
+async def _static_page(build: Callable[[], StaticPage]) -> web.Response:
     page = await asyncio.to_thread(build)
     return web.Response(body=page.body, headers=page.headers)
+
+
+@cache
+def console() -> StaticPage:
+    """The console."""
+    return _html_page(
+        file(CONSOLE), "require-trusted-types-for 'script'", "trusted-types dompurify"
+    )
+
+
+@cache
+def reference(*, needs_key: bool) -> StaticPage:
+    """The API reference. Without `needs_key`, it does not ask for one."""
+    html = file(REFERENCE)
+    if not needs_key:
+        html = html.replace(b"<rapi-doc", b'<rapi-doc allow-authentication="false"', 1)
+    return _html_page(html, "style-src-attr 'unsafe-inline'")
+
+
+@cache
+def runbook() -> StaticPage:
+    """What to do when something is wrong. Alerts link to it.
+
+    The page is part of the node, so that it can be read when other services are down.
+    `tools/runbook_page.py` renders it from the documentation."""
+    return _html_page(file(RUNBOOK))
+
+
+def file(path: str) -> bytes:
+    """One of the pages, as it was built."""
+    return (files("context_node") / path).read_bytes()
+
+
+def security_policy(html: bytes, *more: str) -> str:
+    """A Content-Security-Policy that allows the script and the style of the page and no others, and
+    the directives `more`. The page can only reach its own node."""
+    inline = re.findall(rb"<(script|style)[^>]*>(.*?)</\1>", html, re.DOTALL)
+    directives = (
+        "default-src 'none'",
+        *(f"{tag.decode()}-src '{_digest(content)}'" for tag, content in inline),
+        "connect-src 'self'",
+        "img-src data:",
+        "base-uri 'none'",
+        "form-action 'none'",
+        "frame-ancestors 'none'",
+        *more,
+    )
+    return "; ".join(directives)
+
+
+def _html_page(html: bytes, *directives: str) -> StaticPage:
+    headers = {
+        "Content-Type": "text/html; charset=utf-8",
+        "Content-Security-Policy": security_policy(html, *directives),
+        "Cache-Control": "no-cache",
+    }
+    return StaticPage(html, headers)
+
+
+def _digest(content: bytes) -> str:
+    return f"sha256-{b64encode(sha256(content).digest()).decode()}"

@@ -1,4 +1,4 @@
-"""Handlers for stored messages: read, export, erase, patch and pin them."""
+"""Handlers for stored messages: read, export, search, erase, patch and pin them."""
 
 import logging
 from collections.abc import AsyncIterator
@@ -13,7 +13,9 @@ from context_node import formats
 from context_node.admission.scheduler import in_thread
 from context_node.contexts.api.errors import ApiError, InvalidRequest
 from context_node.contexts.api.requests import PatchMetadata, Shown
+from context_node.contexts.api.searches import Hits, SearchContexts
 from context_node.contexts.api.views import Page
+from context_node.http import auth
 from context_node.http.calls import Call, pre_encoded
 from context_node.http.handlers.contexts import checked_patch
 from context_node.http.handlers.media import (
@@ -25,6 +27,7 @@ from context_node.http.handlers.media import (
 )
 from context_node.http.routing import (
     CONTEXT,
+    HANDLER,
     JSON,
     JSON_LINES,
     MERGE_PATCH,
@@ -36,6 +39,7 @@ from context_node.http.routing import (
 )
 from context_node.http.schema.bodies import PatchBody
 from context_node.http.schema.queries import (
+    ContextsSearchQuery,
     ExportQuery,
     MessageQuery,
     PageQuery,
@@ -56,6 +60,7 @@ from context_node.security.key_format import Scope
 
 logger = logging.getLogger("contextstore.http")
 routes = Routes("Messages", errors=(404,))
+search_routes = Routes("Search")
 
 BY_SEQ, BY_ID = CONTEXT + "/messages/{seq}", CONTEXT + "/messages/by-id/{message_id}"
 AnyPage = MessagesResponse | FormattedMessagesResponse
@@ -82,7 +87,7 @@ async def get_messages(call: Call, context_id: str, query: PageQuery) -> web.Res
         from_seq = before - 1 if before is not None else (after or 0) + 1
         is_descending = before is not None
     page = await call.service.reads.page(
-        context_id, from_seq, query.limit, is_descending, query.local, shown_branch(query)
+        context_id, from_seq, query.limit, is_descending, query.local, _shown_branch(query)
     )
     if before is not None:
         page = replace(page, messages=page.messages[::-1])
@@ -95,7 +100,7 @@ async def get_tail(call: Call, context_id: str, query: TailQuery) -> web.Respons
 
     Within a page the order is chronological."""
     call.check_page_limit(query.limit)
-    branch = shown_branch(query)
+    branch = _shown_branch(query)
     page = await call.service.reads.tail(context_id, query.offset, query.limit, query.local, branch)
     return await _page_response(call, context_id, page, query, is_from_end=True)
 
@@ -176,7 +181,30 @@ async def unpin_message(call: Call, context_id: str, seq: int) -> VersionRespons
     return VersionResponse((await call.service.writes.pin(context_id, seq, False)).version)
 
 
-def shown_branch(query: PageQuery | TailQuery | SearchQuery) -> Shown:
+@search_routes.add("GET", CONTEXT + "/search", READ, PATH, errors=(404, 422))
+async def search_context(call: Call, context_id: str, query: SearchQuery) -> Hits:
+    """Search the history of a context.
+
+    It finds text, calls and results, also of messages that have left the window or are only in the
+    archive."""
+    branch = _shown_branch(query)
+    return await call.service.searches.search(context_id, query.q, query.limit, branch)
+
+
+@search_routes.add("GET", "/v1/search", READ, HANDLER, errors=(422,))
+async def search_contexts(call: Call, query: ContextsSearchQuery, filters: dict[str, str]) -> Hits:
+    """Search the histories of many contexts.
+
+    `prefix` and `metadata.KEY=VALUE` select them as for a list. It searches the active branch of
+    each, and no deleted context."""
+    prefix = auth.listed_prefix(call.identity, query.prefix)
+    if prefix is None:
+        return Hits([], True, "off")
+    operation = SearchContexts(query.q, prefix, filters, query.limit, query.per_context)
+    return await call.service.searches.search_contexts(operation)
+
+
+def _shown_branch(query: PageQuery | TailQuery | SearchQuery) -> Shown:
     """The messages that a read is about. Raises `InvalidRequest`."""
     if query.through is not None and query.branch == "all":
         raise InvalidRequest("Give either through or branch=all, not both.", field="through")

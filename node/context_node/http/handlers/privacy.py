@@ -12,17 +12,20 @@ from msgspec import UNSET
 from context_node.contexts.api.errors import ContextNotFound, InvalidRequest
 from context_node.contexts.shard.audit import AuditEvent, AuditFilter, subject_hash
 from context_node.contexts.window.items import timestamp
-from context_node.http import tenants
+from context_node.http import auth
 from context_node.http.audit import DETAILS
-from context_node.http.auth import require
 from context_node.http.calls import REQUEST_ID, Call
 from context_node.http.handlers.media import exported
 from context_node.http.handlers.messages import send_lines
 from context_node.http.routing import ADMIN, HANDLER, JSON_LINES, READ, WRITE, Routes
 from context_node.http.schema.bodies import ErasureBody
-from context_node.http.schema.exported import exported_fields
 from context_node.http.schema.queries import AuditQuery, UserExportQuery
-from context_node.http.schema.responses import AuditEventResponse, AuditResponse, ErasureResponse
+from context_node.http.schema.responses import (
+    AuditEventResponse,
+    AuditResponse,
+    ErasureResponse,
+    exported_fields,
+)
 from context_node.security.key_format import Scope
 from context_node.service.privacy.audit import AuditPosition
 from context_node.service.privacy.selections import FIRST_PAGE, PageStart, Selector
@@ -49,7 +52,7 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
 
     Safe to repeat. One request takes about 1,000 contexts; 202 means that more are left. The key
     needs the scopes `read` and `write`."""
-    require(call.identity, Scope.READ, "An erasure by prefix or metadata")
+    auth.require(call.identity, Scope.READ, "An erasure by prefix or metadata")
     details = call.request[DETAILS]
     details.is_recorded = not body.dry_run
     metadata = {
@@ -110,7 +113,7 @@ async def get_audit(call: Call, query: AuditQuery) -> AuditResponse:
 
     A key with a prefix needs the scope `read`, and gets the events of the keys with its prefix."""
     if query.context_id:
-        tenants.check_context(call.identity, query.context_id)
+        auth.check_context(call.identity, query.context_id)
     wanted = AuditFilter(
         action=query.action,
         key_name=query.key_name,
@@ -144,7 +147,7 @@ def _selector(call: Call, prefix: str, metadata: Mapping[str, str]) -> Selector:
     details, identity = call.request[DETAILS], call.identity
     details.subject = subject_hash("&".join(f"{name}={text}" for name, text in fields.items()))
     details.target = " ".join(fields)
-    tenants.check_context(identity, prefix or identity.prefix)
+    auth.check_context(identity, prefix or identity.prefix)
     return Selector(prefix or identity.prefix, metadata, identity.prefix)
 
 

@@ -274,7 +274,7 @@ async def _pump(call: Call, slot: Slot, source: _Source, send: Send, encode: Enc
             return slot.stop_reason  # The slot was stopped before it had a task to cancel.
         return await _pump_frames(call, source, send, encode)
     except asyncio.CancelledError:
-        if not slot.is_stopped():
+        if not slot.stop_reason:
             raise
         return slot.stop_reason
     except ApiError as error:

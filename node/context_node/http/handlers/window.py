@@ -10,6 +10,7 @@ from context_node.contexts.api.views import ContextView, WindowChange
 from context_node.formats.usage import input_tokens, is_summed
 from context_node.http.auth import require
 from context_node.http.calls import Call
+from context_node.http.handlers.appends import read_upload
 from context_node.http.handlers.contexts import check_min_version, shown_context
 from context_node.http.handlers.media import (
     media_response,
@@ -17,7 +18,6 @@ from context_node.http.handlers.media import (
     window_with_files,
     with_window,
 )
-from context_node.http.handlers.new_messages import read_upload
 from context_node.http.routing import CONTEXT, PATH, READ, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import CompactBody, UsageBody

@@ -1,26 +1,39 @@
-"""Parses bodies and query strings, and names the invalid field in errors. No other module parses
-clients' JSON.
+"""Parses bodies, query strings and messages, and names the invalid field in errors. No other module
+parses clients' JSON.
 
 Invariants, with I-JSON (RFC 7493) as the model: the nesting is checked before any recursive parser
 reads the bytes. Decoded values contain no NaN or infinity, no integer outside [-2^63, 2^63) and no
 lone surrogate. If a key occurs twice, the last value wins.
 
 In a query string, unknown and repeated parameters are rejected. Numbers must be plain digits.
+
+A message may have the store's own shape or that of any SDK. Those that reach the service respect
+every limit. A message means the same alone and in a batch: what is stored depends on it and the
+format only.
 """
 
 import re
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from functools import cache, lru_cache
 from itertools import accumulate
-from typing import Any, TypeVar, cast
+from typing import Any, Literal, TypeVar, cast
 from urllib.parse import parse_qsl
 
 import msgspec
 from msgspec import inspect
 
 from context_node import formats
-from context_node.contexts.api.errors import InvalidRequest
+from context_node.config.settings import HttpLimits
+from context_node.contexts.api.errors import InvalidRequest, TooLarge, Unprocessable
+from context_node.contexts.api.fields import Tokens
+from context_node.contexts.api.requests import NewMessage
+from context_node.contexts.api.usage import COUNT_MAX, MODEL_CHARACTERS_MAX, TokenUsage
+from context_node.formats.turns import message_members
+from context_node.formats.usage import read_counts
+from context_node.http.schema.bodies import MessageBody
 from context_node.http.schema.queries import StreamQuery
+from context_node.messages.parts import check_part
+from context_node.messages.shapes import FormatError, object_or_empty
 
 T = TypeVar("T")
 
@@ -54,6 +67,35 @@ CONTAINERS_MAX = 400_000
 """Maximum number of opening brackets in one body, including those in strings. It allows a batch of
 1000 messages with 256 parts, and prevents millions of empty lists, which would block the event loop
 for seconds."""
+
+
+ROLES = frozenset({"user", "assistant", "system", "developer", "tool"})
+ROLE_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz_")
+
+Reader = Callable[[msgspec.Raw, str | None, str, int, HttpLimits], NewMessage]
+"""`read_message`, or that of an upload."""
+
+
+class TextMessage(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """The message that most apps send. It means the same in all formats."""
+
+    role: Literal["user", "assistant", "system"]
+    content: str
+
+
+class _Options(msgspec.Struct, frozen=True):
+    """The members that every message may have, whatever its format."""
+
+    token_count: Tokens | None = None
+    pinned: bool | None = None
+    open: bool | None = None
+
+
+_TEXT = msgspec.json.Decoder(TextMessage)
+_OWN = msgspec.json.Decoder(MessageBody)
+_ANY = msgspec.json.Decoder()
+_PLAIN = frozenset({"role", "content", "id", "metadata"})
+_SPEAKERS = frozenset({"user", "assistant", "system"})
 
 
 def decode(data: bytes, decoder: "msgspec.json.Decoder[T]", depth_max: int) -> T:
@@ -317,3 +359,262 @@ def _is_integer(shape: inspect.Type) -> bool:
     if isinstance(shape, inspect.UnionType):
         return any(_is_integer(one) for one in shape.types)
     return isinstance(shape, inspect.IntType)
+
+
+def new_messages(
+    bodies: Sequence[msgspec.Raw],
+    format: str | None,
+    field: str,
+    body_bytes: int,
+    limits: HttpLimits,
+    read: Reader | None = None,
+) -> Iterator[NewMessage]:
+    """Read and validate the messages of one request, one by one. Raises `TooLarge`,
+    `InvalidRequest`, or `Unprocessable` if two messages have the same id."""
+    if len(bodies) > limits.batch_messages_max:
+        raise TooLarge(
+            f"A batch may have at most {limits.batch_messages_max} messages; this one has"
+            f" {len(bodies)}.",
+            field=field,
+        )
+    ids = []
+    for index, body in enumerate(bodies):
+        message = (read or read_message)(body, format, f"{field}[{index}]", body_bytes, limits)
+        if message.id is not None:
+            ids.append(message.id)
+        yield message
+    if len(set(ids)) != len(ids):
+        twice = sorted({one for one in ids if ids.count(one) > 1}) if len(ids) <= 100 else []
+        raise Unprocessable(f"{field} contains the same id twice.", field=field, ids=twice)
+
+
+def read_message(
+    data: msgspec.Raw, format: str | None, field: str, body_bytes: int, limits: HttpLimits
+) -> NewMessage:
+    """Read and validate one message. `format` is the name of an SDK's format; None detects it.
+    `field` is its path in the body, of `body_bytes`."""
+    if format is None and body_bytes <= limits.message_bytes_max:
+        text = text_message(data)
+        if text is not None:
+            return NewMessage(text.role, [{"type": "text", "text": text.content}])
+    return new_message(parse_message(data, format, field), field, body_bytes, limits)
+
+
+def new_message(body: MessageBody, field: str, body_bytes: int, limits: HttpLimits) -> NewMessage:
+    """Validate one message. `body_bytes` is the size of the whole request; if it is within a limit,
+    the message need not be measured."""
+    role = body.role
+    if role not in ROLES and (len(role) > 32 or not ROLE_CHARACTERS.issuperset(role)):
+        raise InvalidRequest(
+            f"{field}.role must have 1 to 32 characters from a-z and _.", field=f"{field}.role"
+        )
+    parts, metadata = body.parts, body.metadata or {}
+    if body.erased and (parts or metadata or body.open or body.pinned):
+        raise InvalidRequest(
+            f"{field}.erased is only for a tombstone, which has no parts and no metadata. To erase"
+            " a message, DELETE it.",
+            field=f"{field}.erased",
+        )
+    if not parts and not body.erased:
+        raise InvalidRequest(f"{field}.parts needs at least one part.", field=f"{field}.parts")
+    if len(parts) > limits.parts_max:
+        raise TooLarge(
+            f"A message may have at most {limits.parts_max} parts; {field} has {len(parts)}.",
+            field=f"{field}.parts",
+        )
+    for index, part in enumerate(parts):
+        # Fast path: most parts are plain text. They need no field name for errors.
+        if part.get("type") != "text" or type(part.get("text")) is not str:
+            try:
+                check_part(part, f"{field}.parts[{index}]")
+            except FormatError as error:
+                raise InvalidRequest(str(error), field=error.field) from None
+    if metadata and body_bytes > limits.metadata_bytes_max:
+        check_metadata(metadata, f"{field}.metadata", limits.metadata_bytes_max)
+    if body_bytes > limits.message_bytes_max:
+        size = len(msgspec.json.encode((parts, metadata, body.source)))
+        if size > limits.message_bytes_max:
+            raise TooLarge(
+                f"{field} has {size} bytes; a message may have at most {limits.message_bytes_max}"
+                " without its files.",
+                field=field,
+            )
+    if body.id is not None and len(body.id.encode()) > limits.id_bytes_max:
+        raise InvalidRequest(
+            f"{field}.id has more than {limits.id_bytes_max} bytes.", field=f"{field}.id"
+        )
+    if body.open and body.id is None:
+        raise InvalidRequest(
+            f"{field}.open needs an id, with which later appends replace the message.",
+            field=f"{field}.open",
+        )
+    return NewMessage(
+        role=role,
+        parts=parts,
+        metadata=metadata,
+        token_count=body.token_count if parts else 0,
+        id=body.id,
+        pinned=body.pinned is True,
+        source=body.source if parts else None,
+        open=body.open is True,
+        usage=parse_usage(body.usage, metadata, field) if body.usage else None,
+        seq=body.seq,
+        parent=body.parent,
+    )
+
+
+def check_metadata(metadata: dict[str, Any], field: str, bytes_max: int) -> None:
+    """Raise `TooLarge` if the metadata exceeds `bytes_max` as compact JSON."""
+    size = len(msgspec.json.encode(metadata))
+    if size > bytes_max:
+        raise TooLarge(
+            f"{field} has {size} bytes; it may have at most {bytes_max}.",
+            field=field,
+            bytes_max=bytes_max,
+        )
+
+
+def text_message(data: msgspec.Raw) -> TextMessage | None:
+    """The message, if it is a role and a text. This takes a third of the time of
+    `parse_message`."""
+    if b'"content"' in bytes(data):
+        try:
+            return _TEXT.decode(data)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            pass  # It has more than that, or it is wrong.
+    return None
+
+
+def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageBody:
+    """The message in the store's own shape. Without a format, the shape tells it. `field` is the
+    path of the message in the request; errors (`InvalidRequest`) start with it."""
+    body: MessageBody | None = None
+    problem = ""
+    if format is None or format == formats.PARTS:
+        try:
+            body = _OWN.decode(data)
+        except msgspec.ValidationError as error:
+            problem = str(error)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            pass  # The decoder below reports it.
+        else:
+            if format is not None or _has_types(body.parts):
+                return _with_checked_source(body) if body.source is not None else body
+    given = decode_inside(data, _ANY, field)
+    if not isinstance(given, dict):
+        raise InvalidRequest(f"{field} must be an object.", field=field)
+    options = _options(given, field)
+    usage = take_usage(given, field)
+    if format is None and _is_plain_text(given):
+        return MessageBody(
+            given["role"],
+            [{"type": "text", "text": given["content"]}],
+            given.get("metadata"),
+            options.token_count,
+            given.get("id"),
+            options.pinned,
+            open=options.open,
+            usage=usage,
+        )
+    try:
+        format = format or _detect_format(given)
+        if format == formats.PARTS:
+            if body is None:
+                raise invalid_value(problem, field)
+            return body
+        (read,) = formats.read(given, format)
+    except FormatError as error:
+        raise _error(error, field) from None
+    return MessageBody(
+        role=read.role,
+        parts=read.parts,
+        metadata=read.metadata,
+        token_count=options.token_count,
+        id=read.id,
+        pinned=options.pinned,
+        source=read.source,
+        usage=usage,
+        open=options.open,
+    )
+
+
+def _has_types(parts: list[dict[str, Any]]) -> bool:
+    for part in parts:  # noqa: SIM110 - all() is slower, and every append needs this
+        if type(part.get("type")) is not str:
+            return False
+    return True
+
+
+def _is_plain_text(given: dict[str, Any]) -> bool:
+    """Whether a message is a role and a text, maybe with an id and metadata. The stored message
+    says all of it, in every format."""
+    content = given.get("content")
+    if not isinstance(content, str) or not _PLAIN.issuperset(given):
+        return False
+    for name, kind in (("id", str), ("metadata", dict)):
+        if name in given and not (isinstance(given[name], kind) and given[name]):
+            return False
+    role = given.get("role")
+    return isinstance(role, str) and role in _SPEAKERS
+
+
+def _detect_format(given: dict[str, Any]) -> str:
+    format = formats.recognise(given)
+    # The AI SDK gives messages an empty id if the app makes none.
+    return "ai-sdk" if format == formats.PARTS and given.get("id") == "" else format
+
+
+def _options(given: dict[str, Any], field: str) -> _Options:
+    """Take the store's own members out of a message."""
+    found = {name: given.pop(name) for name in _Options.__struct_fields__ if name in given}
+    try:
+        return msgspec.convert(found, _Options)
+    except msgspec.ValidationError as error:
+        raise invalid_value(str(error), field) from None
+
+
+def _with_checked_source(body: MessageBody) -> MessageBody:
+    """Keep the source of a message that was read from a store, if it still fits its parts."""
+    message = {"role": body.role, "parts": body.parts, "metadata": body.metadata or {}}
+    if formats.has_source({**message, "seq": None, "id": body.id, "source": body.source}):
+        return body
+    return msgspec.structs.replace(body, source=None)
+
+
+def _error(error: FormatError, field: str) -> InvalidRequest:
+    text = str(error)
+    if error.field and text.startswith(error.field):
+        text = f"{field}.{text}"
+    return InvalidRequest(text, field=f"{field}.{error.field}" if error.field else field)
+
+
+def take_usage(message: dict[str, Any], field: str) -> dict[str, Any] | None:
+    """The usage of an SDK's message. It is taken out of the message, unless the SDK itself has it
+    there: Anthropic's and LangChain's do. Raises `InvalidRequest`."""
+    members = message_members(message)
+    if isinstance(usage := members.get("usage_metadata"), dict):
+        response = object_or_empty(members.get("response_metadata"))
+        model = response.get("model_name") or response.get("model") or response.get("model_id")
+        usage = {"model": model, **usage}
+    is_own = "stop_reason" in message
+    given = message.get("usage") if is_own else message.pop("usage", None)
+    if not isinstance(given, dict | None):
+        raise InvalidRequest(f"{field}.usage must be an object.", field=f"{field}.usage")
+    return given or (usage if isinstance(usage, dict) else None)
+
+
+def parse_usage(
+    usage: Mapping[str, Any], metadata: Mapping[str, Any], field: str
+) -> TokenUsage | None:
+    """The usage of a message; None if it has no count that is known. An answer is not refused for
+    that: its provider may count in a way of its own. Raises `InvalidRequest`."""
+    counts = read_counts(usage)
+    if not any(counts):
+        return None
+    if max(counts) > COUNT_MAX:
+        raise InvalidRequest(
+            f"{field}.usage has a count above {COUNT_MAX:,} tokens.", field=f"{field}.usage"
+        )
+    names = usage.get("model"), metadata.get("model")
+    model = next((name for name in names if isinstance(name, str) and name), "")
+    return TokenUsage(model[:MODEL_CHARACTERS_MAX], *counts)

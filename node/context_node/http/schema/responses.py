@@ -1,8 +1,10 @@
-"""The bodies of responses.
+"""The bodies of responses, and the fields of an exported context as `contextstore import` reads
+them.
 
 The OpenAPI document has these types, with their docstrings as descriptions."""
 
-from typing import Annotated, Literal
+from collections.abc import Mapping
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
@@ -28,6 +30,11 @@ from context_node.contexts.api.searches import Coverage, Skipped
 from context_node.contexts.api.views import ContextView, NamedPolicyView, UsageSum, WindowMetadata
 from context_node.contexts.shard.audit import Cause
 from context_node.health.cluster_view import NodePolicies
+
+CONFIG_FIELDS = (
+    *("model", "token_budget", "trigger_ratio", "target_ratio", "policy", "tokenizer"),
+    *("model_family", "metadata", "retention"),
+)
 
 
 class RecallResponse(msgspec.Struct, frozen=True):
@@ -380,3 +387,22 @@ class Problem(msgspec.Struct, frozen=True):
     error: Annotated[str, Meta(extra_json_schema={"pattern": "^[a-z_]+$"})]
     message: str
     details: JsonObject
+
+
+def exported_fields(view: Mapping[str, Any]) -> dict[str, Any]:
+    """All of an export's line but its messages. `view` is the context as the API returns it."""
+    fields = {
+        "id": view["id"],
+        **{name: view[name] for name in (*CONFIG_FIELDS, "instructions", "tools") if name in view},
+    }
+    fields["policy"] = policy_for_request(view["policy"])
+    if view["head_seq"] != view["last_seq"]:
+        fields["head_seq"] = view["head_seq"]
+    return fields | {"deleted": True} if view["status"] == "tombstoned" else fields
+
+
+def policy_for_request(policy: Mapping[str, Any]) -> dict[str, Any]:
+    """The policy of a response without the generation, which requests do not accept."""
+    return {
+        name: policy[name] for name in policy if name in ("strategy", "config", "ref", "recall")
+    }

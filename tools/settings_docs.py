@@ -1,6 +1,6 @@
 """Generates the page docs/reference/settings.md from the table of settings.
 
-`make generate` runs this module.
+`make generate` runs this script.
 """
 
 import sys

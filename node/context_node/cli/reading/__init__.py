@@ -1,1 +1,0 @@
-"""Conversations and their windows in the terminal."""
