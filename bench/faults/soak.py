@@ -19,6 +19,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import aiohttp
@@ -27,7 +28,7 @@ from tqdm import tqdm  # type: ignore[import-untyped]
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
 from contextstore import AsyncStore
-from support.fault_runs.machines import Machine, log_tails
+from support.fault_runs.machines import Machine, logs_on_error
 from support.nodes.clusters import free_port
 
 NODES = 3
@@ -180,14 +181,8 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=60, help="length of the run (60)")
     options = parser.parse_args()
     logging.getLogger("contextstore").setLevel(logging.ERROR)  # restarts are no surprise
-    with tempfile.TemporaryDirectory(prefix="soak-") as name:
-        try:
-            is_flat = asyncio.run(
-                soak(Path(name), 60 * options.minutes, lambda text: print(text, flush=True))
-            )
-        except BaseException:
-            print(log_tails(Path(name)), file=sys.stderr)
-            raise
+    with tempfile.TemporaryDirectory(prefix="soak-") as name, logs_on_error(Path(name)):
+        is_flat = asyncio.run(soak(Path(name), 60 * options.minutes, partial(print, flush=True)))
     return 0 if is_flat else 1
 
 

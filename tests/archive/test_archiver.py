@@ -20,6 +20,9 @@ from context_node.replication.shard_directory import ShardDirectory
 from context_node.storage.state.audit import NumberedEvent
 from support.machine.waiting import until
 
+FIXED: dict[str, Any] = {"cluster_id": lambda: "c" * 32, "now_ms": lambda: 0, "jitter": lambda: 0.0}
+"""The arguments of an `Archiver` that no test varies."""
+
 
 class UnreliableArchive:
     """An archive whose first `failures` attempts to open raise an unexpected error."""
@@ -69,14 +72,7 @@ def test_an_unexpected_error_only_delays_the_archive() -> None:
     async def check() -> None:
         archive, shards = UnreliableArchive(), ShardDirectory(1)
         shards.open({})
-        archiver = Archiver(
-            shards,
-            archive,
-            ArchiverOptions(flush_s=0.01),
-            cluster_id=lambda: "c" * 32,
-            now_ms=lambda: 0,
-            jitter=lambda: 0.0,
-        )
+        archiver = Archiver(shards, archive, ArchiverOptions(flush_s=0.01), **FIXED)
         running = asyncio.create_task(archiver.run())
         async with asyncio.timeout(30):
             while not archiver.counters.is_healthy:
@@ -127,14 +123,7 @@ def test_a_shard_copies_several_batches_before_the_next_round_starts(
         shards.open({shard: led_replica(shard) for shard in batches})
         # With this interval, a second round starts only if a shard has more to copy.
         options = ArchiverOptions(flush_s=3600)
-        archiver = Archiver(
-            shards,
-            UnreliableArchive(failures=0),
-            options,
-            cluster_id=lambda: "c" * 32,
-            now_ms=lambda: 0,
-            jitter=lambda: 0.0,
-        )
+        archiver = Archiver(shards, UnreliableArchive(failures=0), options, **FIXED)
         archiver._copier = copier  # type: ignore[assignment]
         running = asyncio.create_task(archiver.run())
         async with asyncio.timeout(30):
@@ -163,14 +152,7 @@ def test_the_turns_of_a_round_are_spread_over_the_whole_flush_interval() -> None
     async def check() -> None:
         options, shards = ArchiverOptions(), ShardDirectory(10)
         shards.open({shard: led_replica(shard) for shard in range(10)})
-        archiver = RecordingArchiver(
-            shards,
-            UnreliableArchive(failures=0),
-            options,
-            cluster_id=lambda: "c" * 32,
-            now_ms=lambda: 0,
-            jitter=lambda: 0.0,
-        )
+        archiver = RecordingArchiver(shards, UnreliableArchive(failures=0), options, **FIXED)
         running = asyncio.create_task(archiver.run())
         await until(lambda: len(begun) == 10, "all shards to have their turn")
         running.cancel()
@@ -201,14 +183,7 @@ def test_a_turn_that_fails_after_a_good_batch_delays_only_its_shard() -> None:
         archive = UnreliableArchive(failures=0)
         shards.open({shard: led_replica(shard) for shard in batches})
         options = ArchiverOptions(flush_s=0.01)
-        archiver = Archiver(
-            shards,
-            archive,
-            options,
-            cluster_id=lambda: "c" * 32,
-            now_ms=lambda: 0,
-            jitter=lambda: 0.0,
-        )
+        archiver = Archiver(shards, archive, options, **FIXED)
         archiver._copier = copier  # type: ignore[assignment]
         running = asyncio.create_task(archiver.run())
         await until(lambda: archiver.counters.cause == "disk_full", "the failure to be reported")
@@ -248,14 +223,7 @@ def test_each_problem_is_logged_once_until_it_is_solved(
         shards = ShardDirectory(3)
         shards.open({shard: led_replica(shard) for shard in (1, 2)})
         options = ArchiverOptions(flush_s=0.01)
-        archiver = Archiver(
-            shards,
-            UnreliableArchive(failures=0),
-            options,
-            cluster_id=lambda: "c" * 32,
-            now_ms=lambda: 0,
-            jitter=lambda: 0.0,
-        )
+        archiver = Archiver(shards, UnreliableArchive(failures=0), options, **FIXED)
         archiver._copier = FailingCopier({})  # type: ignore[assignment]
         running = asyncio.create_task(archiver.run())
         await until(lambda: min(failed.values()) >= 5, "both shards to have failed a few times")
@@ -282,14 +250,7 @@ def test_lost_messages_are_reported_before_lateness() -> None:
         shards = ShardDirectory(1)
         shards.open({0: led_replica(0)})
         options = ArchiverOptions(lag_warn_bytes=100)
-        archiver = Archiver(
-            shards,
-            UnreliableArchive(failures=0),
-            options,
-            cluster_id=lambda: "c" * 32,
-            now_ms=lambda: 0,
-            jitter=lambda: 0.0,
-        )
+        archiver = Archiver(shards, UnreliableArchive(failures=0), options, **FIXED)
         led = archiver._led[0] = LedShard(
             1, Backlog(lambda: 0, lambda _meta, _epoch: True), is_scanned=True
         )
@@ -319,14 +280,7 @@ def test_the_lag_is_reported_while_a_shard_is_scanned_again() -> None:
 
         shards, replica = ShardDirectory(1), led_replica(0)
         shards.open({0: replica})
-        archiver = Archiver(
-            shards,
-            UnreliableArchive(failures=0),
-            ArchiverOptions(),
-            cluster_id=str,
-            now_ms=lambda: 0,
-            jitter=lambda: 0.0,
-        )
+        archiver = Archiver(shards, UnreliableArchive(failures=0), ArchiverOptions(), **FIXED)
         await archiver._find_led()
         archiver.note(replica, Event("message", "c", 1, (b"1", b"2", b"3")))
         archiver._led[0].is_outdated = True

@@ -3,7 +3,6 @@
 import json
 import re
 import signal
-import urllib.request
 from contextlib import ExitStack
 from datetime import datetime
 from pathlib import Path
@@ -22,7 +21,7 @@ from support.archive.archive_calls import (
 from support.archive.postgres import PostgresServer
 from support.disks.filled_nodes import ask, wait_archived
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import FAST, call
+from support.nodes.cluster_calls import FAST, call, download
 from support.nodes.clusters import free_port
 from support.nodes.contextstore_process import run_command, running_node
 
@@ -55,12 +54,8 @@ def test_history_is_copied_byte_for_byte_and_purges_are_applied(dsn: str, tmp_pa
         wait_until(lambda: metric(node, "archive_lag_messages") == 0, "no lag")
         assert metric(node, "archive_messages_total") == sum(last.values())
         assert metric(node, "archive_healthy") == 1
-        with urllib.request.urlopen(f"{node.url}/metrics", timeout=30) as response:
-            exported = set(
-                re.findall(
-                    r"^# TYPE (contextstore_archive_\S+) ", response.read().decode(), re.MULTILINE
-                )
-            )
+        text = download(f"{node.url}/metrics").decode()
+        exported = set(re.findall(r"^# TYPE (contextstore_archive_\S+) ", text, re.MULTILINE))
         assert exported == set(
             re.findall(
                 r"`(contextstore_archive_[a-z_]+)", (ROOT / "docs/operating/archive.md").read_text()

@@ -9,7 +9,6 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-import asyncpg
 import pytest
 
 from context_node.contexts.api.errors import (
@@ -27,6 +26,7 @@ from context_node.contexts.api.requests import (
     ReadWindow,
 )
 from context_node.service import history as node_history
+from support.archive import archive_rows
 from support.archive.archive_calls import archived, history, metric
 from support.archive.postgres import PostgresServer
 from support.machine.waiting import wait_until
@@ -187,12 +187,6 @@ async def filled(node: ArchivedNode, count: int = 30) -> None:
     await node.life.flush_all()
 
 
-async def execute(dsn: str, statement: str) -> None:
-    connection = await asyncpg.connect(dsn)
-    await connection.execute(statement)
-    await connection.close()
-
-
 def test_without_postgres_only_reads_of_trimmed_messages_are_refused(
     own: PostgresServer, tmp_path: Path
 ) -> None:
@@ -240,7 +234,7 @@ def test_a_missing_message_is_an_error_never_a_shorter_history(dsn: str, tmp_pat
     async def check() -> None:
         async with archived_node(tmp_path, dsn, tail_keep=5, cache_bytes=0) as node:
             await filled(node)
-            await execute(dsn, "DELETE FROM contextstore.messages WHERE seq = 12")
+            await archive_rows.query(dsn, "DELETE FROM contextstore.messages WHERE seq = 12")
             with pytest.raises(ArchiveUnavailable, match="hole"):
                 await node.service.reads.page("talk", 1, 30, False)
             with pytest.raises(ArchiveUnavailable, match="hole"):

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import asyncpg
 import pytest
 
 from context_node.archive import cold as cold_reads
@@ -17,17 +16,10 @@ from context_node.archive.rows import ArchivedContext, column_values, message_ro
 from context_node.contexts.api.errors import ArchiveUnavailable, ContextNotFound
 from context_node.contexts.api.requests import Compact, PolicyChoice, PutContext, ReadWindow
 from context_node.contexts.shard.commands import StoredMessage
+from support.archive.archive_rows import query
 from support.machine.waiting import until
 from support.nodes.archived_nodes import ArchivedNode, archived_node
 from support.nodes.running_nodes import append, run
-
-
-async def execute(dsn: str, statement: str) -> Any:
-    connection = await asyncpg.connect(dsn)
-    try:
-        return await connection.fetch(statement)
-    finally:
-        await connection.close()
 
 
 async def filled(node: ArchivedNode, count: int = 30) -> None:
@@ -70,7 +62,7 @@ def test_s1_a_damaged_row_is_refused_and_stops_no_shard(
     async def check() -> None:
         async with archived_node(tmp_path, dsn, tail_keep=5, cache_bytes=0) as node:
             await filled(node)
-            await execute(dsn, f"UPDATE contextstore.messages SET {damage} WHERE seq = 3")
+            await query(dsn, f"UPDATE contextstore.messages SET {damage} WHERE seq = 3")
             for question in (
                 node.service.reads.page("talk", 1, 10, False),
                 node.service.writes.pin("talk", 3, True),
@@ -98,7 +90,7 @@ def test_h1_an_archived_message_never_replaces_a_different_acknowledged_one(
                 '{"seq":8,"role":"user","parts":[],"metadata":{},"token_count":4,'
                 '"inserted_at":"2030-01-01T00:00:00.000Z"}'
             )
-            await execute(
+            await query(
                 dsn,
                 "INSERT INTO contextstore.messages SELECT context_id, incarnation, 8, role, 4,"
                 f" inserted_at, NULL, '{other}', node_data FROM contextstore.messages WHERE"
@@ -130,7 +122,7 @@ def test_a_leader_that_stays_fenced_off_reports_it(dsn: str, tmp_path: Path) -> 
     async def check() -> None:
         async with archived_node(tmp_path, dsn, tail_keep=None) as node:
             await filled(node, 3)
-            await execute(dsn, "UPDATE contextstore.fences SET term = 1000")
+            await query(dsn, "UPDATE contextstore.fences SET term = 1000")
             await append(node.service, "talk", "one more")
             await until(
                 lambda: node.archiver.counters.failures.get("fenced"), "the fence to be reported"
@@ -143,7 +135,7 @@ def test_a_leader_that_stays_fenced_off_reports_it(dsn: str, tmp_path: Path) -> 
 def test_commits_always_wait_for_the_disk(dsn: str) -> None:
     async def check() -> None:
         name = dsn.rpartition("/")[2].partition("?")[0]
-        await execute(dsn, f"ALTER DATABASE {name} SET synchronous_commit = off")
+        await query(dsn, f"ALTER DATABASE {name} SET synchronous_commit = off")
         postgres = Postgres(lambda: PostgresOptions(dsn))
         await postgres.open("c" * 32)
         async with postgres._fenced(0, 1) as (connection, _):
@@ -161,7 +153,7 @@ def test_commits_always_wait_for_the_disk(dsn: str) -> None:
                 " INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION note()"
             ),
         ):
-            await execute(dsn, statement)
+            await query(dsn, statement)
         for seq in (1, 2):
             raw = b'{"role":"user","token_count":1,"inserted_at":"2030-01-01T00:00:00.123Z"}'
             await postgres.write(
@@ -170,10 +162,7 @@ def test_commits_always_wait_for_the_disk(dsn: str) -> None:
                 [message_row("talk", 7, seq, raw, b"", column_values(raw), None)],
                 [ArchivedContext("talk", 7, seq, seq - 1, seq, "active", b"{}", 0, 0, b"")],
             )
-        assert [row["setting"] for row in await execute(dsn, "SELECT setting FROM at_commit")] == [
-            "on",
-            "on",
-        ]
+        assert await query(dsn, "SELECT setting FROM at_commit") == [("on",), ("on",)]
         await postgres.close()
 
     asyncio.run(check())
@@ -305,9 +294,9 @@ def test_purged_text_leaves_the_files_of_postgres_with_vacuum_full(
     """The advice in docs/operating/archive.md."""
 
     async def has_text(vacuum: str) -> bool:
-        await execute(dsn, f"{vacuum} contextstore.messages, contextstore.contexts")
-        await execute(dsn, "CHECKPOINT")
-        ((found,),) = await execute(
+        await query(dsn, f"{vacuum} contextstore.messages, contextstore.contexts")
+        await query(dsn, "CHECKPOINT")
+        ((found,),) = await query(
             dsn,
             "SELECT bool_or(position('purged text' IN pg_read_binary_file(pg_relation_filepath("
             "oid))) > 0) FROM pg_class WHERE relname IN ('messages', 'contexts', 'pg_statistic')",
@@ -324,7 +313,7 @@ def test_purged_text_leaves_the_files_of_postgres_with_vacuum_full(
                 )
                 await append(node.service, name, "purged text")
             await node.archived()
-            await execute(dsn, "ANALYZE")
+            await query(dsn, "ANALYZE")
             for name in ("one", "two"):
                 await node.service.writes.purge_context(name)
             await until(lambda: node.archiver.counters.erased == 2, "the purges to be archived")

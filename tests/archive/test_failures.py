@@ -4,7 +4,6 @@ missing."""
 import os
 import random
 import signal
-import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -24,6 +23,7 @@ from support.archive.archive_calls import (
     query,
 )
 from support.archive.postgres import NOBODY, PostgresServer
+from support.disks.small_disk import mounted
 from support.machine.tcp_proxy import tcp_proxy
 from support.machine.waiting import wait_until
 from support.nodes.contextstore_process import RunningNode, running_node
@@ -195,26 +195,9 @@ def test_connections_are_cut_within_batches_and_before_a_commit_is_confirmed(
 @pytest.fixture
 def small_disk() -> Iterator[Path]:
     """A separate file system for Postgres."""
-    with tempfile.TemporaryDirectory(prefix="contextstore-disk-") as name:
-        made = subprocess.run(
-            [
-                "mount",
-                "-t",
-                "tmpfs",
-                "-o",
-                f"size={DISK_BYTES},uid={NOBODY},gid={NOBODY},mode=700",
-                "tmpfs",
-                name,
-            ],
-            capture_output=True,
-            check=False,
-        )
-        if made.returncode:
-            pytest.skip("mounting a tmpfs is not permitted here")
-        try:
-            yield Path(name)
-        finally:
-            subprocess.run(["umount", "-l", name], check=True)
+    options = f"size={DISK_BYTES},uid={NOBODY},gid={NOBODY},mode=700"
+    with tempfile.TemporaryDirectory() as name, mounted(Path(name), options) as directory:
+        yield directory
 
 
 @pytest.mark.slow

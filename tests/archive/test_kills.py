@@ -7,7 +7,7 @@ import pytest
 
 from support.fault_runs.archive_run import ArchiveRun
 from support.fault_runs.chat_run import ChatRun
-from support.fault_runs.machines import log_tails
+from support.fault_runs.machines import logs_on_error
 
 
 @pytest.mark.slow
@@ -17,10 +17,8 @@ def test_leaders_killed_while_archiving_lose_and_duplicate_nothing(
 ) -> None:
     """H1, H2, H6, with three processes and a real Postgres."""
     run = ArchiveRun(tmp_path, dsn, seed=1)
-    try:
+    with logs_on_error(tmp_path):
         report = asyncio.run(run.inject_faults(3))
-    except AssertionError as error:
-        raise AssertionError(f"{error}\n{log_tails(tmp_path)}") from error
     assert not report.violations, report.violations[:20]
     assert report.kills == 3
     assert report.rows == report.acknowledged > 600
@@ -33,10 +31,7 @@ def test_generated_chats_equal_their_model_under_kills_and_after_both_restores(
     dsn: str, tmp_path: Path
 ) -> None:
     """A short run of `make faults NAME=chats`."""
-    try:
+    with logs_on_error(tmp_path):
         report = asyncio.run(ChatRun(tmp_path, dsn, seed=1).inject_faults(kills=2, steps=15))
-    except Exception as error:
-        error.add_note(log_tails(tmp_path))
-        raise
     assert len(report.compared) == 3 and all(report.compared.values())
     assert {"edit", "regenerate", "switch", "file", "erase", "fork"} <= report.done.keys()

@@ -3,13 +3,13 @@ trimmed that the new archive lacks, and no loss is hidden (H6)."""
 
 import logging
 from pathlib import Path
-from typing import Any
 
 import asyncpg
 import pytest
 
 from context_node.contexts.api.errors import ArchiveUnavailable
 from context_node.server.metrics import archive_metrics
+from support.archive.archive_rows import query
 from support.archive.postgres import PostgresServer
 from support.machine.waiting import until
 from support.nodes.archived_nodes import ArchivedNode, archived_node
@@ -18,17 +18,9 @@ from support.nodes.running_nodes import append, run
 COUNT = 30
 
 
-async def rows(dsn: str, statement: str, *values: Any) -> list[Any]:
-    connection = await asyncpg.connect(dsn)
-    try:
-        return [tuple(row) for row in await connection.fetch(statement, *values)]
-    finally:
-        await connection.close()
-
-
 async def archived_seqs(dsn: str, context_id: str = "talk") -> list[int]:
     statement = "SELECT seq FROM contextstore.messages WHERE context_id = $1 ORDER BY seq"
-    return [seq for (seq,) in await rows(dsn, statement, context_id)]
+    return [seq for (seq,) in await query(dsn, statement, context_id)]
 
 
 async def fill(node: ArchivedNode, context_id: str = "talk", count: int = COUNT) -> None:
@@ -53,7 +45,7 @@ def other(server: PostgresServer, dsn: str) -> str:
     name = dsn.rpartition("/")[2].partition("?")[0]
 
     async def create() -> None:
-        await rows(server.dsn, f"CREATE DATABASE {name}_other")
+        await query(server.dsn, f"CREATE DATABASE {name}_other")
 
     run(create())
     return dsn.replace(f"/{name}?", f"/{name}_other?")
@@ -130,8 +122,8 @@ def test_messages_that_a_backup_lacks_are_copied_again(dsn: str, tmp_path: Path)
     async def check() -> None:
         async with archived_node(tmp_path, dsn, tail_keep=None) as node:
             await fill(node)
-            await rows(dsn, "DELETE FROM contextstore.messages WHERE seq > 12")
-            await rows(dsn, "UPDATE contextstore.contexts SET archived_seq = 12")
+            await query(dsn, "DELETE FROM contextstore.messages WHERE seq > 12")
+            await query(dsn, "UPDATE contextstore.contexts SET archived_seq = 12")
             await append(node.service, "talk", "one more")
             await until(
                 lambda: node.archiver.counters.failures.get("hole"), "the loss to be noticed"
@@ -161,10 +153,10 @@ def test_h6_a_context_with_lost_messages_is_not_trimmed_and_others_continue(
             await fill(node)
             await fill(node, "other")
             trimmed = node.trimmed_seq("talk")
-            await rows(
+            await query(
                 dsn, "DELETE FROM contextstore.messages WHERE context_id = 'talk' AND seq > 3"
             )
-            await rows(
+            await query(
                 dsn, "UPDATE contextstore.contexts SET archived_seq = 3 WHERE context_id = 'talk'"
             )
             for number in range(10):
@@ -206,9 +198,9 @@ def test_h6_a_context_is_archived_again_once_its_lost_rows_are_restored(
             names = ("talk", "other")
             for name in names:
                 await fill(node, name)
-            await rows(dsn, "CREATE TABLE backup AS SELECT * FROM contextstore.messages")
-            await rows(dsn, "DELETE FROM contextstore.messages WHERE seq > 3")
-            await rows(dsn, "UPDATE contextstore.contexts SET archived_seq = 3")
+            await query(dsn, "CREATE TABLE backup AS SELECT * FROM contextstore.messages")
+            await query(dsn, "DELETE FROM contextstore.messages WHERE seq > 3")
+            await query(dsn, "UPDATE contextstore.contexts SET archived_seq = 3")
             for name in names:
                 await append(node.service, name, "one more")
             await until(
@@ -231,12 +223,12 @@ def test_h6_a_context_is_archived_again_once_its_lost_rows_are_restored(
             late_ms[0] = 60_000
             await until(lambda: node.archiver.counters.failures["hole"] > missed, "another check")
             assert archived_seq("talk") == COUNT
-            await rows(
+            await query(
                 dsn,
                 "INSERT INTO contextstore.messages SELECT * FROM backup WHERE context_id = 'talk'"
                 " AND seq > 3",
             )
-            await rows(
+            await query(
                 dsn,
                 f"UPDATE contextstore.contexts SET archived_seq = {COUNT} WHERE context_id ="
                 " 'talk'",

@@ -3,13 +3,13 @@
 import logging
 from pathlib import Path
 
-import asyncpg
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
 from context_node.contexts.api.requests import Append, PatchMetadata, PolicyChoice, PutContext
 from context_node.server.metrics import Metrics, archive_metrics, node_metrics
 from support.archive.archive_calls import rows_with
+from support.archive.archive_rows import query
 from support.archive.postgres import PostgresServer
 from support.disks.stored_text import files_with
 from support.nodes.archived_nodes import ArchivedNode, archived_node
@@ -79,11 +79,5 @@ def test_a_purge_leaves_no_byte_of_the_context(
 async def _vacuum(dsn: str) -> None:
     """Do what Postgres does on its own later (docs/operating/archive.md). Until then its files may
     contain erased rows."""
-    connection = await asyncpg.connect(dsn)
-    for statement in (
-        "VACUUM FULL contextstore.messages",
-        "VACUUM FULL contextstore.contexts",
-        "CHECKPOINT",
-    ):
-        await connection.execute(statement)
-    await connection.close()
+    await query(dsn, "VACUUM FULL contextstore.messages, contextstore.contexts")
+    await query(dsn, "CHECKPOINT")

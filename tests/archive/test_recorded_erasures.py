@@ -1,6 +1,5 @@
 """B4: the archive has the records of erasures, and both kinds of restore repeat them."""
 
-import urllib.request
 from pathlib import Path
 
 import pytest
@@ -8,7 +7,7 @@ import pytest
 from support.archive.archive_calls import query
 from support.disks.filled_nodes import QUICK, context_ids, wait_archived
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import call
+from support.nodes.cluster_calls import call, download
 from support.nodes.contextstore_process import RunningNode, run_command, running_node
 
 pytestmark = pytest.mark.slow
@@ -33,8 +32,7 @@ def check_erased(node: RunningNode) -> None:
         ("edited", "active", None),
     ]
     for path in ("deleted/export", "edited/export", "edited/context"):
-        with urllib.request.urlopen(f"{node.url}/v1/contexts/{path}", timeout=30) as response:
-            body = response.read()
+        body = download(f"{node.url}/v1/contexts/{path}")
         assert b"Hello" in body and b"secret" not in body, path
 
 

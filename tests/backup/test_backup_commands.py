@@ -3,7 +3,6 @@
 import json
 import signal
 import subprocess
-import urllib.request
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -15,7 +14,7 @@ from context_operator.credentials.certificates import issue, make_authority
 from support.machine.minio import BUCKET, SECRET_KEY, Minio, running_minio
 from support.machine.waiting import wait_until
 from support.nodes.backed_up_nodes import noise
-from support.nodes.cluster_calls import call
+from support.nodes.cluster_calls import call, download
 from support.nodes.contextstore_process import (
     COMMAND,
     RunningNode,
@@ -49,8 +48,7 @@ def fill(node: RunningNode, contexts: int, messages: int, size: int = 40) -> Non
 
 
 def metrics(node: RunningNode) -> str:
-    with urllib.request.urlopen(f"{node.url}/metrics") as response:
-        return response.read().decode()
+    return download(f"{node.url}/metrics").decode()
 
 
 @pytest.fixture

@@ -3,7 +3,6 @@
 import json
 import signal
 import subprocess
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random
@@ -14,7 +13,7 @@ import pytest
 from support.machine.minio import running_minio
 from support.machine.tcp_proxy import tcp_proxy
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import call
+from support.nodes.cluster_calls import call, download
 from support.nodes.contextstore_process import (
     COMMAND,
     RunningNode,
@@ -47,8 +46,7 @@ def contents(node: RunningNode) -> dict[str, object]:
     for view in views:
         for route in ("export", "context?format=anthropic"):
             path = f"/v1/contexts/{view['id']}/{route}"
-            with urllib.request.urlopen(node.url + path, timeout=30) as response:
-                found[path] = hash(response.read())
+            found[path] = hash(download(node.url + path))
     return found
 
 

@@ -4,7 +4,6 @@ import gzip
 import json
 import signal
 import subprocess
-import urllib.request
 import zipfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,8 +11,10 @@ from typing import Any
 
 import pytest
 
+from support.archive.archive_calls import metric
 from support.machine.waiting import wait_until
 from support.media import png
+from support.nodes.cluster_calls import send
 from support.nodes.contextstore_process import (
     COMMAND,
     RunningNode,
@@ -49,25 +50,7 @@ def write_lines(path: Path, conversations: list[dict[str, Any]]) -> str:
 
 
 def get(node: RunningNode, path: str) -> Any:
-    with urllib.request.urlopen(node.url + path, timeout=30) as response:
-        return json.loads(response.read())
-
-
-def send(node: RunningNode, method: str, path: str, body: Any = None) -> None:
-    data = None if body is None else json.dumps(body).encode()
-    request = urllib.request.Request(
-        node.url + path, method=method, data=data, headers={"Content-Type": "application/json"}
-    )
-    urllib.request.urlopen(request, timeout=30).close()
-
-
-def metric(node: RunningNode, name: str) -> float:
-    with urllib.request.urlopen(f"{node.url}/metrics", timeout=30) as response:
-        return next(
-            float(line.split()[1])
-            for line in response.read().decode().splitlines()
-            if line.startswith(name + " ")
-        )
+    return send(node.url + path)
 
 
 def imported(
@@ -114,11 +97,11 @@ def test_h4_a_second_import_writes_nothing(node: RunningNode, tmp_path: Path) ->
     """H4."""
     file = write_lines(tmp_path / "chats.jsonl", [conversation(number) for number in range(10)])
     imported(node, file)
-    before = metric(node, "contextstore_entries_applied_total")
+    before = metric(node, "entries_applied_total")
     result = imported(node, file)
     assert result.returncode == 0
     assert "0 messages appended, 130 already existed" in result.stdout.decode()
-    assert metric(node, "contextstore_entries_applied_total") == before
+    assert metric(node, "entries_applied_total") == before > 0
 
 
 def test_h4_an_import_continues_after_a_kill(node: RunningNode, tmp_path: Path) -> None:
@@ -160,9 +143,8 @@ def test_a_context_with_newer_messages_is_not_changed(node: RunningNode, tmp_pat
     file = write_lines(tmp_path / "one.jsonl", [conversation(1)])
     imported(node, file)
     send(
-        node,
+        f"{node.url}/v1/contexts/chat-001/messages",
         "POST",
-        "/v1/contexts/chat-001/messages",
         {"message": {"role": "user", "content": "And another thing"}},
     )
     result = imported(node, file)
@@ -231,7 +213,7 @@ def test_a_different_conversation_with_the_same_id_is_rejected(
 def test_import_does_not_restore_a_deleted_context(node: RunningNode, tmp_path: Path) -> None:
     file = write_lines(tmp_path / "one.jsonl", [conversation(1)])
     imported(node, file)
-    send(node, "DELETE", "/v1/contexts/chat-001")
+    send(f"{node.url}/v1/contexts/chat-001", "DELETE")
     result = imported(node, file)
     assert result.returncode == 1 and "was deleted" in result.stderr.decode()
     assert get(node, "/v1/contexts/chat-001")["status"] == "tombstoned"
@@ -300,7 +282,9 @@ def test_export_and_import_reproduce_the_contexts(node: RunningNode, tmp_path: P
         "700",
     )
     policy = {"strategy": "clear_tool_results", "config": {"keep_last": 1}}
-    send(node, "PUT", "/v1/contexts/chat-003", {"metadata": {"team": "blue"}, "policy": policy})
+    send(
+        f"{node.url}/v1/contexts/chat-003", "PUT", {"metadata": {"team": "blue"}, "policy": policy}
+    )
     first = run_command("export", "--url", node.url)
     assert first.returncode == 0, first.stderr
     assert [line["id"] for line in exported_lines(first.stdout)] == [
@@ -328,10 +312,10 @@ def test_an_import_creates_the_named_policies_of_an_export(
         "gone": {"strategy": "last_n"},
     }
     for name, settings in policies.items():
-        send(node, "PUT", f"/v1/policies/{name}", settings)
+        send(f"{node.url}/v1/policies/{name}", "PUT", settings)
     lines = [conversation(0) | {"id": name, "policy": {"ref": name}} for name in policies]
     assert imported(node, write_lines(tmp_path / "chats.jsonl", lines)).returncode == 0
-    send(node, "DELETE", "/v1/policies/gone")
+    send(f"{node.url}/v1/policies/gone", "DELETE")
     exported = run_command("export", "--url", node.url)
     assert b"gone is deleted" in exported.stderr
 
@@ -390,7 +374,7 @@ def test_export_filters_by_prefix_and_writes_gzip(node: RunningNode, tmp_path: P
 @pytest.mark.slow
 def test_export_omits_deleted_contexts(node: RunningNode, tmp_path: Path) -> None:
     imported(node, write_lines(tmp_path / "chats.jsonl", [conversation(1), conversation(2)]))
-    send(node, "DELETE", "/v1/contexts/chat-001")
+    send(f"{node.url}/v1/contexts/chat-001", "DELETE")
     assert [
         line["id"] for line in exported_lines(run_command("export", "--url", node.url).stdout)
     ] == ["chat-002"]
@@ -448,9 +432,9 @@ def test_branches_and_tombstones_survive_an_export_and_an_import(node: RunningNo
     path = "/v1/contexts/a"
     for text, parent in (("Hi", 0), ("One", 1), ("Two", 1), ("More", 2), ("Oops", 4)):
         body = {"message": {"role": "user", "content": text}, "parent": parent}
-        send(node, "POST", f"{path}/messages?create=true", body)
-    send(node, "PUT", f"{path}/branch", {"head": 3})
-    send(node, "DELETE", f"{path}/messages/5")
+        send(f"{node.url}{path}/messages?create=true", "POST", body)
+    send(f"{node.url}{path}/branch", "PUT", {"head": 3})
+    send(f"{node.url}{path}/messages/5", "DELETE")
     exported = run_command("export", "--url", node.url).stdout
 
     for _ in range(2):

@@ -12,7 +12,7 @@ from context_node.http import openapi
 from context_node.http.app import all_routes
 from context_node.security.api_keys import create_key
 from contextstore import Context, history_tools
-from support.fault_runs.machines import log_tails
+from support.fault_runs.machines import logs_on_error
 from support.fault_runs.typescript_run import TypescriptRun
 from support.machine.effort import EFFORT
 from support.machine.missing import skip_outside_ci
@@ -113,10 +113,8 @@ def test_no_call_fails_while_nodes_die_pause_and_restart(tmp_path: Path) -> None
     """Nothing is doubled or lost, and each stream has every message once."""
     fault_run = TypescriptRun(tmp_path, nodes=3, seed=1)
     faults = ["kill a leader", "pause a leader", "restart one by one"]
-    try:
+    with logs_on_error(tmp_path):
         report = asyncio.run(fault_run.run(faults, 1.0))
-    except Exception as error:
-        raise AssertionError(f"{error!r}\n{log_tails(tmp_path)}") from error
     assert report.is_clean, "\n".join(map(str, report.violations))
     assert report.acknowledged > 100
     print(f"{report.acknowledged:,} appends, the slowest took {fault_run.slowest_s:.1f} s")

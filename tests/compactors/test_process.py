@@ -1,22 +1,12 @@
 """Compactors in a real process: settings, metrics and the end."""
 
 import asyncio
-import json
-import urllib.request
 from pathlib import Path
-from typing import Any
 
 from support.compactors.endpoints import endpoint, silence
 from support.machine.waiting import until
+from support.nodes.cluster_calls import download, send
 from support.nodes.contextstore_process import running_node
-
-
-def send(url: str, method: str, body: Any) -> None:
-    headers = {"Content-Type": "application/json"}
-    data = json.dumps(body).encode()
-    request = urllib.request.Request(url, data, headers, method=method)
-    with urllib.request.urlopen(request, timeout=30) as response:
-        response.read()
 
 
 def talk(url: str, endpoint_url: str) -> None:
@@ -37,10 +27,8 @@ async def test_a_node_stops_cleanly_while_a_model_is_silent(tmp_path: Path) -> N
             await asyncio.to_thread(talk, node.url, model.url)
             await until(lambda: model.asked, "the model to be asked")
             assert model.asked[0].headers["authorization"] == "Bearer sk-secret"
-            metrics = await asyncio.to_thread(
-                lambda: urllib.request.urlopen(f"{node.url}/metrics", timeout=30).read().decode()
-            )
-            assert "contextstore_compactions_running 1.0" in metrics
+            metrics = await asyncio.to_thread(download, f"{node.url}/metrics")
+            assert b"contextstore_compactions_running 1.0" in metrics
             assert await asyncio.to_thread(node.stop) == 0
             assert "sk-secret" not in "".join(node.errors)
             assert not any("rror" in line or "arning" in line for line in node.errors), node.errors

@@ -23,11 +23,6 @@ MARK = None
 """The seq of a marker in the JSON of a window."""
 
 
-@pytest.fixture
-def shard() -> StoredShard:
-    return StoredShard()
-
-
 def ui(call_id: str, state: str, tokens: int = 6) -> Message:
     return Message("assistant", (("ui", call_id, state, tokens),))
 

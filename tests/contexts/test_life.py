@@ -19,11 +19,6 @@ from support.contexts.window_messages import RULES, Message, assistant, prepare_
 from support.disks.stored_shard import StoredShard, error
 
 
-@pytest.fixture
-def shard() -> StoredShard:
-    return StoredShard()
-
-
 def key(name: str, digest: int = 1) -> KeyUse:
     return KeyUse(name, b"%016d" % digest)
 

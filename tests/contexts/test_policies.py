@@ -2,8 +2,6 @@
 
 from typing import Any
 
-import pytest
-
 from context_node.contexts.api.results import Done, Put
 from context_node.contexts.apply.machine import Machine
 from context_node.contexts.shard.commands import (
@@ -20,11 +18,6 @@ from context_node.contexts.shard.commands import (
 from context_node.contexts.shard.context import ContextMeta
 from support.contexts.window_messages import RULES, user
 from support.disks.stored_shard import StoredShard, error
-
-
-@pytest.fixture
-def shard() -> StoredShard:
-    return StoredShard()
 
 
 def meta(shard: StoredShard, context_id: str = "c") -> ContextMeta:

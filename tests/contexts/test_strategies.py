@@ -17,11 +17,6 @@ from support.contexts.window_messages import (
 from support.disks.stored_shard import StoredShard, fill
 
 
-@pytest.fixture
-def shard() -> StoredShard:
-    return StoredShard()
-
-
 def types(shard: StoredShard) -> list[list[str]]:
     return [[part["type"] for part in message["parts"]] for message in shard.window()["messages"]]
 

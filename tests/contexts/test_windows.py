@@ -19,11 +19,6 @@ MARK = None
 """The seq of a marker in the JSON of a window."""
 
 
-@pytest.fixture
-def shard() -> StoredShard:
-    return StoredShard()
-
-
 class TestUnits:
     def test_w2_reasoning_leaves_with_the_next_message_of_its_role(
         self, shard: StoredShard

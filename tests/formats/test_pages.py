@@ -1,10 +1,8 @@
 """The code on the pages for app developers runs with the SDKs, against a real node and a strict
 provider."""
 
-import json
 import re
 import subprocess
-import urllib.request
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -14,6 +12,7 @@ import pytest
 from formats.provider import Provider, running
 from formats.validators.installation import MODULES, NODE, PYTHON
 from support.machine.missing import skip_outside_ci
+from support.nodes.cluster_calls import send
 from support.nodes.contextstore_process import RunningNode, clean_environment, running_node
 from support.nodes.typescript_client import CLIENT, build_client
 
@@ -58,9 +57,7 @@ def run(
 
 
 def history(node: RunningNode, chat: str) -> list[dict[str, Any]]:
-    with urllib.request.urlopen(f"{node.url}/v1/contexts/{chat}/messages", timeout=30) as answer:
-        messages: list[dict[str, Any]] = json.load(answer)["messages"]
-    return messages
+    return list(send(f"{node.url}/v1/contexts/{chat}/messages")["messages"])
 
 
 @pytest.mark.parametrize(

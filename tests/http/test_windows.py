@@ -3,6 +3,7 @@
 import random
 import threading
 from collections.abc import Callable
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +32,23 @@ async def test_w1_a_window_never_exceeds_its_budget_and_keeps_the_system_message
             )
             assert window["messages"][0]["role"] == "system"
             assert window["messages"][-1]["parts"][0]["text"] == "message 60"
+
+
+async def test_w4_between_compactions_a_window_changes_only_at_its_end(tmp_path: Path) -> None:
+    windows = []
+    async with node_api(tmp_path) as api:
+        await api.call("PUT", "/v1/contexts/c1", {"token_budget": 200})
+        for _ in range(80):
+            await appended(api, "c1", 1)
+            windows.append((await api.get("/v1/contexts/c1/context")).json)
+    rewrites = 0
+    for before, after in pairwise(windows):
+        if before["stable_through_seq"] == after["stable_through_seq"]:
+            assert after["messages"][:-1] == before["messages"]
+            assert after["prefix_hash"] == before["prefix_hash"]
+        else:
+            rewrites += 1
+    assert 0 < rewrites < len(windows) / 4
 
 
 async def test_an_etag_is_valid_until_the_context_changes(tmp_path: Path) -> None:

@@ -5,7 +5,6 @@ import re
 import shutil
 import subprocess
 import sys
-import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -15,12 +14,12 @@ from context_node.compactors.replacements import read_replacement
 from context_node.http.responses import ERROR_STATUS
 from support.machine.missing import skip_outside_ci
 from support.machine.waiting import wait_until
+from support.nodes.cluster_calls import download, send
 from support.nodes.clusters import free_port
 from support.nodes.contextstore_process import RunningNode, clean_environment, running_node
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
-JSON = {"Content-Type": "application/json"}
 
 # curl for the examples: it also fails after an error status, and ends streams after a second.
 PREAMBLE = """
@@ -57,15 +56,6 @@ def run_examples(examples: list[str], node: RunningNode, folder: Path) -> str:
     return result.stdout
 
 
-def send(url: str, method: str, body: object) -> dict[str, object]:
-    request = urllib.request.Request(
-        url, method=method, data=json.dumps(body).encode(), headers=JSON
-    )
-    with urllib.request.urlopen(request, timeout=30) as response:
-        result: dict[str, object] = json.loads(response.read())
-    return result
-
-
 def test_every_example_of_the_api_pages_works(tmp_path: Path) -> None:
     paths = sorted(DOCS.glob("api/*.md"), key=lambda path: (path.stem != "index", path))
     examples = [block for path in paths for block in blocks(path.read_text("utf-8"), "sh")]
@@ -85,8 +75,7 @@ def test_the_examples_of_quick_start_windows_formats_and_promises_work(tmp_path:
             run_examples(blocks(page(name), "sh"), node, tmp_path)
             for name in ("using/windows.md", "using/formats.md", "promises.md")
         )
-        with urllib.request.urlopen(f"{node.url}/v1/contexts/trip/context", timeout=30) as response:
-            assert json.loads(response.read())["messages"][1]["covers"] == [2, 5]
+        assert send(f"{node.url}/v1/contexts/trip/context")["messages"][1]["covers"] == [2, 5]
     assert '"used_tokens":38' in windows and '"to_seq":5,"state":"evicted"' in windows
     assert '"role":"model"' in formats
     assert promises.count('"seq":1,') == 2
@@ -129,8 +118,7 @@ def test_the_webhook_and_the_worker_of_the_policies_page_work(tmp_path: Path) ->
                 send(f"{context}/messages", "POST", {"message": message})
 
             def first_text(context: str = context) -> str:
-                with urllib.request.urlopen(f"{context}/context", timeout=30) as response:
-                    return str(json.loads(response.read())["messages"][0]["parts"][0]["text"])
+                return str(send(f"{context}/context")["messages"][0]["parts"][0]["text"])
 
             wait_until(lambda: "arlier" in first_text(), f"a summary by the {name}")
 
@@ -164,14 +152,9 @@ def test_the_metrics_table_has_every_metric(tmp_path: Path) -> None:
     documented = set(
         re.findall(r"`(contextstore_\w+)", page("operating/operations.md").split("## Metrics")[1])
     )
-    with (
-        running_node(tmp_path, "--shards", "2") as node,
-        urllib.request.urlopen(f"{node.url}/metrics", timeout=30) as response,
-    ):
-        found = set(
-            re.findall(r"^# HELP (contextstore_\w+)", response.read().decode(), re.MULTILINE)
-        )
-    assert documented == found
+    with running_node(tmp_path, "--shards", "2") as node:
+        text = download(f"{node.url}/metrics").decode()
+    assert documented == set(re.findall(r"^# HELP (contextstore_\w+)", text, re.MULTILINE))
 
 
 @pytest.mark.parametrize("name", sorted(str(path.relative_to(DOCS)) for path in DOCS.rglob("*.md")))

@@ -1,12 +1,10 @@
 """Both ways to install Context Store: from a clone, and from the files of `make dist`."""
 
-import json
 import os
 import re
 import shutil
 import subprocess
 import sys
-import urllib.request
 import zipfile
 from pathlib import Path
 
@@ -14,6 +12,7 @@ import pytest
 
 from support.machine.project_tools import tool
 from support.machine.quick_start import follow_quick_start
+from support.nodes.cluster_calls import send
 from support.nodes.contextstore_process import clean_environment, running_process
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -75,13 +74,8 @@ def test_make_run_needs_no_compiler_and_installs_only_a_node(tmp_path: Path) -> 
     assert first.returncode == 0 and "no suitable rust" in first.stderr, first.stderr
     shutil.rmtree(clone / "build")  # once it is built, a node needs no Rust
     with running_process(["make", "run"], cwd=clone, CONTEXTSTORE_PORT="0", **settings) as node:
-        request = urllib.request.Request(
-            f"{node.url}/v1/contexts/hello/messages?create=true",
-            b'{"message": {"role": "user", "content": "Hi"}}',
-            {"Content-Type": "application/json"},
-        )
-        with urllib.request.urlopen(request, timeout=30) as response:
-            assert json.load(response)["seq"] == 1
+        url = f"{node.url}/v1/contexts/hello/messages?create=true"
+        assert send(url, "POST", {"message": {"role": "user", "content": "Hi"}})["seq"] == 1
         node.stop()
     assert (clone / "data").is_dir() and not (clone / "build").exists()
     installed = {each.name.split("-")[0] for each in clone.glob(".venv/lib/*/*/*.dist-info")}

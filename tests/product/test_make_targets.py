@@ -3,18 +3,17 @@
 `make test` is the exception: `.ci/run` begins with it.
 """
 
-import json
 import os
 import re
 import shutil
 import subprocess
-import urllib.request
 from pathlib import Path
 
 import pytest
 
 from support.machine.missing import skip_outside_ci
 from support.machine.project_tools import tool
+from support.nodes.cluster_calls import send
 from support.nodes.contextstore_process import clean_environment, running_process
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -55,13 +54,8 @@ def test_make_run_starts_a_node_that_keeps_its_data(clone: Path) -> None:
     make(clone, "run", "ARGS=--help")  # The build may take longer than a start is allowed to.
     for seq in (1, 2):
         with running_process(["make", "run"], cwd=clone, CONTEXTSTORE_PORT="0") as node:
-            request = urllib.request.Request(
-                f"{node.url}/v1/contexts/hello/messages?create=true",
-                b'{"message": {"role": "user", "content": "Hi"}}',
-                {"Content-Type": "application/json"},
-            )
-            with urllib.request.urlopen(request, timeout=30) as response:
-                assert json.load(response)["seq"] == seq
+            url = f"{node.url}/v1/contexts/hello/messages?create=true"
+            assert send(url, "POST", {"message": {"role": "user", "content": "Hi"}})["seq"] == seq
             node.stop()
 
 

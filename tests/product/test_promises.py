@@ -10,36 +10,8 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs/promises.md").read_text(encoding="utf-8")
 RULES = (ROOT / "docs/internals/rules.md").read_text(encoding="utf-8")
-NUMBERS = [
-    "H1",
-    "H2",
-    "H3",
-    "H4",
-    "H5",
-    "H6",
-    "H7",
-    "H8",
-    "W1",
-    "W2",
-    "W3",
-    "W4",
-    "W5",
-    "W6",
-    "W7",
-    "W8",
-    "W9",
-    "W10",
-    "S1",
-    "S2",
-    "S3",
-    "S4",
-    "S5",
-    "S6",
-    "B1",
-    "B2",
-    "B3",
-    "B4",
-]
+COUNTS = {"H": 8, "W": 10, "S": 6, "B": 4}
+NUMBERS = [f"{kind}{at}" for kind, count in COUNTS.items() for at in range(1, count + 1)]
 
 
 def promises() -> list[tuple[str, list[str]]]:

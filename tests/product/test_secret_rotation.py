@@ -13,16 +13,8 @@ import pytest
 
 from support.machine.waiting import wait_until
 from support.nodes.cluster_calls import FAST, call
-from support.nodes.clusters import free_port
 from support.nodes.contextstore_process import RunningNode, run_command, running_node
-
-
-def is_replicated(node: RunningNode) -> bool:
-    view = call(f"{node.url}/v1/cluster")[1]
-    return bool(
-        view["shards_healthy"] == 4
-        and all(sum(one["is_voter"] for one in shard["replicas"]) == 3 for shard in view["shards"])
-    )
+from support.nodes.three_processes import is_replicated, three_nodes
 
 
 def stream_status(node: RunningNode, ticket: str) -> int:
@@ -70,7 +62,6 @@ def test_s4_the_cluster_secret_changes_under_load_without_a_lost_write(tmp_path:
     assert run_command("cluster", "init", str(mine)).returncode == 0
     old = mine.read_text()
     names = ("n1", "n2", "n3")
-    first = free_port()
 
     def copy_to(name: str) -> None:
         """Replace the node's file atomically."""
@@ -80,28 +71,13 @@ def test_s4_the_cluster_secret_changes_under_load_without_a_lost_write(tmp_path:
     def has_reloaded(node: RunningNode, times: int) -> bool:
         return sum("cluster_secret_reloaded" in line for line in node.errors) == times
 
-    with ExitStack() as stack:
-        nodes = []
-        for name in names:
-            copy_to(name)
-            where = (
-                ["--peer-port", str(first)]
-                if name == "n1"
-                else ["--peer-port", "0", "--join", f"127.0.0.1:{first}"]
-            )
-            words = [
-                "--cluster-secret-file",
-                str(tmp_path / f"{name}.secret"),
-                "--node-name",
-                name,
-                *where,
-                *FAST,
-            ]
-            nodes.append(
-                stack.enter_context(running_node(tmp_path / name, *words, command="serve"))
-            )
-        wait_until(lambda: is_replicated(nodes[1]), "every shard to have three voters")
+    def own_file(name: str) -> list[str]:
+        copy_to(name)
+        return ["--cluster-secret-file", str(tmp_path / f"{name}.secret")]
+
+    with three_nodes(tmp_path, own=own_file) as nodes, ExitStack() as stack:
         assert call(f"{nodes[0].url}/v1/contexts/talk", "PUT", {})[0] == 201
+        members = call(f"{nodes[0].url}/v1/cluster")[1]["nodes"]
         writer = Writer(nodes)
         writer.start()
         stack.callback(writer.join)
@@ -113,7 +89,7 @@ def test_s4_the_cluster_secret_changes_under_load_without_a_lost_write(tmp_path:
                 if not finish:
                     early = run_command(*rotate, "--finish")
                     assert early.returncode == 1
-                    others = ", ".join(names[names.index(name) :])
+                    others = ", ".join(each["name"] for each in members if each["name"] >= name)
                     assert f"the new secret yet: {others}. Copy".encode() in early.stderr
                 copy_to(name)
                 wait_until(
@@ -134,15 +110,8 @@ def test_s4_the_cluster_secret_changes_under_load_without_a_lost_write(tmp_path:
 
         stale = tmp_path / "stale"
         stale.write_text(old)
-        words = [
-            "--cluster-secret-file",
-            str(stale),
-            "--peer-port",
-            "0",
-            "--join",
-            f"127.0.0.1:{first}",
-            *FAST,
-        ]
+        first = members[0]["peer_address"]
+        words = ["--cluster-secret-file", str(stale), "--peer-port", "0", "--join", first, *FAST]
         with running_node(tmp_path / "n4", *words, command="serve", ready=False) as late:
             wait_until(
                 lambda: any("another secret" in line for line in late.errors),

@@ -1,7 +1,6 @@
 """The nodes of a cluster use TLS for clients and for each other, and reload their certificates."""
 
 import ssl
-from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -11,9 +10,9 @@ import pytest
 from context_operator.credentials.certificates import issue, make_authority
 from context_operator.resources.tls import Pair
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import FAST, call
-from support.nodes.clusters import free_port
-from support.nodes.contextstore_process import RunningNode, run_command, running_node
+from support.nodes.cluster_calls import call
+from support.nodes.contextstore_process import run_command
+from support.nodes.three_processes import three_nodes
 
 NOW = datetime.now(UTC)
 AUTHORITY = make_authority("test", NOW)
@@ -43,42 +42,14 @@ def ask(url: str, method: str = "GET", body: object = None) -> tuple[int, Any]:
     return call(url, method, body, AUTHORITY.certificate)
 
 
-def is_replicated(node: RunningNode) -> bool:
-    view = ask(f"{node.url}/v1/cluster")[1]
-    return bool(
-        view["shards_healthy"] == 4
-        and all(sum(one["is_voter"] for one in shard["replicas"]) == 3 for shard in view["shards"])
-    )
-
-
 @pytest.mark.slow
 def test_three_nodes_use_tls_and_reload_new_certificates(tmp_path: Path) -> None:
-    secret = tmp_path / "secret"
-    assert run_command("cluster", "init", str(secret)).returncode == 0
-    first = free_port()
-    with ExitStack() as stack:
-        nodes = []
-        for name in ("n1", "n2", "n3"):
-            write(tmp_path / f"tls-{name}", issue(AUTHORITY, ["127.0.0.1"], NOW))
-            where = (
-                ["--peer-port", str(first)]
-                if name == "n1"
-                else ["--peer-port", "0", "--join", f"127.0.0.1:{first}"]
-            )
-            words = [
-                "--cluster-secret-file",
-                str(secret),
-                "--node-name",
-                name,
-                *where,
-                *FAST,
-                *flags(tmp_path / f"tls-{name}"),
-            ]
-            nodes.append(
-                stack.enter_context(running_node(tmp_path / name, *words, command="serve"))
-            )
+    def own_files(name: str) -> list[str]:
+        write(tmp_path / f"tls-{name}", issue(AUTHORITY, ["127.0.0.1"], NOW))
+        return flags(tmp_path / f"tls-{name}")
+
+    with three_nodes(tmp_path, trust=AUTHORITY.certificate, own=own_files) as nodes:
         assert nodes[0].url.startswith("https://")
-        wait_until(lambda: is_replicated(nodes[1]), "every shard to have three voters")
         for number, node in enumerate(nodes, 1):
             body = {"message": {"role": "user", "content": node.url, "id": f"m{number}"}}
             wait_until(

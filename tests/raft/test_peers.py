@@ -1,5 +1,7 @@
 """Messages of peers: arbitrary bytes never break a replica, and invalid messages change nothing."""
 
+from functools import partial
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -14,6 +16,8 @@ stack."""
 
 ONE_GROUP = varint(20 << 3 | 3) + varint(20 << 3 | 4)
 """The same field as one empty group. It is harmless, but no correct peer sends it."""
+
+append = partial(message, MessageKind.APPEND, to=2, sender=1, term=2)
 
 
 def led() -> Cluster:
@@ -58,45 +62,12 @@ def test_local_messages_from_a_peer_are_refused(kind: str) -> None:
             message(MessageKind.REQUEST_VOTE, to=2, sender=1, term=2**63),
             id="a term that would overflow",
         ),
+        pytest.param(append(index=2**64 - 1), id="an overflow"),
+        pytest.param(append(index=1, log_term=1, entries=(entry(3, 2),)), id="a gap"),
         pytest.param(
-            message(MessageKind.APPEND, to=2, sender=1, term=2, index=2**64 - 1), id="an overflow"
+            append(index=1, log_term=1, entries=(entry(2, 3),)), id="an entry of the future"
         ),
-        pytest.param(
-            message(
-                MessageKind.APPEND,
-                to=2,
-                sender=1,
-                term=2,
-                index=1,
-                log_term=1,
-                entries=(entry(3, 2),),
-            ),
-            id="a gap",
-        ),
-        pytest.param(
-            message(
-                MessageKind.APPEND,
-                to=2,
-                sender=1,
-                term=2,
-                index=1,
-                log_term=1,
-                entries=(entry(2, 3),),
-            ),
-            id="an entry of the future",
-        ),
-        pytest.param(
-            message(
-                MessageKind.APPEND,
-                to=2,
-                sender=1,
-                term=2,
-                index=2,
-                log_term=2,
-                entries=(entry(3, 1),),
-            ),
-            id="a term that falls",
-        ),
+        pytest.param(append(index=2, log_term=2, entries=(entry(3, 1),)), id="a term that falls"),
         pytest.param(b"\x08\xff\xff", id="truncated"),
         pytest.param(GROUPS, id="groups in groups"),
         pytest.param(

@@ -10,11 +10,11 @@ import threading
 import urllib.error
 import urllib.request
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from support.machine.waiting import wait_until
+from support.nodes.cluster_calls import call, download, send
 from support.nodes.contextstore_process import (
     COMMAND,
     RunningNode,
@@ -25,25 +25,6 @@ from support.nodes.contextstore_process import (
 )
 
 MESSAGE = {"message": {"role": "user", "content": "Hi there"}}
-
-
-def call(url: str, method: str = "GET", body: Any = None, key: str = "") -> tuple[int, Any]:
-    headers = {"Content-Type": "application/json"} | (
-        {"Authorization": f"Bearer {key}"} if key else {}
-    )
-    request = urllib.request.Request(
-        url,
-        method=method,
-        headers=headers,
-        data=None if body is None else json.dumps(body).encode(),
-    )
-    try:
-        with urllib.request.urlopen(request, timeout=30) as response:
-            status, content = response.status, response.read()
-    except urllib.error.HTTPError as error:
-        with error:
-            status, content = error.code, error.read()
-    return status, json.loads(content) if content else None
 
 
 def append(node: RunningNode, context: str = "hello") -> int:
@@ -87,12 +68,20 @@ def test_a_signal_stops_the_node_with_exit_code_0_and_without_a_loss(
 
 
 def test_h1_acknowledged_messages_survive_kill_9(tmp_path: Path) -> None:
+    """So do the bytes of the window (W5), and the response to a retry (H4)."""
+    path, named = "/v1/contexts/hello", {"message": {**MESSAGE["message"], "id": "m-6"}}
     with running_node(tmp_path) as node:
+        send(node.url + path, "PUT", {"token_budget": 20})
         assert [append(node) for _ in range(5)] == [1, 2, 3, 4, 5]
+        first = call(f"{node.url}{path}/messages", "POST", named)
+        window = download(f"{node.url}{path}/context")
+        assert json.loads(window)["messages"][0]["seq"] > 1, "no message was evicted"
         node.stop(signal.SIGKILL)
     with running_node(tmp_path) as node:
-        page = call(f"{node.url}/v1/contexts/hello/messages")[1]
-        assert [message["seq"] for message in page["messages"]] == [1, 2, 3, 4, 5]
+        assert call(f"{node.url}{path}/messages", "POST", named) == first
+        assert download(f"{node.url}{path}/context") == window
+        page = send(f"{node.url}{path}/messages")
+        assert [message["seq"] for message in page["messages"]] == [1, 2, 3, 4, 5, 6]
 
 
 def test_s4_a_draining_node_fails_readiness_and_still_serves(tmp_path: Path) -> None:
@@ -251,8 +240,7 @@ def test_an_invalid_key_file_keeps_the_last_valid_keys(tmp_path: Path) -> None:
 def test_metrics_cover_the_http_api_and_the_engine(tmp_path: Path) -> None:
     with running_node(tmp_path) as node:
         append(node)
-        with urllib.request.urlopen(f"{node.url}/metrics", timeout=30) as response:
-            text = response.read().decode()
+        text = download(f"{node.url}/metrics").decode()
     values = dict(line.rsplit(" ", 1) for line in text.splitlines() if not line.startswith("#"))
     assert values["contextstore_ready"] == "1.0"
     assert float(values["contextstore_log_commits_total"]) > 0

@@ -1,7 +1,6 @@
 """P10 on a full disk: a small tmpfs with the VFS of the operating system."""
 
 import random
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from context_node.storage.log.log_store import LogStore
 from context_node.storage.state.rows import Applied, StateChanges
 from context_node.storage.state.state_store import StateStore
 from support.disks.log_model import CODEC, IDENTITY, record, recovered_view
+from support.disks.small_disk import mounted
 from support.disks.state_changes import random_body
 
 pytestmark = pytest.mark.needs_tmpfs
@@ -22,18 +22,9 @@ pytestmark = pytest.mark.needs_tmpfs
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
     """A file system of 4 MiB. The file `ballast` takes half of it."""
-    made = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", str(tmp_path)],
-        capture_output=True,
-        check=False,
-    )
-    if made.returncode:
-        pytest.skip("mounting a tmpfs is not permitted here")
-    try:
+    with mounted(tmp_path, "size=4m"):
         (tmp_path / "ballast").write_bytes(bytes(2 << 20))
         yield tmp_path
-    finally:
-        subprocess.run(["umount", "-l", str(tmp_path)], check=True)
 
 
 def test_a_log_on_a_full_disk_keeps_every_acknowledged_batch(small_disk: Path) -> None:

@@ -2,31 +2,23 @@
 
 import asyncio
 import re
-import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]
 
+from support.archive import archive_rows
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import call
+from support.nodes.cluster_calls import call, download
 from support.nodes.contextstore_process import RunningNode
 
 QUICK = ("--archive-flush-s", "0.05")
 
 
 def query(dsn: str, statement: str, *values: Any) -> list[Any]:
-    """Run one statement on a new connection and return its rows."""
-
-    async def ask() -> list[Any]:
-        connection = await asyncpg.connect(dsn)
-        try:
-            return [tuple(row) for row in await connection.fetch(statement, *values)]
-        finally:
-            await connection.close()
-
-    return asyncio.run(ask())
+    """`archive_rows.query` for tests without an event loop."""
+    return asyncio.run(archive_rows.query(dsn, statement, *values))
 
 
 @contextmanager
@@ -65,10 +57,7 @@ def append(node: RunningNode, context_id: str, *texts: str) -> int:
 
 def history(node: RunningNode, context_id: str) -> list[bytes]:
     """The lines of a context's export."""
-    with urllib.request.urlopen(
-        f"{node.url}/v1/contexts/{context_id}/export", timeout=30
-    ) as response:
-        return [line for line in response.read().splitlines() if line]
+    return download(f"{node.url}/v1/contexts/{context_id}/export").splitlines()
 
 
 def archived(dsn: str, context_id: str) -> list[bytes]:
@@ -90,10 +79,8 @@ def has_archived(node: RunningNode, context_id: str) -> int:
 def metric(node: RunningNode, name: str, **labels: str) -> float:
     """The sum of a metric over all its series that have these labels. `name` is without the prefix
     `contextstore_`."""
-    with urllib.request.urlopen(f"{node.url}/metrics", timeout=30) as response:
-        found = re.findall(
-            rf"^contextstore_{name}(?:{{([^}}]*)}})? (\S+)$", response.read().decode(), re.MULTILINE
-        )
+    text = download(f"{node.url}/metrics").decode()
+    found = re.findall(rf"^contextstore_{name}(?:{{([^}}]*)}})? (\S+)$", text, re.MULTILINE)
     wanted = [f'{label}="{value}"' for label, value in labels.items()]
     return sum(float(value) for given, value in found if all(one in given for one in wanted))
 

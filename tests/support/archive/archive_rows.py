@@ -75,10 +75,11 @@ def run(dsn: str, check: Callable[[Postgres], Awaitable[None]]) -> None:
     asyncio.run(bounded())
 
 
-async def query(dsn: str, statement: str) -> list[Any]:
+async def query(dsn: str, statement: str, *values: Any) -> list[Any]:
+    """Run one statement on a new connection and return its rows."""
     connection = await asyncpg.connect(dsn)
     try:
-        return [tuple(row) for row in await connection.fetch(statement)]
+        return [tuple(row) for row in await connection.fetch(statement, *values)]
     finally:
         await connection.close()
 

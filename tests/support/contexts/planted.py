@@ -45,6 +45,15 @@ def module_source(module: str) -> str:
     return Path(spec.origin).read_text()
 
 
+def module_with(part: str) -> str:
+    """The node's module whose source has `part`. Raises ValueError unless exactly one has it."""
+    root = Path(__file__).parents[3] / "node"
+    found = [path for path in root.glob("context_node/**/*.py") if part in path.read_text()]
+    if len(found) != 1:
+        raise ValueError(f"this part occurs in {len(found)} modules, not in one:\n{part}")
+    return ".".join(found[0].relative_to(root).with_suffix("").parts)
+
+
 def _search_path(module: str) -> list[str] | None:
     parent = module.rpartition(".")[0]
     if not parent:

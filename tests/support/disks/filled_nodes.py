@@ -2,7 +2,6 @@
 restores."""
 
 import json
-import urllib.request
 from pathlib import Path
 from typing import Any
 
@@ -10,7 +9,7 @@ from context_node.archive.rows import verified
 from context_node.contexts.shard.context import read_open_message
 from support.archive.archive_calls import query
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import call
+from support.nodes.cluster_calls import download, send
 from support.nodes.contextstore_process import RunningNode
 
 QUICK = ("--archive-flush-s", "0.05", "--shards", "4", "--drain-s", "0")
@@ -33,25 +32,15 @@ SDK_MESSAGES: list[dict[str, Any]] = [
 
 def ask(node: RunningNode, path: str, method: str = "GET", body: Any = None) -> Any:
     """Send a request that must succeed, and return the response."""
-    status, response = call(f"{node.url}/v1{path}", method, body)
-    assert status < 300, (method, path, status, response)
-    return response
+    return send(f"{node.url}/v1{path}", method, body)
 
 
 def history(node: RunningNode, context_id: str) -> bytes:
-    with urllib.request.urlopen(
-        f"{node.url}/v1/contexts/{context_id}/export", timeout=60
-    ) as response:
-        content: bytes = response.read()
-    return content
+    return download(f"{node.url}/v1/contexts/{context_id}/export")
 
 
 def window(node: RunningNode, context_id: str) -> bytes:
-    with urllib.request.urlopen(
-        f"{node.url}/v1/contexts/{context_id}/context", timeout=60
-    ) as response:
-        content: bytes = response.read()
-    return content
+    return download(f"{node.url}/v1/contexts/{context_id}/context")
 
 
 def context_ids(node: RunningNode) -> list[str]:

@@ -11,7 +11,6 @@ import random
 import time
 from collections import defaultdict
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -21,7 +20,7 @@ import asyncpg  # type: ignore[import-untyped]
 import msgspec
 
 from support.archive.archive_compare import Differs, compare_context
-from support.fault_runs.cluster_run import REQUEST_TIMEOUT_S, ClusterRun
+from support.fault_runs.cluster_run import ClusterRun
 
 WRITERS = 6
 CONTEXTS = 24
@@ -92,45 +91,32 @@ class ArchiveRun(ClusterRun):
         """Kill nodes `kills` times under load, then check everything. Raises AssertionError if the
         cluster or the archive does not recover by itself."""
         report = self.archive_report
-        async with aiohttp.ClientSession(
-            timeout=aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S)
-        ) as session:
-            self._session = session
-            clients: list[asyncio.Task[None]] = []
-            try:
-                for machine in self.machines:
-                    await machine.start()
-                await self._settled()
-                await self._has_schema()
-                clients = [asyncio.create_task(self._write(number)) for number in range(WRITERS)]
-                self._checker = asyncio.create_task(self._check())
-                for number in range(1, kills + 1):
-                    await self._kill_archiving_node()
-                    if number % 10 == 0 or number == kills:
-                        log(
-                            f"{number} kills, {report.acknowledged:,} messages,"
-                            f" {len(report.violations)} violations"
-                        )
-                self._stop.set()
-                await asyncio.gather(*clients)
-                began = time.monotonic()
-                await self._all_archived()
-                report.caught_up_s = time.monotonic() - began
-                await self._end_checker()
-                await self._compare()
-                _, differing = await self._compare_replicas()
-                report.violations += [
-                    f"the replicas of shard {shard} differ: {found}" for shard, found in differing
-                ]
-            finally:
-                self._stop.set()
-                for machine in self.machines:
-                    await machine.kill()
-                for client in clients:
-                    client.cancel()
-                await asyncio.gather(*clients, return_exceptions=True)
-                with suppress(Exception):
-                    await self._end_checker()
+        async with self._running() as clients:
+            for machine in self.machines:
+                await machine.start()
+            await self._settled()
+            await self._has_schema()
+            writers = [asyncio.create_task(self._write(number)) for number in range(WRITERS)]
+            self._checker = asyncio.create_task(self._check())
+            clients += [*writers, self._checker]
+            for number in range(1, kills + 1):
+                await self._kill_archiving_node()
+                if number % 10 == 0 or number == kills:
+                    log(
+                        f"{number} kills, {report.acknowledged:,} messages,"
+                        f" {len(report.violations)} violations"
+                    )
+            self._stop.set()
+            await asyncio.gather(*writers)
+            began = time.monotonic()
+            await self._all_archived()
+            report.caught_up_s = time.monotonic() - began
+            await self._end_checker()
+            await self._compare()
+            _, differing = await self._compare_replicas()
+            report.violations += [
+                f"the replicas of shard {shard} differ: {found}" for shard, found in differing
+            ]
         return report
 
     # --- load and faults ----------------------------------------------------------------------

@@ -8,9 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
-import aiohttp
-
-from support.fault_runs.cluster_run import CLIENTS, REQUEST_TIMEOUT_S, ClusterRun, Report
+from support.fault_runs.cluster_run import CLIENTS, ClusterRun, Report
 from support.fault_runs.machines import Machine
 from support.machine.netns import Hosts
 
@@ -50,36 +48,25 @@ class ChaosRun(ClusterRun):
     ) -> Report:
         """Inject each kind of fault repeatedly for `seconds_each`. Raises AssertionError if the
         cluster does not recover by itself."""
-        async with aiohttp.ClientSession(
-            timeout=aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S)
-        ) as session:
-            self._session = session
-            clients: list[asyncio.Task[None]] = []
-            try:
-                for machine in self.machines:
-                    await machine.start()
+        async with self._running() as clients:
+            for machine in self.machines:
+                await machine.start()
+            await self._settled()
+            clients += [asyncio.create_task(self._client(number)) for number in range(CLIENTS)]
+            for name in faults:
+                until = time.monotonic() + seconds_each
+                while time.monotonic() < until:
+                    await asyncio.sleep(self._random.uniform(0.2, 1.0))
+                    self.report.faults[name] += 1
+                    await self.faults[name]()
                 await self._settled()
-                clients = [asyncio.create_task(self._client(number)) for number in range(CLIENTS)]
-                for name in faults:
-                    until = time.monotonic() + seconds_each
-                    while time.monotonic() < until:
-                        await asyncio.sleep(self._random.uniform(0.2, 1.0))
-                        self.report.faults[name] += 1
-                        await self.faults[name]()
-                    await self._settled()
-                    log(
-                        f"{name}: {self.report.faults[name]} times, {len(self._operations):,}"
-                        " operations so far"
-                    )
-                self._stop.set()
-                await asyncio.gather(*clients)
-                await self._validate()
-            finally:
-                self._stop.set()
-                for machine in self.machines:
-                    await machine.kill()
-                    machine.unmount()
-                await asyncio.gather(*clients, return_exceptions=True)
+                log(
+                    f"{name}: {self.report.faults[name]} times, {len(self._operations):,}"
+                    " operations so far"
+                )
+            self._stop.set()
+            await asyncio.gather(*clients)
+            await self._validate()
         return self.report
 
     # --- faults -------------------------------------------------------------------------------

@@ -5,6 +5,8 @@ import itertools
 import random
 import time
 from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -103,6 +105,24 @@ class ClusterRun:
         self._stop = asyncio.Event()
         self._names = itertools.count(1)
         self._session: aiohttp.ClientSession
+
+    @asynccontextmanager
+    async def _running(self) -> AsyncIterator[list[asyncio.Task[None]]]:
+        """Open the HTTP session, and yield a list for the tasks of the clients. When the block
+        ends, the nodes are killed and the clients are cancelled."""
+        clients: list[asyncio.Task[None]] = []
+        timeout = aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S)
+        async with aiohttp.ClientSession(timeout=timeout) as self._session:
+            try:
+                yield clients
+            finally:
+                self._stop.set()
+                for machine in self.machines:
+                    await machine.kill()
+                    machine.unmount()
+                for client in clients:
+                    client.cancel()
+                await asyncio.gather(*clients, return_exceptions=True)
 
     # --- clients ------------------------------------------------------------------------------
 

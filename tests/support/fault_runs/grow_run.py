@@ -10,7 +10,7 @@ from typing import Any
 
 import aiohttp
 
-from support.fault_runs.cluster_run import CLIENTS, REQUEST_TIMEOUT_S, ClusterRun
+from support.fault_runs.cluster_run import CLIENTS, ClusterRun
 from support.fault_runs.histories import Violation
 from support.fault_runs.machines import Machine
 
@@ -64,36 +64,26 @@ class GrowRun(ClusterRun):
     async def grow(self, log: Callable[[str], None]) -> GrowReport:
         """Run all phases. Raises AssertionError if the cluster does not reach the target of a phase
         in time."""
-        async with aiohttp.ClientSession(
-            timeout=aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S)
-        ) as session:
-            self._session = session
-            clients: list[asyncio.Task[None]] = []
-            try:
-                await self._first.start(is_dev=True)
-                await self._until_ready(self._first)
-                clients = [asyncio.create_task(self._client(number)) for number in range(CLIENTS)]
-                await asyncio.sleep(QUIET_S)
-                log("a `contextstore dev` directory under load")
-                await self._first.stop()
-                await self._first.start()
-                await self._until_ready(self._first)
-                for name, change in (
-                    ("1 → 3 nodes", self._to_three),
-                    ("3 → 5 nodes", self._to_five),
-                    ("5 → 3 nodes", self._back_to_three),
-                ):
-                    phase = await self._phase(name, change)
-                    self.grown.phases.append(phase)
-                    log(str(phase))
-                self._stop.set()
-                await asyncio.gather(*clients)
-                await self._validate()
-            finally:
-                self._stop.set()
-                for machine in self.machines:
-                    await machine.kill()
-                await asyncio.gather(*clients, return_exceptions=True)
+        async with self._running() as clients:
+            await self._first.start(is_dev=True)
+            await self._until_ready(self._first)
+            clients += [asyncio.create_task(self._client(number)) for number in range(CLIENTS)]
+            await asyncio.sleep(QUIET_S)
+            log("a `contextstore dev` directory under load")
+            await self._first.stop()
+            await self._first.start()
+            await self._until_ready(self._first)
+            for name, change in (
+                ("1 → 3 nodes", self._to_three),
+                ("3 → 5 nodes", self._to_five),
+                ("5 → 3 nodes", self._back_to_three),
+            ):
+                phase = await self._phase(name, change)
+                self.grown.phases.append(phase)
+                log(str(phase))
+            self._stop.set()
+            await asyncio.gather(*clients)
+            await self._validate()
         report = self.grown
         report.operations, report.acknowledged = self.report.operations, self.report.acknowledged
         report.unknown, report.violations = self.report.unknown, self.report.violations

@@ -5,6 +5,8 @@ import os
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from support.machine.netns import Hosts
@@ -130,9 +132,13 @@ class Machine:
             await self.process.wait()
 
 
-def log_tails(folder: Path, lines: int = 5) -> str:
-    """The last lines of every node's log, for error messages."""
-    return "\n".join(
-        f"--- {path.name}\n" + "\n".join(path.read_text(errors="replace").splitlines()[-lines:])
-        for path in sorted(folder.glob("*.log"))
-    )
+@contextmanager
+def logs_on_error(folder: Path, lines: int = 5) -> Iterator[None]:
+    """Add the last lines of every node's log to an error of the block."""
+    try:
+        yield
+    except Exception as error:
+        for path in sorted(folder.glob("*.log")):
+            tail = path.read_text(errors="replace").splitlines()[-lines:]
+            error.add_note("\n".join([f"--- {path.name}", *tail]))
+        raise

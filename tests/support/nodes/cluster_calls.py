@@ -27,3 +27,16 @@ def call(
         with error:
             status, content = error.code, error.read()
     return status, json.loads(content) if content else None
+
+
+def send(url: str, method: str = "GET", body: Any = None) -> Any:
+    """Send a request that must succeed, and return the decoded body."""
+    status, response = call(url, method, body)
+    assert status < 300, (method, url, status, response)
+    return response
+
+
+def download(url: str) -> bytes:
+    """The body of a GET, as it is sent. Raises `HTTPError` for the status of an error."""
+    with urllib.request.urlopen(url, timeout=60) as response:
+        return bytes(response.read())

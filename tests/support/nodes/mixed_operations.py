@@ -186,9 +186,11 @@ class Chats:
     # --- promises -----------------------------------------------------------------------------
 
     async def check(self, context_id: str) -> None:
-        """W1, W2 and W8, and H8 for the present window."""
+        """H2, W1, W2 and W8, and H8 for the present window."""
         path = f"/v1/contexts/{context_id}"
         context, window = [(await self.api.get(path + end)).json for end in ("", "/context")]
+        history = (await self.api.get(f"{path}/messages?branch=all&limit=1000")).json["messages"]
+        assert [each["seq"] for each in history] == [*range(1, context["last_seq"] + 1)], "H2"
         _check_budget(window, context["tokenizer"], context["model"])
         calls, results = _links(window["messages"])
         _, answered = _links((await self.api.get(f"{path}/messages?limit=1000")).json["messages"])
@@ -230,7 +232,8 @@ class Chats:
             served.append(own.body)
             if at < version and own.status == others.status == 200 and _is_on(others.json, branch):
                 assert own.json["messages"] == others.json["messages"], "W5"
-        assert set(MARKER.findall(str(served))) <= set(MARKER.findall(str(branch)))
+        foreign = set(MARKER.findall(str(served))) - set(MARKER.findall(str(branch)))
+        assert not foreign, f"H8: the fork has {foreign}, which no erasure in its source reaches"
 
     # --- helpers ------------------------------------------------------------------------------
 

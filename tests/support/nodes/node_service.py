@@ -1,35 +1,26 @@
 """Runs a real node behind an HTTP server, in the test's process."""
 
-import os
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from context_node.server.node import Node
-from context_node.server.options import NodeOptions
 from support.nodes.http_api import Api, http_api
-from support.nodes.running_nodes import SHARDS
+from support.nodes.running_nodes import SHARDS, life
 
 
 @asynccontextmanager
 async def node_api(data_dir: Path, *, shards: int = SHARDS, **options: Any) -> AsyncIterator[Api]:
     """Run a node with an HTTP server on a free port. A fatal error of the node fails the test."""
-    failures: list[BaseException] = []
-    node = Node(
-        NodeOptions(data_dir=data_dir, shards=shards),
-        now_ms=lambda: time.time_ns() // 10**6,
-        random_bytes=os.urandom,
-        on_fatal=failures.append,
-    )
+    node = life(data_dir, shards=shards)
+    node.clock = lambda: time.time_ns() // 10**6
     await node.start()
     try:
         async with http_api(node.service, **options) as api:
             yield api
     finally:
         await node.stop()
-    assert not failures, failures
 
 
 def text(words: str, role: str = "user", **fields: Any) -> dict[str, Any]:

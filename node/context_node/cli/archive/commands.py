@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from context_node.archive.connections import read_file
 from context_node.archive.errors import ArchiveError
 from context_node.archive.postgres import PostgresOptions
 from context_node.archive.reader import ArchiveReader

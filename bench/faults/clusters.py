@@ -1,0 +1,148 @@
+"""The fault tests that run clusters of real processes. Each command exits with 1 if a promise was
+broken.
+
+    bench/faults/clusters.py chaos --nodes 5 --seconds 180 --seed 1 [FAULT ...]
+"""
+
+import asyncio
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import click
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
+
+from support.archive.postgres import postgres_server
+from support.fault_runs import monitoring_run
+from support.fault_runs.archive_run import ArchiveRun
+from support.fault_runs.behind_run import BehindRun
+from support.fault_runs.chaos_run import ChaosRun
+from support.fault_runs.chat_run import ChatRun
+from support.fault_runs.grow_run import GrowRun
+from support.fault_runs.machines import logs_on_error
+from support.machine.netns import NEEDED, Hosts, can_make_hosts
+
+seed_option = click.option("--seed", default=1, help="Seed of the random choices.")
+main = click.Group(help=__doc__, context_settings={"show_default": True})
+
+
+@main.command()
+@click.argument("faults", nargs=-1)
+@click.option("--nodes", default=5, help="Number of nodes.")
+@click.option("--seconds", default=30.0, help="Seconds for each fault.")
+@click.option("--loopback", is_flag=True, help="Leave out network cuts and full disks.")
+@seed_option
+def chaos(faults: tuple[str, ...], nodes: int, seconds: float, loopback: bool, seed: int) -> None:
+    """Inject FAULTS (by default all) into a cluster under load, and check the result of every
+    operation.
+
+    Prints how often each fault was injected, the number of operations, and all violations.
+    """
+
+    async def inject(folder: Path, hosts: Hosts | None) -> bool:
+        run = ChaosRun(folder, nodes=nodes, seed=seed, hosts=hosts)
+        if unknown := ", ".join(sorted(set(faults) - set(run.faults))):
+            raise click.UsageError(f"unknown faults: {unknown}; use {', '.join(run.faults)}")
+        report = await run.run(list(faults or run.faults), seconds, click.echo)
+        show(report, report.violations)
+        return report.is_clean
+
+    with ExitStack() as stack:
+        hosts = None
+        if loopback or not can_make_hosts():
+            print(f"nodes on loopback, without network cuts and full disks ({NEEDED})")
+        else:
+            hosts = stack.enter_context(closing(Hosts(nodes)))
+            hosts.enter_router()  # This process must reach every node.
+        is_clean = asyncio.run(inject(stack.enter_context(nodes_folder()), hosts))
+    sys.exit(not is_clean)
+
+
+@main.command()
+@click.option("--kills", default=50, help="Number of kills.")
+@click.option("--tail-keep", type=int, help="Keep only so many messages of a context on the nodes.")
+@seed_option
+def archive_chaos(kills: int, tail_keep: int | None, seed: int) -> None:
+    """Repeatedly kill the node that leads most shards of a cluster with an archive, under load,
+    while a checker looks for gaps in Postgres.
+
+    At the end the rows are compared with the exports byte for byte. Every acknowledged message must
+    be there once.
+    """
+    with nodes_folder() as folder, postgres_server() as postgres:
+        run = ArchiveRun(folder, postgres.dsn, seed=seed, tail_keep=tail_keep)
+        report = asyncio.run(run.inject_faults(kills, click.echo))
+    show(report, report.violations)
+    sys.exit(bool(report.violations))
+
+
+@main.command()
+@click.option("--kills", default=20, help="Number of kills.")
+@click.option("--steps", default=25, help="Steps of each user for each kill.")
+@seed_option
+def chats(kills: int, steps: int, seed: int) -> None:
+    """Compare generated chats with a simple model: branches, files, feedback and erasures, while
+    nodes are killed, and after a restore from the archive and from a backup."""
+    with nodes_folder() as folder, postgres_server() as postgres:
+        run = ChatRun(folder, postgres.dsn, seed=seed)
+        print(asyncio.run(run.inject_faults(kills, steps, click.echo)))
+
+
+@main.command()
+@seed_option
+def grow(seed: int) -> None:
+    """Grow a `contextstore dev` directory into a cluster under load, and shrink it again: 1 → 3 →
+    5 → 3 nodes. Check the result of every operation.
+
+    Prints for each phase the number of moved replicas, its possible minimum, and the latency of
+    writes before, during and after the phase.
+    """
+    with nodes_folder() as folder:
+        report = asyncio.run(GrowRun(folder, seed=seed).grow(click.echo))
+    summary = (
+        f"{report.operations:,} operations, {report.acknowledged:,} appends acknowledged, "
+        f"{report.unknown:,} without a response (retried); {len(report.violations)} violations"
+    )
+    show(summary, report.violations)
+    sys.exit(bool(report.violations))
+
+
+@main.command()
+@click.option("--messages", default=500_000, help="Messages written while the node is down.")
+def behind(messages: int) -> None:
+    """Stop one of three nodes during many writes, and measure how it catches up by snapshots while
+    writes continue."""
+    with nodes_folder() as folder:
+        report = asyncio.run(BehindRun(folder, messages=messages).fall_behind(click.echo))
+    print(report)
+    sys.exit(bool(report.differing or not report.snapshots))
+
+
+@main.command()
+@click.option("--quick", is_flag=True, help="Scrape each second, and fire alerts after 4 s.")
+def monitoring(quick: bool) -> None:
+    """Show the first screen of the dashboard and the firing alerts, from a real Prometheus that
+    scrapes two clusters: healthy, with one node dead, with all nodes dead, and after their
+    restart."""
+    with nodes_folder() as folder:
+        monitoring_run.run(folder, is_quick=quick, say=click.echo)
+
+
+@contextmanager
+def nodes_folder() -> Iterator[Path]:
+    """A temporary folder for the nodes. An error shows the ends of their logs."""
+    with TemporaryDirectory(prefix="faults-") as name, logs_on_error(Path(name)):
+        yield Path(name)
+
+
+def show(report: object, violations: Sequence[object]) -> None:
+    print(report)
+    for violation in violations[:20]:
+        print(f"  {violation}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,112 @@
+"""The mixed test finds bugs that are planted where two features meet.
+
+    make faults NAME=mixed-mutants
+
+Each bug is planted in an interpreter of its own, which runs this file as a program. If a change of
+the operations makes a seed miss its bug, this command looks for another seed:
+
+    PYTHONPATH=tests .venv/bin/python tests/mixed/test_planted_bugs.py "NAME OF THE BUG" $(seq 100)
+"""
+
+import contextlib
+import os
+import subprocess
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
+
+import pytest
+
+from support.contexts.planted import Mutant, edited, module_source, module_with, plant
+
+
+class Bug(NamedTuple):
+    promise: str
+    """The promise whose check must fail."""
+    seed: int
+    old: str
+    """Code that the node has exactly once."""
+    new: str
+
+
+BUGS = {
+    "a fork forgets that the model was changed": Bug(
+        "W1", 4, "min(history.recounted_seq, last_seq)", "0"
+    ),
+    "a fork keeps the counts of an earlier model": Bug(
+        "W1",
+        1,
+        "to_extents(recounted_items(items, await self.recounts(context, items)))",
+        "extents",
+    ),
+    "messages that return after an erasure keep the counts of an earlier model": Bug(
+        "W1", 4, "(item.kind == LIVE and item.seq <= recounted_seq)", "False"
+    ),
+    "messages that return by a pin or a rebuild keep the counts of an earlier model": Bug(
+        "W1", 1, "recount=recounts.get(row.seq)", "recount=None"
+    ),
+    "a fork forgets the summaries of a provider": Bug(
+        "H8", 5, "seq for seq in history.provider_summaries if seq in branch", "()"
+    ),
+    "a recalled block survives an erasure": Bug(
+        "H8",
+        1,
+        "case _ if not scope.reaches(extent):",
+        "case _ if type(extent) is not Summary or not scope.reaches(extent):",
+    ),
+    "a past window keeps text that was made from an erased message": Bug(
+        "H8", 1, "if extents != old.extents:", "if False:"
+    ),
+    "a fork copies the text of another branch": Bug(
+        "H8", 5, "row if row.seq in branch else omitted(row)", "row"
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", BUGS)
+def test_the_mixed_test_finds_a_planted_bug(name: str) -> None:
+    bug = BUGS[name]
+    assert broken_promise(bug.seed) is None, "the seed fails without the bug"
+    planted = subprocess.run(
+        [sys.executable, __file__, name, str(bug.seed)],
+        env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[1])},
+        stdout=subprocess.PIPE,
+        text=True,
+        check=True,
+    )
+    assert planted.stdout.startswith(f"seed {bug.seed}: {bug.promise}")
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_the_source_has_the_code_that_a_planted_bug_replaces(name: str) -> None:
+    _, _, old, new = BUGS[name]
+    compile(edited(module_source(module_with(old)), [(old, new)]), name, "exec")
+
+
+def broken_promise(seed: int) -> str | None:
+    """The message of the assertion that fails in one run of the mixed test."""
+    # A bug must be planted before the node's modules are imported.
+    from mixed.test_all_operations import live_and_move, run
+
+    with TemporaryDirectory() as folder, contextlib.redirect_stdout(sys.stderr):
+        try:
+            run(live_and_move(Path(folder), seed))
+        except AssertionError as error:
+            return str(error)
+    return None
+
+
+def main(name: str, *seeds: str) -> None:
+    """Plant a bug, and print the first of the seeds that finds it."""
+    promise, _, old, new = BUGS[name]
+    plant(Mutant(name, promise, ((module_with(old), old, new),)))
+    for seed in seeds:
+        if (message := broken_promise(int(seed))) is not None:
+            print(f"seed {seed}: {message}")
+            return
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
