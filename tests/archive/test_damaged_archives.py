@@ -268,7 +268,8 @@ def test_no_data_of_a_purged_context_reaches_the_next_with_its_id(
 
             monkeypatch.setattr(node.cold._archive, "read", read_and_replace)
             if kind == "pin":
-                await service.writes.pin("talk", 3, True)
+                with pytest.raises(ContextNotFound):
+                    await service.writes.pin("talk", 3, True)
             elif kind == "rebuild":
                 with pytest.raises(ContextNotFound):
                     await service.compactions.compact("talk", Compact(rebuild=True))

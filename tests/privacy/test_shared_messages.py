@@ -41,7 +41,7 @@ async def test_a_backup_has_no_rows_from_before_an_erasure_during_its_run(
     erased = []
 
     async def erase_after_first_page(query: Query) -> None:
-        if isinstance(query, RowsQuery) and query.wants[0].cursor and not erased:
+        if isinstance(query, RowsQuery) and query.wants[0].remainder and not erased:
             erased.append(await node.service.erasures.erase_message("fork", 1))
 
     destination = in_memory()

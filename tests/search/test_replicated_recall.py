@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from context_node.contexts.api.requests import PolicyChoice, PutContext
-from context_node.contexts.api.searches import RecallSettings
+from context_node.contexts.api.searches import Recall
 from support.nodes.clusters import TestCluster, until
 from support.nodes.running_nodes import NodeLife, append, everything
 
@@ -21,7 +21,7 @@ async def test_a_new_leader_keeps_the_block_and_recalls_as_the_old_one(tmp_path:
         return (await until(lambda: append(node.service, context_id, text, key="q"))).recall
 
     cluster = TestCluster(tmp_path, shards=1)
-    policy = PolicyChoice("last_n", {"identifiers": True}, recall=RecallSettings("always"))
+    policy = PolicyChoice("last_n", {"identifiers": True}, recall=Recall("always"))
     try:
         await cluster.start(3)
         leader = await cluster.leader(0)

@@ -37,15 +37,17 @@ export interface components {
         /**
          * RecallResponse
          * @description The messages that were recalled for the question, and the size of their block. If there are
-         *         none, `skipped` says why. Only for a key with the scope `read`. `embeddings` is as in a
-         *         search, on a node with a model.
+         *         none, `skipped` says why. Only for a key with the scope `read`.
          */
         RecallResponse: {
             seqs: number[];
             tokens: number;
             /** @enum {string} */
             skipped?: "archive_unavailable" | "no_match" | "no_room" | "not_needed" | "search_failed" | "search_off" | "timeout";
-            /** @enum {string} */
+            /**
+             * @description As in a search, on a node with a model.
+             * @enum {string}
+             */
             embeddings?: "complete" | "off" | "partial" | "unavailable";
         };
         /**
@@ -322,7 +324,7 @@ export interface components {
         ContextResponse: {
             id: string;
             /** @enum {string} */
-            status: "active" | "restoring" | "tombstoned";
+            status: "active" | "tombstoned";
             token_budget: number;
             trigger_ratio: number;
             target_ratio: number;

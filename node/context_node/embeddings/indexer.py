@@ -70,7 +70,7 @@ BACKOFF: Final = Backoff(first_s=0.5, max_s=60.0)
 
 
 class Histories(Protocol):
-    """`service.base.history.HistoryReader`."""
+    """`service.history.HistoryReader`."""
 
     def read(
         self, replica: Replica, context: Context, ranges: Sequence[Range], *, bytes_max: int

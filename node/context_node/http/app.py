@@ -18,9 +18,8 @@ from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.status.reporter import LocalStatus
 from context_node.config.settings import HttpLimits
 from context_node.http import openapi
-from context_node.http.audit import audited
 from context_node.http.auth import Access, Hosts
-from context_node.http.calls import endpoint
+from context_node.http.calls import audited, endpoint
 from context_node.http.environment import ENVIRONMENT, Environment, HttpCounts, OpenStreams
 from context_node.http.handlers import (
     appends,

@@ -1,10 +1,13 @@
 """One call of a route: parses the handler's arguments from the request, and encodes its result.
 
-Invariant: a body is never read beyond its limit.
+Each call of an audited route makes an audit event, whatever its outcome, and the response leaves
+after the event is recorded. Invariant: a body is never read beyond its limit.
 """
 
+import asyncio
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import ip_address
 from typing import Any
@@ -18,13 +21,13 @@ from aiohttp.typedefs import Handler
 from context_node.admission.scheduler import grow_body, hold_body, in_thread, take_turn
 from context_node.admission.storage_limits import Reserve
 from context_node.config.settings import MIB
-from context_node.contexts.api.errors import InvalidRequest, TooLarge
+from context_node.contexts.api.errors import ApiError, InvalidRequest, OutcomeUnknown, TooLarge
 from context_node.contexts.api.fields import SEQ_MAX
-from context_node.contexts.shard.audit import Actor, Cause
+from context_node.contexts.shard.audit import Actor, AuditEvent, Cause, subject_hash
 from context_node.http import auth
 from context_node.http.compression import REQUEST_CODINGS, decompress
-from context_node.http.environment import ENVIRONMENT
-from context_node.http.responses import ExpectationFailed, UnsupportedMediaType
+from context_node.http.environment import ENVIRONMENT, Environment
+from context_node.http.responses import ExpectationFailed, InternalError, UnsupportedMediaType
 from context_node.http.routing import JSON, MERGE_PATCH, MSGPACK, Route
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import PatchBody
@@ -394,3 +397,75 @@ async def _writes(pieces: Sequence[bytes]) -> AsyncIterator[bytes]:
         joined.append(piece)
         size += len(piece)
     yield b"".join(joined)
+
+
+TARGET_CHARACTERS_MAX = 256
+
+REPEAT_S = 86_400.0
+"""Time for which a node leaves out the repeats of a call; see `Route.is_repeated`."""
+
+REPEATS_MAX = 10_000
+
+
+@dataclass(slots=True)
+class CallDetails:
+    """What a handler may add to its event; see `AuditEvent`."""
+
+    subject: str = ""
+    target: str = ""
+    count: int | None = None
+    outcome: str = "ok"
+    is_recorded: bool = True
+
+
+DETAILS = web.RequestKey("audit", CallDetails)
+
+
+def audited(route: Route, handler: Handler) -> Handler:
+    """The route's `handler`, with an event for each call."""
+
+    async def handle(request: web.Request) -> web.StreamResponse:
+        named = {**request.match_info}
+        context_id = named.pop("id", "")
+        details = request[DETAILS] = CallDetails(
+            subject_hash(context_id) if context_id and not route.is_repeated else "",
+            " ".join(f"{name}={ascii(value)[1:-1]}" for name, value in named.items()),
+        )
+        try:
+            return await handler(request)
+        except ApiError as error:
+            details.outcome = error.code
+            raise
+        except (asyncio.CancelledError, ConnectionError):
+            details.outcome = OutcomeUnknown.code
+            raise
+        except Exception:
+            details.outcome = InternalError.code
+            raise
+        finally:
+            if details.is_recorded:
+                await _record(Call(request, route.statuses[0]), route, details)
+
+    return handle
+
+
+async def _record(call: Call, route: Route, details: CallDetails) -> None:
+    environment, actor = call.environment, call.actor()
+    target = details.target[:TARGET_CHARACTERS_MAX]
+    event = AuditEvent(
+        0, route.name, actor, details.subject, target, outcome=details.outcome, count=details.count
+    )
+    kind = actor.key_id, route.name, target, details.outcome
+    if not (route.is_repeated and _is_repeat(environment, kind)):
+        await environment.service.audit.record_call(event)
+
+
+def _is_repeat(environment: Environment, call: tuple[str, ...]) -> bool:
+    """Whether the call was recorded lately. If not, it counts as recorded from now on."""
+    recorded, now_s = environment.recorded_calls, environment.clock()
+    if call in recorded and now_s - recorded[call] < REPEAT_S:
+        return True
+    if len(recorded) >= REPEATS_MAX:
+        recorded.clear()
+    recorded[call] = now_s
+    return False

@@ -317,48 +317,48 @@ class HttpMetrics(Collector):
         for (route, status_class), count in self._requests.items():
             requests.add_metric([route, f"{status_class}xx"], count)
         yield requests
-        yield _gauge("requests_in_flight", "Requests in progress.", counts.in_flight)
-        yield _gauge("requests_waiting", "Requests that wait to start.", queue.waiting)
-        yield _gauge(
+        yield gauge("requests_in_flight", "Requests in progress.", counts.in_flight)
+        yield gauge("requests_waiting", "Requests that wait to start.", queue.waiting)
+        yield gauge(
             "in_flight_bytes",
             "Size of requests in progress and unsent responses.",
             queue.held_bytes,
         )
-        yield _gauge("connections", "Open connections.", counts.connections)
-        yield _gauge("streams", "Open streams.", counts.streams)
-        yield _counter(
+        yield gauge("connections", "Open connections.", counts.connections)
+        yield gauge("streams", "Open streams.", counts.streams)
+        yield counter(
             "refused_connections",
             "New connections rejected because all others were busy.",
             counts.refused_connections,
         )
-        yield _counter(
+        yield counter(
             "closed_idle_connections",
             "Idle connections closed to make room for new ones.",
             counts.closed_idle,
         )
-        yield _counter(
+        yield counter(
             "header_timeouts",
             "Connections closed because they sent no complete headers in time.",
             counts.header_timeouts,
         )
-        yield _counter(
+        yield counter(
             "rejected_headers",
             "Connections closed because incomplete headers used too much memory.",
             counts.rejected_headers,
         )
-        yield _counter(
+        yield counter(
             "closed_slow_readers",
             "Connections closed because their unread responses held memory that others needed.",
             counts.slow_readers,
         )
-        yield _counter(
+        yield counter(
             "refused_overload",
             "Requests, streams and calls of other nodes rejected because of overload.",
             self._environment.refused_overload,
         )
-        yield _counter("stream_frames", "Frames sent on streams.", counts.stream_frames)
-        yield _counter("request_body_bytes", "Bytes of request bodies read.", counts.bytes_in)
-        yield _counter(
+        yield counter("stream_frames", "Frames sent on streams.", counts.stream_frames)
+        yield counter("request_body_bytes", "Bytes of request bodies read.", counts.bytes_in)
+        yield counter(
             "response_body_bytes", "Bytes of response bodies, including streams.", counts.bytes_out
         )
 
@@ -434,9 +434,11 @@ def _timeout_error(is_write: bool, timeout_s: float) -> ApiError:
     return Unavailable("The request took too long; retry shortly.", timeout_s=timeout_s)
 
 
-def _counter(name: str, text: str, value: int) -> Metric:
+def counter(name: str, text: str, value: float) -> Metric:
+    """A counter with the prefix of all metrics."""
     return CounterMetricFamily(f"{PREFIX}_{name}", text, value)
 
 
-def _gauge(name: str, text: str, value: int) -> Metric:
+def gauge(name: str, text: str, value: float | None) -> Metric:
+    """A gauge; without a sample if `value` is None."""
     return GaugeMetricFamily(f"{PREFIX}_{name}", text, value)

@@ -33,8 +33,10 @@ SCHEMA_NAMES = {
     "Hit": "SearchResult",
     "Hits": "SearchResponse",
     "NamedPolicyView": "NamedPolicyResponse",
+    "NewText": "NewTextBody",
     "PolicyPreview": "PolicyPreviewResponse",
     "PolicyView": "PolicyResponse",
+    "RecallResult": "RecallResponse",
     "TrialResult": "PolicyTrialResponse",
     "WindowChange": "DryRunResponse",
 }

@@ -1,9 +1,12 @@
 """What a command needs: free space before it is proposed, and stored data before it is applied."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
 
+from context_node.contexts.api.patched_metadata import PatchedRow
+from context_node.contexts.api.results import CommandResult
 from context_node.contexts.shard.audit import NoteCall
-from context_node.contexts.shard.changes import NOTHING_FOUND, Found
+from context_node.contexts.shard.changes import NOTHING_FOUND, Changes, Found, rowid
 from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.commands import (
     AppendMessages,
@@ -28,13 +31,14 @@ from context_node.contexts.shard.commands import (
     Tombstone,
     UseArchive,
 )
-from context_node.contexts.shard.context import Context, IdRow, Rows, read_context
+from context_node.contexts.shard.context import BodyInfoRow, Context, IdRow, Rows, read_context
 from context_node.contexts.shard.file_state import EndUpload, FileCommand, MoveFile, StoreChunk
 from context_node.contexts.shard.loads import LoadCommand, LoadRows
 from context_node.contexts.shard.message_ids import find_revision, known_rows
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
 from context_node.contexts.shard.shard_state import ShardState
-from context_node.storage.state.applied_rows import AppliedRows
+from context_node.contexts.window.ranges import Range
+from context_node.storage.state.rows import decode_result
 from context_node.storage.state.state_store import StateStore
 
 MakesRoom = (
@@ -218,3 +222,33 @@ def open_message(context: Context, store: StateStore) -> StoredMessage | None:
         return StoredMessage(seq, *context.tail[-1][1:])
     (row,) = store.messages(context.ordinal, [(seq, seq)])
     return StoredMessage(*row)
+
+
+class AppliedRows:
+    """The `StoredRows` of a command: those of the database, with the command's own changes. The
+    `store` must have all changes of earlier commands. Methods raise `StorageError`."""
+
+    def __init__(self, store: StateStore, changes: Changes) -> None:
+        self._store = store
+        self._changes = changes
+
+    def messages(self, ordinal: int, ranges: Iterable[Range]) -> list[BodyInfoRow]:
+        changed = {at: (body, info) for at, body, info in self._changes.messages}
+        return [
+            (seq, *changed.get(rowid(ordinal, seq), (body, info)))
+            for seq, body, info in self._store.messages(ordinal, ranges)
+        ]
+
+    def rewrites(self, ordinal: int) -> list[tuple[int, bytes]]:
+        rows = self._store.query("SELECT version, record FROM rewrites WHERE ordinal=?", (ordinal,))
+        changed = [row[1:] for row in self._changes.rewrites if row[0] == ordinal]
+        return sorted(dict(rows + changed).items())
+
+    def keys(self, ordinal: int) -> list[tuple[bytes, CommandResult]]:
+        statement = "SELECT key, result FROM keys WHERE ordinal=? ORDER BY key"
+        rows: list[Any] = self._store.query(statement, (ordinal,))
+        return [(key, decode_result(result)) for key, result in rows]
+
+    def patched(self, ordinal: int, seq: int) -> PatchedRow | None:
+        changed = self._changes.patched.get(ordinal, {})
+        return (self._store.patched_rows(ordinal, seq, seq) | changed).get(seq)

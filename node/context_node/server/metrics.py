@@ -18,6 +18,7 @@ from context_node.admission.rates import KeyCounts, KeyRates
 from context_node.compactors.runner import Compactors
 from context_node.compactors.scheduler import DueContexts
 from context_node.embeddings.store import EmbeddingCounters
+from context_node.http.middlewares import counter, gauge
 from context_node.replication.audit_log import erasure_counts
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD
@@ -428,15 +429,6 @@ def _embedding_metrics(embeddings: "Embeddings | None") -> Iterator[Metric]:
         "Searches of a context that only keywords served.",
         counters.fallbacks,
     )
-
-
-def counter(name: str, text: str, value: float) -> Metric:
-    return CounterMetricFamily(f"contextstore_{name}", text, value)
-
-
-def gauge(name: str, text: str, value: float | None) -> Metric:
-    """A gauge; without a sample if `value` is None."""
-    return GaugeMetricFamily(f"contextstore_{name}", text, value)
 
 
 def by_cause(name: str, meaning: str, counts: Mapping[str, int], label: str = "cause") -> Metric:

@@ -6,7 +6,8 @@ balancers have noticed; it refuses new requests and finishes current ones; it st
 exits with 0. A second signal exits at once.
 
 A failed start ends with one sentence and exit code 2, and a disk failure while serving with one log
-line and exit code 1. Neither shows a traceback.
+line and exit code 1. Neither shows a traceback. API keys, certificates and the cluster secret are
+read again when their files change.
 """
 
 import asyncio
@@ -19,10 +20,11 @@ import resource
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import cache
+from pathlib import Path
 from typing import Any
 
 import apsw
@@ -40,15 +42,14 @@ from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.api.requests import ListContexts
 from context_node.http.app import build_app
 from context_node.http.server import HttpServer, serve
-from context_node.security.api_keys import KeyRing
+from context_node.security.api_keys import KeyFileError, KeyRing, keys_from_environment
 from context_node.security.cluster_secrets import ClusterSecrets, SecretError
 from context_node.security.ticket_key import ticket_key
-from context_node.security.tls import Credentials
+from context_node.security.tls import Credentials, TlsError, TlsFiles
 from context_node.server.exits import WORK_FAILED, CannotStart, stopped_by
 from context_node.server.metrics import Metrics, node_registry
 from context_node.server.node import Node, Tasks
 from context_node.server.options import node_options
-from context_node.server.reload import Reloaded, credentials, key_ring, reload_all, watch_files
 from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError
 from context_node.telemetry.logs import configure_logging
 from context_node.telemetry.tracing import TracingError, create_tracer
@@ -474,3 +475,92 @@ async def stop(settings: Settings, node: Node, server: HttpServer, shutdown: Shu
         logger.error("the stop took too long", extra={"event": "stop_timed_out"})
         os._exit(WORK_FAILED)
     logger.info("stopped", extra={"event": "stopped"})
+
+
+FILES_POLL_S = 1.0
+"""Interval between checks for changed files."""
+
+
+def credentials(
+    certificate: Path | None, key: Path | None, authority: Path | None = None
+) -> Credentials | None:
+    """The certificate of a port; None without TLS. Raises CannotStart if the files are not
+    valid."""
+    if certificate is None or key is None:
+        return None
+    try:
+        return Credentials(TlsFiles(certificate, key, authority))
+    except TlsError as error:
+        raise CannotStart(f"{error}.") from error
+
+
+def key_ring(settings: Settings, secrets: ClusterSecrets | None) -> KeyRing | None:
+    """The node's API keys, also those of the cluster secrets; None in open mode. Raises CannotStart
+    if the file or a key is not valid."""
+    if settings.open_mode:
+        return None
+    try:
+        given = keys_from_environment(settings.api_keys)
+        derived = tuple if secrets is None else secrets.api_keys
+        ring = KeyRing(settings.api_keys_file, given, derived)
+    except (KeyFileError, ValueError) as error:
+        raise CannotStart(f"{error}.") from error
+    if secrets is not None:
+        secrets.on_change(ring.refresh)
+    return ring
+
+
+@dataclass(slots=True)
+class Reloaded:
+    """Keys, certificates or secrets from files. If the new files are not valid, the last valid
+    content stays in use."""
+
+    name: str
+    held: KeyRing | Credentials | ClusterSecrets
+    complaint: str = ""
+    """The last error, so that each is logged only once."""
+
+    def reload(self, *, only_if_changed: bool) -> None:
+        """Read the files, and log the result."""
+        try:
+            if only_if_changed:
+                was_read = self.held.reload_if_changed()
+            else:
+                self.held.reload()
+                was_read = True
+        except (KeyFileError, TlsError, SecretError) as error:
+            if str(error) != self.complaint:
+                self.complaint = str(error)
+                logger.error(
+                    "the changed files are not valid",
+                    extra={"event": f"{self.name}_not_reloaded", "reason": self.complaint},
+                )
+            return
+        self.complaint = ""
+        if was_read:
+            match self.held:
+                case KeyRing():
+                    logger.info(
+                        "reloaded the API keys",
+                        extra={"event": "keys_reloaded", "keys": len(self.held)},
+                    )
+                case ClusterSecrets():
+                    logger.info(
+                        "reloaded the cluster secret",
+                        extra={"event": "cluster_secret_reloaded", "secrets": len(self.held)},
+                    )
+                case Credentials():
+                    logger.info("reloaded the certificate", extra={"event": "certificate_reloaded"})
+
+
+def reload_all(files: Collection[Reloaded]) -> None:
+    for one in files:
+        one.reload(only_if_changed=False)
+
+
+async def watch_files(files: Collection[Reloaded]) -> None:
+    """Reload changed files until cancelled; return at once if there are none."""
+    while files:
+        await asyncio.sleep(FILES_POLL_S)
+        for one in files:
+            one.reload(only_if_changed=True)

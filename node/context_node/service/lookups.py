@@ -15,7 +15,6 @@ from context_node.contexts.api.views import (
     ForkedFrom,
     PolicyView,
     UsageSum,
-    shown_recall,
     shown_setting,
 )
 from context_node.contexts.apply.checks import check_seq
@@ -225,5 +224,5 @@ def _policy_view(spec: PolicySpec, policies: dict[str, Policy]) -> PolicyView:
     return PolicyView(
         strategy=spec.strategy,
         config=msgspec.json.decode(spec.config),
-        recall=shown_recall(spec.recall),
+        recall=spec.recall or UNSET,
     )

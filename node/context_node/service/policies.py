@@ -28,7 +28,7 @@ from context_node.contexts.api.errors import (
     accepted,
 )
 from context_node.contexts.api.requests import TOKEN_BUDGET_MAX, PolicyChoice, PutPolicy
-from context_node.contexts.api.views import NamedPolicyView, shown_recall, shown_setting
+from context_node.contexts.api.views import NamedPolicyView, shown_setting
 from context_node.contexts.compaction.compactors import Compactor, Plugin
 from context_node.contexts.compaction.strategies import parse_strategy
 from context_node.contexts.shard.commands import (
@@ -219,7 +219,7 @@ def _view(record: PolicyRecord) -> NamedPolicyView:
         instructions=shown_setting(record.preamble.instructions),
         tools=shown_setting(record.preamble.tools),
         retention=record.retention or UNSET,
-        recall=shown_recall(record.recall),
+        recall=record.recall or UNSET,
     )
 
 

@@ -204,7 +204,7 @@ class OperationRouter:
 
 
 class Proposer:
-    """Repeats the writes on one node whose commands were stale; see `contexts.apply.basis`.
+    """Repeats the writes on one node whose commands were stale; see `contexts.apply.checks`.
 
         await proposer.repeat(context_id, attempt)    # `attempt` reads, counts and proposes
 

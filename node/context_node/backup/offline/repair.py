@@ -37,13 +37,7 @@ from context_node.contexts.shard.commands import (
     StoredMessage,
     decode_command,
 )
-from context_node.contexts.shard.context import (
-    Context,
-    ContextMeta,
-    IdRow,
-    read_meta,
-    read_record,
-)
+from context_node.contexts.shard.context import Context, ContextMeta, IdRow, read_meta, read_record
 from context_node.contexts.shard.erasures import all_redacted, redacted
 from context_node.contexts.shard.file_state import CHUNK_BYTES, Upload, chunk_count
 from context_node.contexts.shard.loads import Completion, LoadPart, LoadRows

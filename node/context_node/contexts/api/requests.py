@@ -5,11 +5,12 @@ receives one relies on the ranges documented here and does not check them again.
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 
-from context_node.contexts.api.searches import RecallSettings
+from context_node.contexts.api.fields import Count
+from context_node.contexts.api.searches import Recall
 from context_node.contexts.api.usage import TokenUsage
 
 Part = Mapping[str, Any]
@@ -115,10 +116,11 @@ class ReadWindow(msgspec.Struct, frozen=True, gc=False):
     """Whether references stand in place of files."""
 
 
-class NewText(msgspec.Struct, frozen=True, gc=False):
-    """Text for the end of a string. `path` leads to it in the message, as its client wrote that."""
+class NewText(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """Text for the end of a string. `path` has the names and indexes that lead to the string in the
+    message as you appended it, such as `["content", 0, "text"]`."""
 
-    path: Sequence[str | int]
+    path: Annotated[list[str | Count], msgspec.Meta(min_length=1, max_length=64)]
     text: str
 
 
@@ -143,7 +145,7 @@ class PolicyChoice(msgspec.Struct, frozen=True):
     strategy: str | None = None
     config: Mapping[str, Any] = {}
     ref: str | None = None
-    recall: RecallSettings | None = None
+    recall: Recall | None = None
 
 
 class PutContext(msgspec.Struct, frozen=True):
@@ -281,4 +283,4 @@ class PutPolicy(msgspec.Struct, frozen=True):
     instructions: bytes = b""
     tools: bytes = b""
     retention: str = ""
-    recall: RecallSettings | None = None
+    recall: Recall | None = None

@@ -1,7 +1,7 @@
 """The requests and results of searches, the settings of recall, and what an append reports."""
 
 from collections.abc import Iterable, Mapping
-from typing import Literal, get_args
+from typing import Annotated, Literal, get_args
 
 import msgspec
 
@@ -76,28 +76,30 @@ that is good enough. `no_match`: no message outside the window matches. `no_room
 must stay leave none. With the others the search gave no result."""
 
 TOKENS_MAX = 32_000
-"""Maximum of `RecallSettings.tokens`. The record of a context has the blocks of its window."""
+"""Maximum of `Recall.tokens`. The record of a context has the blocks of its window."""
 
 
-class RecallSettings(msgspec.Struct, frozen=True):
-    """For which questions a policy brings back messages that have left the window."""
+class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Brings back messages that have left the window, as a block of at most `tokens` before a
+    user's message. `when` is `always`, `asked` (only for an append with `recall=true`) or `auto`,
+    the default: if the best match outside the window scores more than `ratio` times as much as
+    the best one in it. By default `tokens` follows the budget, and `ratio` is 1.5, or 1 from a
+    budget of 8,000 on."""
 
-    when: When = "auto"
-    tokens: int | None = None
-    """Maximum size of a block, [64, `TOKENS_MAX`]; None follows the budget."""
-    ratio: float | None = None
-    """`auto` recalls if the best message outside the window scores more than so many times as much
-    as the best one in it; None follows the budget."""
+    when: When | None = None
+    tokens: Annotated[int, msgspec.Meta(ge=64, le=TOKENS_MAX)] | None = None
+    ratio: Annotated[float, msgspec.Meta(ge=0, le=100)] | None = None
 
 
 class RecallResult(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The messages in the block of a question and its size, or why it has none."""
+    """The messages that were recalled for the question, and the size of their block. If there are
+    none, `skipped` says why. Only for a key with the scope `read`."""
 
-    seqs: tuple[int, ...]
-    tokens: int
-    skipped: Skipped | None = None
-    embeddings: Coverage = "off"
-    """Of its search, if there was one."""
+    seqs: tuple[Seq, ...]
+    tokens: Count
+    skipped: Skipped | msgspec.UnsetType = msgspec.UNSET
+    embeddings: Coverage | msgspec.UnsetType = msgspec.UNSET
+    """As in a search, on a node with a model."""
 
 
 def skipped(reason: Skipped) -> RecallResult:

@@ -24,26 +24,7 @@ from context_node.contexts.api.fields import (
     Tools,
     Version,
 )
-from context_node.contexts.api.searches import TOKENS_MAX, RecallSettings, When
-
-
-class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Brings back messages that have left the window, as a block of at most `tokens` before a
-    user's message. `when` is `always`, `asked` (only for an append with `recall=true`) or `auto`,
-    the default: if the best match outside the window scores more than `ratio` times as much as
-    the best one in it. By default `tokens` follows the budget, and `ratio` is 1.5, or 1 from a
-    budget of 8,000 on."""
-
-    when: When | None = None
-    tokens: Annotated[int, Meta(ge=64, le=TOKENS_MAX)] | None = None
-    ratio: Annotated[float, Meta(ge=0, le=100)] | None = None
-
-
-def shown_recall(settings: RecallSettings | None) -> Recall | UnsetType:
-    """The settings for a response."""
-    if settings is None:
-        return UNSET
-    return Recall(settings.when, settings.tokens, settings.ratio)
+from context_node.contexts.api.searches import Recall
 
 
 def shown_setting(json: bytes) -> Any:

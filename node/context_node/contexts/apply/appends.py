@@ -1,8 +1,12 @@
-"""Appends messages to the history and the window, and compacts the window if necessary."""
+"""Appends messages to the history and the window, and compacts the window if necessary.
+
+The newest message may grow: an append with its id replaces it while it is open. A message is open
+while it has an unfinished UI part, or if it was appended with `open`. The next message seals it.
+"""
 
 import dataclasses
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -19,13 +23,6 @@ from context_node.contexts.apply.checks import (
     model_basis,
 )
 from context_node.contexts.apply.files import add_files, check_files, drop_files
-from context_node.contexts.apply.open_messages import (
-    Growth,
-    Thinking,
-    find_growth,
-    read_thinking,
-    without_message,
-)
 from context_node.contexts.apply.recalls import compact_with_recall, question_position
 from context_node.contexts.apply.returning import calls, with_unit
 from context_node.contexts.apply.switches import carry_out_switch, check_may_branch, prepare_switch
@@ -39,11 +36,23 @@ from context_node.contexts.shard.context import (
     IdRow,
     Preview,
 )
-from context_node.contexts.shard.message_ids import first_result, known_rows, with_former
+from context_node.contexts.shard.message_ids import (
+    find_revision,
+    first_result,
+    known_rows,
+    with_former,
+)
 from context_node.contexts.shard.policies import first_config
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
-from context_node.contexts.window.items import SYSTEM_ROLES, Info, Item, info_encoder, live_item
+from context_node.contexts.window.items import (
+    MARKER,
+    SYSTEM_ROLES,
+    Info,
+    Item,
+    info_encoder,
+    live_item,
+)
 from context_node.contexts.window.units import link
 from context_node.contexts.window.window import Window
 from context_node.messages.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT
@@ -53,6 +62,43 @@ PREVIEW_CHARS_MAX = 100
 _PREVIEW_READ_CHARS_MAX = 4_096
 """How much of a text is looked at."""
 _BLANKS = re.compile(r"[\s\x00-\x1f\x7f-\x9f]+")
+
+
+class Growth(NamedTuple):
+    """An append that continues with the open message."""
+
+    position: int
+    """The position of the open message in the append. The history has those before it already."""
+    former: IdRow | None
+    """The row of its id, if the message gets another content. Otherwise new messages follow it."""
+
+
+class Thinking(NamedTuple):
+    """For which windows a model wrote the open message, and so the reasoning in it."""
+
+    window_version: int
+    """The newest of them."""
+    overtaken_call: str | None = ""
+    """The last call that was for a window which has changed since; "" if none was. None if all that
+    the message had was for such a window, and a call was not the last of it."""
+
+    def overtaken_in(self, message: PreparedMessage) -> int:
+        """The number of parts for a window that has changed since, in a new revision.
+
+        The app may have left out reasoning that it did not get back, and its page may still have
+        it. The calls are in all revisions.
+        """
+        if self.overtaken_call == "":
+            return 0
+        ids = [part.call_id for part in message.parts]
+        return next(
+            (
+                position
+                for position in range(len(ids), 0, -1)
+                if ids[position - 1] == self.overtaken_call
+            ),
+            len(ids),
+        )
 
 
 def append(
@@ -266,7 +312,8 @@ def _join(
         outcome, recalled = compact(window, plan), None
     else:
         outcome, recalled = compact_with_recall(context, plan, command.recall, first_seq + position)
-        recalled = msgspec.structs.replace(recalled, embeddings=command.recall.embeddings)
+        if command.recall.embeddings != "off":
+            recalled = msgspec.structs.replace(recalled, embeddings=command.recall.embeddings)
     for found in command.found:
         bring_back(state, context, found.unit)
     is_rewritten = outcome.changed or bool(late) or (former is not None and former.is_rewritten)
@@ -457,3 +504,72 @@ def _answered(version: int, message: PreparedMessage, former: Former | None) -> 
         return b',"overtaken":%d' % len(message.parts)
     overtaken = 0 if thinking is None else thinking.overtaken_in(message)
     return fields + (b',"overtaken":%d' % overtaken if overtaken else b"")
+
+
+def find_growth(
+    meta: ContextMeta, messages: Sequence[PreparedMessage], rows: Mapping[str, IdRow]
+) -> Growth | None:
+    """How an append continues with the open message; None if it does not. `rows` are the known ids
+    of the prepared messages."""
+    if meta.newest.revision is None:
+        return None
+    position = len(rows) - 1
+    former, seq = None, meta.last_seq
+    for distance in range(position + 1):
+        message = messages[position - distance]
+        row = rows.get(message.id) if message.id is not None else None
+        if row is None or row.seq != seq:
+            return None
+        seq = meta.tree.parent(seq)
+        if find_revision(row, message.digest) is None:
+            if distance:
+                return None
+            former = row
+    return Growth(position, former) if former is not None or position < len(messages) - 1 else None
+
+
+class _Revision(msgspec.Struct):
+    """The members of a message that `read_thinking` needs."""
+
+    window_version: int = 0
+    overtaken: int = 0
+
+
+_revisions = msgspec.json.Decoder(_Revision)
+
+
+def read_thinking(window: Window, row: IdRow) -> Thinking:
+    """The `Thinking` of the open message, which has this row and is always loaded."""
+    item = next((each for each in window.recent if each.is_message(row.seq)), None)
+    if item is None:  # It is blank, or a rewrite has replaced it.
+        return Thinking(row.version - 1, None if row.version <= window.rewritten_version else "")
+    revision = _revisions.decode(item.original)
+    is_overtaken = revision.window_version < window.rewritten_version
+    parts = item.parts if is_overtaken else item.parts[: revision.overtaken]
+    last = next((part for part in reversed(parts) if not part.is_unseen()), None)
+    return Thinking(revision.window_version, "" if last is None else last.call_id or None)
+
+
+def without_message(window: Window, seq: int) -> tuple[Window, bool]:
+    """The window without message `seq`, the newest, and whether that changed it before its end.
+
+    Calls in other messages may lose the results that the message gave them. They wait again, or get
+    a marker. Looks only at the items that `unload_closed` has left.
+    """
+    items, unloaded = window.recent, window.unloaded.totals.count
+    before = window.count_before(seq) - unloaded
+    mine = {position for position, item in enumerate(items) if item.is_message(seq)}
+    if any(result in mine and caller not in mine for caller, result in link(items).pairs):
+        new = window.with_recent(())
+        for position, item in enumerate(items):
+            if position not in mine:
+                new.join(item)
+        new.settle()
+    else:
+        later = [
+            item for item in items[before:] if item.kind != MARKER and not item.is_message(seq)
+        ]
+        new = window.with_recent([*items[:before], *later])
+    # Markers that a rewrite left at the end of the stable prefix leave with the message too.
+    has_lost_stable = window.stable_seq < seq and new.count < window.stable_count
+    return new, has_lost_stable or new.items_from(unloaded) != items[:before]

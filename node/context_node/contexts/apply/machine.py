@@ -13,11 +13,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from context_node.contexts.api.errors import (
-    ApiError,
-    Unavailable,
-    to_result,
-)
+from context_node.contexts.api.errors import ApiError, Unavailable, to_result
 from context_node.contexts.api.results import CommandResult, Done, Put
 from context_node.contexts.apply.appends import append
 from context_node.contexts.apply.archive_positions import note_archived, use_archive
@@ -33,12 +29,12 @@ from context_node.contexts.apply.loads import (
     restore_policies,
 )
 from context_node.contexts.apply.patched_metadata import patch_message
-from context_node.contexts.apply.recounts import recounted_items
 from context_node.contexts.apply.returning import pin
 from context_node.contexts.apply.rewrites import (
     begin_run,
     fail_run,
     rebuild,
+    recounted_items,
     replace_messages,
 )
 from context_node.contexts.apply.switches import switch_branch

@@ -23,6 +23,7 @@ from context_node.contexts.shard.changes import Found
 from context_node.contexts.shard.commands import PatchMessageMetadata
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.erasures import erased_seqs
+from context_node.contexts.shard.policies import checked_metadata
 from context_node.contexts.shard.shard_state import Event, ShardState, not_found
 from context_node.messages.parts import encode_json
 
@@ -51,9 +52,8 @@ def patch_message(
     growth = row_bytes(members) - (0 if row is None else row_bytes(old))
     event = None
     if members != old:
-        _check_sizes(
-            len(metadata), command.rules.metadata_bytes_max, meta.rows.patched_bytes + growth
-        )
+        checked_metadata(metadata, command.rules)
+        _check_size(meta.rows.patched_bytes + growth)
         meta.revision += 1
         meta.rows.patched_bytes += growth
         _store(state, context, seq, members)
@@ -87,13 +87,7 @@ def _store(state: ShardState, context: Context, seq: int, members: bytes) -> Non
     changes.touch(context)
 
 
-def _check_sizes(metadata_bytes: int, metadata_bytes_max: int, patched_bytes: int) -> None:
-    if metadata_bytes > metadata_bytes_max:
-        raise TooLarge(
-            f"metadata would be {metadata_bytes} bytes; at most {metadata_bytes_max} are allowed.",
-            field="metadata",
-            bytes=metadata_bytes,
-        )
+def _check_size(patched_bytes: int) -> None:
     if patched_bytes > PATCHED_BYTES_MAX:
         raise TooLarge(
             f"The patched metadata of all messages of this context would be {patched_bytes} bytes;"

@@ -71,7 +71,7 @@ def pinned_items(
         ]
     if not any(each.seq == seq for each in restored):
         raise Stale(f"Message {seq} has just left the window.")
-    if all(len(message.skipped) == _count_parts(message) for message in restored):
+    if not any(map(_has_parts, restored)):
         raise Unprocessable(
             f"Message {seq} cannot be pinned: it has nothing for a model, or only tool results"
             " whose calls are not in the history.",
@@ -86,8 +86,8 @@ def pinned_items(
     return new
 
 
-def _count_parts(message: StoredMessage) -> int:
-    return len(info_decoder.decode(message.info).parts)
+def _has_parts(message: StoredMessage) -> bool:
+    return len(message.skipped) < len(info_decoder.decode(message.info).parts)
 
 
 def unpinned_items(context: Context, seq: int) -> list[Item] | None:
@@ -172,8 +172,7 @@ def _block(restored: Sequence[StoredMessage], pinned: set[int]) -> list[Item]:
     scratch = Window()
     scratch.replace_items(
         edited(restored_item(message, pinned=message.seq in pinned), skipped=message.skipped)
-        for message in restored
-        if len(message.skipped) < len(info_decoder.decode(message.info).parts)
+        for message in filter(_has_parts, restored)
     )
     # Waiting calls never leave the window, so the calls of this unit no longer wait.
     scratch.end_waiting()

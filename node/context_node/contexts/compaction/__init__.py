@@ -3,8 +3,8 @@
     strategy = parse_strategy("clear_tool_results", {"keep_last": 3})
     outcome = compact(window, Plan(8_192, 1.0, 0.5, strategy, items_max=10_000))
 
-- `plan` has the trigger and the target, `strategies` the settings, `edits` what each strategy does,
-  and `eviction` what follows. `shortening` cuts messages that are too large.
+- `plan` has the trigger, the target and eviction, `strategies` the settings, and `edits` what each
+  strategy does. `shortening` cuts messages that are too large.
 - `selection` chooses the range for a model, a webhook, a plugin or a worker. `compactors` has their
   settings and their runs. The package `context_node.compactors` makes the calls.
 - `fitting` tries another plan on a window or a conversation, for reads and previews.

@@ -14,11 +14,7 @@ from typing import Any, TypeVar, get_args
 import msgspec
 
 from context_node.contexts.api.errors import InvalidPolicy
-from context_node.contexts.compaction.compactors import (
-    COMPACTORS,
-    StrategyConfig,
-    check_range,
-)
+from context_node.contexts.compaction.compactors import COMPACTORS, StrategyConfig, check_range
 from context_node.contexts.compaction.edits import (
     ClearMedia,
     ClearToolResults,

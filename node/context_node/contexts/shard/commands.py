@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from context_node.contexts.api.searches import Coverage, RecallSettings, Skipped
+from context_node.contexts.api.searches import Coverage, Recall, Skipped
 from context_node.contexts.shard.audit import Actor, NoteCall
 from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.file_state import FileCommand
@@ -77,7 +77,7 @@ class PolicySpec(msgspec.Struct, frozen=True, array_like=True):
     strategy: str | None = None
     config: bytes = b"{}"
     ref: str | None = None
-    recall: RecallSettings | None = None
+    recall: Recall | None = None
 
 
 class Basis(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -155,7 +155,7 @@ class Candidates(msgspec.Struct, frozen=True, array_like=True):
     frame_tokens: int = 0
     """The cost of a block without quotes."""
     ratio: float = 0
-    """As in `RecallSettings`; 0 recalls in any case."""
+    """As in `Recall`; 0 recalls in any case."""
     other_score: float = 0
     """The best score of a message in the window that is not among the `quotes`."""
     embeddings: Coverage = "off"
@@ -412,7 +412,7 @@ class PolicyRecord(msgspec.Struct, frozen=True, array_like=True):
     deleted: bool = False
     preamble: Preamble = NO_PREAMBLE
     retention: str = ""
-    recall: RecallSettings | None = None
+    recall: Recall | None = None
 
 
 class PutPolicyCommand(msgspec.Struct, frozen=True, array_like=True, tag="policy-put/1"):

@@ -23,7 +23,7 @@ from context_node.contexts.api.errors import (
     Unprocessable,
 )
 from context_node.contexts.api.patched_metadata import merged
-from context_node.contexts.api.searches import RecallSettings
+from context_node.contexts.api.searches import Recall
 from context_node.contexts.compaction.plan import Strategy, derived_trigger
 from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY, parse_strategy
 from context_node.contexts.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
@@ -80,7 +80,7 @@ def strategy_for(spec: PolicySpec, policies: dict[str, Policy]) -> Strategy:
     return strategy_or_default(spec.strategy, spec.config)
 
 
-def recall_for(spec: PolicySpec, policies: dict[str, Policy]) -> RecallSettings | None:
+def recall_for(spec: PolicySpec, policies: dict[str, Policy]) -> Recall | None:
     """How a context recalls: as it says itself, or as its named policy does."""
     if spec.ref is None:
         return spec.recall

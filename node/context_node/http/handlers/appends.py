@@ -27,9 +27,8 @@ from context_node.contexts.api.errors import (
     TooLarge,
     Unprocessable,
 )
-from context_node.contexts.api.requests import Append, Delta, NewMessage, NewText, ReadWindow
+from context_node.contexts.api.requests import Append, Delta, NewMessage, ReadWindow
 from context_node.contexts.api.results import Appended, ErrorResult
-from context_node.contexts.api.searches import RecallResult
 from context_node.http.auth import require
 from context_node.http.calls import Call, check_content_type, read_body
 from context_node.http.handlers.media import window_with_files
@@ -38,7 +37,7 @@ from context_node.http.schema import parsing
 from context_node.http.schema.bodies import AppendBody, DeltaBody, WindowBody
 from context_node.http.schema.parsing import check_format, new_messages, read_message
 from context_node.http.schema.queries import AppendQuery
-from context_node.http.schema.responses import AppendResponse, Problem, RecallResponse
+from context_node.http.schema.responses import AppendResponse, Problem
 from context_node.messages.file_members import Member, find_references, put_stub, read_as_text
 from context_node.messages.file_stubs import (
     BEGINNING_CHARS,
@@ -136,7 +135,7 @@ async def append_delta(call: Call, context_id: str, body: DeltaBody) -> AppendRe
     delta = Delta(
         message_id=body.id,
         base_version=body.base_version,
-        changes=[NewText(change.path, change.text) for change in body.changes],
+        changes=body.changes,
         open=body.open is not False,
         window_version=body.window_version,
         message_bytes_max=call.limits.message_bytes_max,
@@ -188,13 +187,8 @@ def _response(call: Call, result: Appended, is_batch: bool, is_repaired: bool) -
         forced=result.forced or UNSET,
         repaired=is_repaired or UNSET,
         # Without `read`, it would tell which words the history has.
-        recall=_recall(result.recall) if result.recall is not None and call.may_read else UNSET,
+        recall=result.recall if result.recall is not None and call.may_read else UNSET,
     )
-
-
-def _recall(result: RecallResult) -> RecallResponse:
-    embeddings = UNSET if result.embeddings == "off" else result.embeddings
-    return RecallResponse(list(result.seqs), result.tokens, result.skipped or UNSET, embeddings)
 
 
 async def read_upload(call: Call, context_id: str | None, is_replacement: bool = False) -> "Upload":

@@ -21,8 +21,8 @@ from context_node.contexts.api.requests import (
     PolicyChoice,
     PutContext,
 )
-from context_node.contexts.api.searches import RecallSettings
-from context_node.contexts.api.views import ContextView, Recall
+from context_node.contexts.api.searches import Recall
+from context_node.contexts.api.views import ContextView
 from context_node.formats.preamble import check_instructions, check_tools, unwrapped
 from context_node.http import auth
 from context_node.http.calls import Call, valid_id
@@ -232,11 +232,9 @@ def policy_choice(body: PolicyBody, identity: Identity) -> PolicyChoice:
     return PolicyChoice(strategy, body.config or {}, recall=recall_settings(body.recall))
 
 
-def recall_settings(given: Recall | None) -> RecallSettings | None:
+def recall_settings(given: Recall | None) -> Recall | None:
     """The settings of a request, with the defaults."""
-    if given is None:
-        return None
-    return RecallSettings(given.when or "auto", given.tokens, given.ratio)
+    return given and msgspec.structs.replace(given, when=given.when or "auto")
 
 
 def check_min_version(min_version: int | None, version: int) -> None:

@@ -19,8 +19,7 @@ from context_node.contexts.api.requests import PreviewPolicy, PutContext, PutPol
 from context_node.contexts.api.views import NamedPolicyView, PolicyPreview, TakenRange
 from context_node.contexts.window.items import timestamp
 from context_node.http import auth
-from context_node.http.audit import DETAILS
-from context_node.http.calls import Call, valid_id
+from context_node.http.calls import DETAILS, Call, valid_id
 from context_node.http.handlers.appends import read_upload
 from context_node.http.handlers.contexts import (
     check_ratios,

@@ -13,8 +13,7 @@ from context_node.contexts.api.errors import ContextNotFound, InvalidRequest
 from context_node.contexts.shard.audit import AuditEvent, AuditFilter, subject_hash
 from context_node.contexts.window.items import timestamp
 from context_node.http import auth
-from context_node.http.audit import DETAILS
-from context_node.http.calls import REQUEST_ID, Call
+from context_node.http.calls import DETAILS, REQUEST_ID, Call
 from context_node.http.handlers.media import exported
 from context_node.http.handlers.messages import send_lines
 from context_node.http.routing import ADMIN, HANDLER, JSON_LINES, READ, WRITE, Routes

@@ -32,7 +32,8 @@ from context_node.contexts.api.fields import (
     Tools,
     Version,
 )
-from context_node.contexts.api.views import Recall
+from context_node.contexts.api.requests import NewText
+from context_node.contexts.api.searches import Recall
 from context_node.http.schema.queries import Cursor, Format, Prefix
 
 Epoch = Annotated[
@@ -125,22 +126,14 @@ class BranchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     if_seq: Count | None = None
 
 
-class NewTextBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """Text for the end of a string. `path` has the names and indexes that lead to the string in the
-    message as you appended it, such as `["content", 0, "text"]`."""
-
-    path: Annotated[list[str | Count], Meta(min_length=1, max_length=64)]
-    text: str
-
-
 class DeltaBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """The next form of the open message `id`, as the text that is new. `base_version` is the
+    """The next revision of the open message `id`, as the text that is new. `base_version` is the
     `version` in the response to its last save. `open: false` seals it. `window_version` is as in an
     append."""
 
     id: MessageId
     base_version: Version
-    changes: Annotated[list[NewTextBody], Meta(max_length=64)]
+    changes: Annotated[list[NewText], Meta(max_length=64)]
     open: bool | None = None
     window_version: Count | None = None
 

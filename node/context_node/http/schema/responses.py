@@ -26,7 +26,7 @@ from context_node.contexts.api.fields import (
     Tools,
     Version,
 )
-from context_node.contexts.api.searches import Coverage, Skipped
+from context_node.contexts.api.searches import RecallResult
 from context_node.contexts.api.views import ContextView, NamedPolicyView, UsageSum, WindowMetadata
 from context_node.contexts.shard.audit import Cause
 from context_node.health.cluster_view import NodePolicies
@@ -35,17 +35,6 @@ CONFIG_FIELDS = (
     *("model", "token_budget", "trigger_ratio", "target_ratio", "policy", "tokenizer"),
     *("model_family", "metadata", "retention"),
 )
-
-
-class RecallResponse(msgspec.Struct, frozen=True):
-    """The messages that were recalled for the question, and the size of their block. If there are
-    none, `skipped` says why. Only for a key with the scope `read`. `embeddings` is as in a
-    search, on a node with a model."""
-
-    seqs: list[Seq]
-    tokens: Count
-    skipped: Skipped | UnsetType = UNSET
-    embeddings: Coverage | UnsetType = UNSET
 
 
 class MessageUsage(UsageSum, frozen=True):
@@ -78,7 +67,7 @@ class AppendResponse(msgspec.Struct, frozen=True):
     last_seq: Seq | UnsetType = UNSET
     forced: Literal[True] | UnsetType = UNSET
     repaired: Literal[True] | UnsetType = UNSET
-    recall: RecallResponse | UnsetType = UNSET
+    recall: RecallResult | UnsetType = UNSET
     window: Annotated[msgspec.Raw, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
     window_error: "Problem | UnsetType" = UNSET
 

@@ -23,12 +23,7 @@ from context_node.contexts.api.errors import (
     accepted,
 )
 from context_node.contexts.api.patched_metadata import overlaid
-from context_node.contexts.api.requests import (
-    ChooseBranch,
-    PatchMetadata,
-    PutContext,
-    Usage,
-)
+from context_node.contexts.api.requests import ChooseBranch, PatchMetadata, PutContext, Usage
 from context_node.contexts.api.results import Put, Rewritten
 from context_node.contexts.api.views import ContextView, StoredContext
 from context_node.contexts.apply.checks import check_seq, model_basis, version_basis, window_basis
@@ -58,13 +53,7 @@ from context_node.contexts.shard.context import (
 from context_node.contexts.shard.policies import changed_config, changed_metadata, first_config
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.items import MARKER, Item
-from context_node.messages.parts import (
-    CALL_AND_RESULT,
-    HOSTED,
-    RESULT,
-    PartInfo,
-    encode_json,
-)
+from context_node.messages.parts import CALL_AND_RESULT, HOSTED, RESULT, PartInfo, encode_json
 from context_node.replication.replica import Replica
 from context_node.service.history import patched_rows
 from context_node.service.lookups import (

@@ -17,12 +17,7 @@ from context_node.contexts.api.errors import ApiError, accepted
 from context_node.contexts.shard.audit import Actor
 from context_node.contexts.shard.commands import Purge, Rules
 from context_node.contexts.shard.context import read_meta
-from context_node.contexts.shard.retention import (
-    WATCH_MS,
-    ForgetKeys,
-    WatchRetention,
-    retention_ms,
-)
+from context_node.contexts.shard.retention import WATCH_MS, ForgetKeys, WatchRetention, retention_ms
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.contexts.writes import purge_all

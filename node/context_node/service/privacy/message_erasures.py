@@ -38,13 +38,13 @@ from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.list_filter import Family, ListFilter, family_of
 from context_node.contexts.shard.shard_state import not_found
+from context_node.replication.command_needs import AppliedRows
 from context_node.replication.replica import Replica
 from context_node.service.files.files import Files
 from context_node.service.lookups import find_context
 from context_node.service.reads.lists import find_positions, stored_meta
 from context_node.service.routing import On, Operations, Proposer, read, write
 from context_node.service.windows.loader import WindowLoader
-from context_node.storage.state.applied_rows import AppliedRows
 
 FORKS_PER_SLICE = 100
 """Number of forks that are examined before other requests may run."""

@@ -20,7 +20,7 @@ from context_node import tokens
 from context_node.admission.scheduler import next_slice
 from context_node.contexts.api.errors import ApiError, ArchiveUnavailable
 from context_node.contexts.api.requests import Append
-from context_node.contexts.api.searches import RecallResult, RecallSettings, Skipped
+from context_node.contexts.api.searches import Recall, RecallResult, Skipped
 from context_node.contexts.apply.recalls import is_worth_a_block, question_position
 from context_node.contexts.compaction.plan import Plan, free_tokens
 from context_node.contexts.shard.branches import Branch, count_in, seqs_in
@@ -173,7 +173,7 @@ class Recaller:
         question_id = command.messages[position].id
         if question_id and id_rows(context, [question_id], replica.store):
             return command  # a retry
-        settings = settings or RecallSettings("asked")
+        settings = settings or Recall("asked")
         if request.recall:
             settings = replace(settings, ratio=0)
         question = said_text(request.messages[position].parts)
@@ -267,7 +267,7 @@ class Recaller:
 
 
 def _describe(
-    context: Context, plan: Plan, command: AppendMessages, question: str, settings: RecallSettings
+    context: Context, plan: Plan, command: AppendMessages, question: str, settings: Recall
 ) -> _Search:
     window, meta, parent = context.window, context.meta, command.parent
     branch, extents = meta.branch, context.window_extents()
@@ -278,7 +278,8 @@ def _describe(
     if parent is not None and parent.extents is not None:
         branch, extents, free = meta.tree.branch(parent.seq), parent.extents, -1
     quoted = [each for extent in extents if type(extent) is Recalled for each in extent.quoted]
-    default = min(DEFAULT_TOKENS_MAX, int(plan.room(window) * DEFAULT_SHARES[settings.when]))
+    share = DEFAULT_SHARES[settings.when or "auto"]
+    default = min(DEFAULT_TOKENS_MAX, int(plan.room(window) * share))
     ratio = settings.ratio
     if ratio is None:
         ratio = RATIO if meta.config.token_budget < LARGE_BUDGET else LARGE_RATIO

@@ -38,11 +38,7 @@ from context_node.contexts.apply.loads import INTERRUPTED, exists, waiting_load
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
 from context_node.contexts.shard.changes import SEQ_MASK
 from context_node.contexts.shard.commands import FinishLoad, KeyUse, Rules
-from context_node.contexts.shard.context import (
-    Config,
-    ContextMeta,
-    WindowRecord,
-)
+from context_node.contexts.shard.context import Config, ContextMeta, WindowRecord
 from context_node.contexts.shard.file_state import CHUNK_BYTES, Upload, chunk_count
 from context_node.contexts.shard.loads import Completion, ContextEnd, LoadPart, LoadRows, RowBatch
 from context_node.contexts.shard.message_ids import is_id_digest
