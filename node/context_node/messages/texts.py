@@ -159,9 +159,10 @@ def _is_record(item: Any) -> bool:
 
 def _searched(passage: Passage) -> list[str]:
     """What a search finds of a passage. A call of `search_history` would be its own best match, and
-    the results of the clients' tools are copies."""
+    the results of the clients' tools are copies. A call in one part with such a result goes too."""
     kind, text, tool, piece = passage
-    if (kind == CALL and tool == _LOOKUP) or (kind == RESULT and _LOOKUP_RESULT.match(text)):
+    output = text if kind == RESULT else piece.part.get("output", "") if kind == CALL else ""
+    if (kind == CALL and tool == _LOOKUP) or _LOOKUP_RESULT.match(as_text(output)):
         return []
     is_empty = kind == CALL and piece.value in (None, {})
     is_stand_in = kind == RESULT and text in (NO_OUTPUT, MEDIA_TEXT, DENIED_TEXT)

@@ -257,6 +257,7 @@ class Machine(ShardState):
             and meta.status == ACTIVE
             and not command.recounts
         )
+        event = None
         if not is_same:
             before = messages_budget(meta)
             if config.tokenizer != meta.config.tokenizer or command.recounts is not None:
@@ -274,8 +275,6 @@ class Machine(ShardState):
             event = self.settle(
                 context, command.rules, is_changed=is_recounted, is_bound=is_recounted or is_bound
             )
-        else:
-            event = None
         result = Put(False, meta.version, meta.revision)
         self.remember(context, command.key, command.rules, result)
         return result, event
