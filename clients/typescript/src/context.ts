@@ -520,7 +520,8 @@ export class Context {
     options: { seq?: number; id?: string; metadata?: Record<string, unknown> } = {},
   ): Promise<Context> {
     const { prefix } = this.shared;
-    const name = options.id === undefined ? { prefix: prefix || undefined } : { id: prefix + options.id };
+    const name =
+      options.id === undefined ? { prefix: prefix || undefined } : { id: prefix + options.id };
     const body = { ...options, ...name };
     const { id } = this.shared.withoutPrefix(read(await this.write("POST", "/fork", body)));
     return new Context(this.shared, id, { model: this.model });
