@@ -317,49 +317,51 @@ class HttpMetrics(Collector):
         for (route, status_class), count in self._requests.items():
             requests.add_metric([route, f"{status_class}xx"], count)
         yield requests
-        yield gauge("requests_in_flight", "Requests in progress.", counts.in_flight)
-        yield gauge("requests_waiting", "Requests that wait to start.", queue.waiting)
+        yield gauge("http_requests_in_flight", "Requests in progress.", counts.in_flight)
+        yield gauge("http_requests_waiting", "Requests that wait to start.", queue.waiting)
         yield gauge(
-            "in_flight_bytes",
+            "http_in_flight_bytes",
             "Size of requests in progress and unsent responses.",
             queue.held_bytes,
         )
-        yield gauge("connections", "Open connections.", counts.connections)
-        yield gauge("streams", "Open streams.", counts.streams)
+        yield gauge("http_connections", "Open connections.", counts.connections)
+        yield gauge("http_streams", "Open streams.", counts.streams)
         yield counter(
-            "refused_connections",
+            "http_refused_connections",
             "New connections rejected because all others were busy.",
             counts.refused_connections,
         )
         yield counter(
-            "closed_idle_connections",
+            "http_closed_idle_connections",
             "Idle connections closed to make room for new ones.",
             counts.closed_idle,
         )
         yield counter(
-            "header_timeouts",
+            "http_header_timeouts",
             "Connections closed because they sent no complete headers in time.",
             counts.header_timeouts,
         )
         yield counter(
-            "rejected_headers",
+            "http_rejected_headers",
             "Connections closed because incomplete headers used too much memory.",
             counts.rejected_headers,
         )
         yield counter(
-            "closed_slow_readers",
+            "http_closed_slow_readers",
             "Connections closed because their unread responses held memory that others needed.",
             counts.slow_readers,
         )
         yield counter(
-            "refused_overload",
+            "http_refused_overload",
             "Requests, streams and calls of other nodes rejected because of overload.",
             self._environment.refused_overload,
         )
-        yield counter("stream_frames", "Frames sent on streams.", counts.stream_frames)
-        yield counter("request_body_bytes", "Bytes of request bodies read.", counts.bytes_in)
+        yield counter("http_stream_frames", "Frames sent on streams.", counts.stream_frames)
+        yield counter("http_request_body_bytes", "Bytes of request bodies read.", counts.bytes_in)
         yield counter(
-            "response_body_bytes", "Bytes of response bodies, including streams.", counts.bytes_out
+            "http_response_body_bytes",
+            "Bytes of response bodies, including streams.",
+            counts.bytes_out,
         )
 
 
@@ -436,9 +438,9 @@ def _timeout_error(is_write: bool, timeout_s: float) -> ApiError:
 
 def counter(name: str, text: str, value: float) -> Metric:
     """A counter with the prefix of all metrics."""
-    return CounterMetricFamily(f"{PREFIX}_{name}", text, value)
+    return CounterMetricFamily(f"contextstore_{name}", text, value)
 
 
 def gauge(name: str, text: str, value: float | None) -> Metric:
     """A gauge; without a sample if `value` is None."""
-    return GaugeMetricFamily(f"{PREFIX}_{name}", text, value)
+    return GaugeMetricFamily(f"contextstore_{name}", text, value)
