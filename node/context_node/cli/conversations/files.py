@@ -61,7 +61,7 @@ _ELEMENTS = msgspec.json.Decoder(list[msgspec.Raw])
 _MESSAGE_LISTS = ("messages", "conversations", "conversation", "items")
 _PREAMBLE_TYPES = {"instructions": Instructions, "tools": Tools}
 _LIMITS = HttpLimits()
-_ID = re.compile(r"[A-Za-z0-9._:~@-]{1,200}")
+_ID = re.compile(rf"[A-Za-z0-9._:~@-]{{1,{_LIMITS.id_bytes_max}}}")
 
 
 class InvalidRecord(Exception):
