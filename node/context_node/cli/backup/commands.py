@@ -1,5 +1,6 @@
 """The commands of `contextstore backup`: their options, help, results and exit codes."""
 
+import atexit
 import os
 import re
 import time
@@ -56,6 +57,9 @@ class _BackupGroup(click.Group):
     """Ends its commands with 1 for `BackupFailed`, and with 2 for `BackupRefused`."""
 
     def invoke(self, ctx: click.Context) -> Any:
+        # A thread of obstore still calls into Python just after it has delivered its result. If the
+        # interpreter ends in that moment, the process aborts.
+        atexit.register(time.sleep, 0.2)
         try:
             return super().invoke(ctx)
         except BackupFailed as error:
