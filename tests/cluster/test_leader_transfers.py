@@ -14,7 +14,7 @@ from context_node.cluster import moves
 from context_node.contexts.api.errors import OutcomeUnknown, Unavailable
 from context_node.contexts.api.requests import Append
 from context_node.raft import MessageKind, peek_message
-from context_node.replication.leadership import Loss
+from context_node.replication.leadership_log import Loss
 from context_node.replication.pending import Proposal
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader

@@ -14,7 +14,7 @@ from context_node.cluster.heartbeat import Pauses
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.requests import Append
 from context_node.raft import Role
-from context_node.replication.leadership import Leaderships, Loss
+from context_node.replication.leadership_log import Leaderships, Loss
 from context_node.replication.shards import SYSTEM_SHARD
 from support.nodes.clusters import TestCluster, until
 from support.nodes.running_nodes import NodeLife, message, run

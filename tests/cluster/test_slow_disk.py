@@ -8,7 +8,7 @@ from typing import Any
 
 from context_node._native import sync_file
 from context_node.contexts.api.errors import OutcomeUnknown
-from context_node.replication.leadership import Loss
+from context_node.replication.leadership_log import Loss
 from context_node.storage.disk import SLOW_DISK_HELD_S, DiskWatch
 from support.nodes.clusters import TestCluster, until
 from support.nodes.running_nodes import NodeLife, append, run

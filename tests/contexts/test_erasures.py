@@ -12,7 +12,7 @@ import pytest
 
 from context_node.contexts.api.errors import VersionGone
 from context_node.contexts.apply.checks import window_basis
-from context_node.contexts.apply.returning import find_unit
+from context_node.contexts.apply.pins import find_unit
 from context_node.contexts.shard.commands import (
     BeginRun,
     KeyUse,

@@ -160,7 +160,7 @@ class SimulatedPostgres:
             self.validator.mark("messages were trimmed", meta.archive.trimmed_seq > 0)
             self.validator.mark(
                 "a window kept trimmed messages",
-                bool(context.held_ranges(meta.archive.trimmed_seq)),
+                any(item.seq <= meta.archive.trimmed_seq for item in context.window.items),
             )
 
 

@@ -19,7 +19,7 @@ from typing import Any
 
 from context_node.contexts.api.errors import Unavailable
 from context_node.raft import BadMessage, MessageKind, OutgoingMessage, Ready, Role, peek_message
-from context_node.replication.leadership import Leaderships
+from context_node.replication.leadership_log import Leaderships
 from context_node.replication.quiescence import QuiesceNotice, agrees, led_by, quiesce_notice
 from context_node.replication.replica import Replica
 from context_node.replication.shards import host_node

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from context_node.backup.row_checks import message_id
 from context_node.contexts.api.results import CommandResult, ErrorResult
 from context_node.contexts.apply.machine import Machine
-from context_node.contexts.apply.returning import find_unit, newest_callers
+from context_node.contexts.apply.pins import find_unit, newest_callers
 from context_node.contexts.compaction.explanations import Explanation
 from context_node.contexts.compaction.fitting import fit
 from context_node.contexts.render import render_window, window_metadata

@@ -23,8 +23,8 @@ from context_node.contexts.apply.checks import (
     model_basis,
 )
 from context_node.contexts.apply.files import add_files, check_files, drop_files
+from context_node.contexts.apply.pins import calls, with_unit
 from context_node.contexts.apply.recalls import compact_with_recall, question_position
-from context_node.contexts.apply.returning import calls, with_unit
 from context_node.contexts.apply.switches import carry_out_switch, check_may_branch, prepare_switch
 from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.changes import Found, rowid

@@ -13,6 +13,7 @@ from context_node.contexts.shard.changes import rowid
 from context_node.contexts.shard.commands import NoteArchived, StoredMessage, UseArchive
 from context_node.contexts.shard.context import ArchivePosition, Context
 from context_node.contexts.shard.shard_state import ShardState
+from context_node.contexts.window.extents import held_ranges
 from context_node.contexts.window.items import LIVE
 from context_node.contexts.window.ranges import without
 
@@ -55,7 +56,7 @@ def note_archived(state: ShardState, command: NoteArchived) -> CommandResult:
             state.has_trimmed = True
             # Trim from the first message on: messages that an earlier trim had to leave in the
             # window may have left it since.
-            gone[context.ordinal] = without([(1, upto)], context.held_ranges(upto))
+            gone[context.ordinal] = without([(1, upto)], held_ranges(context.window_extents()))
         state.changes.touch(context)
     if gone:
         state.changes.trim(gone)

@@ -29,7 +29,7 @@ from context_node.contexts.apply.loads import (
     restore_policies,
 )
 from context_node.contexts.apply.patched_metadata import patch_message
-from context_node.contexts.apply.returning import pin
+from context_node.contexts.apply.pins import pin
 from context_node.contexts.apply.rewrites import (
     begin_run,
     fail_run,

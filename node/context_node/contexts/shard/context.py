@@ -454,14 +454,6 @@ class Context:
         self.tail.clear()
         self.window.stored_count = self.window.closed_count
 
-    def held_ranges(self, upto: int) -> list[Range]:
-        """The messages up to seq `upto` that the window holds, as ascending ranges (inclusive)."""
-        return [
-            (first, min(last, upto))
-            for first, last in held_ranges(self.window_extents())
-            if first <= upto
-        ]
-
     def mark_stable(self) -> None:
         """Mark the present items as the prefix that stays until the next rewrite. It ends before
         the open message, which may still change."""

@@ -27,7 +27,7 @@ from context_node.contexts.api.requests import ChooseBranch, PatchMetadata, PutC
 from context_node.contexts.api.results import Put, Rewritten
 from context_node.contexts.api.views import ContextView, StoredContext
 from context_node.contexts.apply.checks import check_seq, model_basis, version_basis, window_basis
-from context_node.contexts.apply.returning import check_may_pin
+from context_node.contexts.apply.pins import check_may_pin
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
 from context_node.contexts.shard.commands import (
     Basis,

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from context_node.admission.scheduler import next_slice
 from context_node.contexts.api.errors import ArchiveUnavailable, ContextNotFound
 from context_node.contexts.apply.erasures import RETURNING_BYTES_MAX
-from context_node.contexts.apply.returning import UNIT_REACH, find_unit, newest_callers, with_unit
+from context_node.contexts.apply.pins import UNIT_REACH, find_unit, newest_callers, with_unit
 from context_node.contexts.apply.rewrites import recounted_items, restored_item
 from context_node.contexts.apply.switches import pinned_seqs, whole_messages
 from context_node.contexts.shard.branches import Branch
