@@ -18,6 +18,7 @@ from context_node.archive.postgres import Postgres
 from context_node.archive.rows import ArchivedContext, ArchivedMessage, message_data
 from context_node.contexts.shard.commands import NoteArchived, StoredMessage
 from context_node.contexts.shard.shard_state import ShardState
+from context_node.contexts.window.extents import held_ranges
 from context_node.storage.state.audit import NumberedEvent
 from simulation.loop import Process, SimulatedLoop
 from simulation.validator import Validator
@@ -157,10 +158,11 @@ class SimulatedPostgres:
                 "H6",
                 f"{mark} trims beyond what is archived: {meta.archive}",
             )
+            held = held_ranges(context.window_extents())
             self.validator.mark("messages were trimmed", meta.archive.trimmed_seq > 0)
             self.validator.mark(
                 "a window kept trimmed messages",
-                any(item.seq <= meta.archive.trimmed_seq for item in context.window.items),
+                bool(held and held[0][0] <= meta.archive.trimmed_seq),
             )
 
 
