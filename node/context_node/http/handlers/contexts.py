@@ -139,7 +139,7 @@ async def fork_context(call: Call, context_id: str, body: ForkBody, key: str | N
             raise InvalidRequest("Give either id or prefix, not both.", field="prefix")
         prefix = valid_id(body.prefix, max(0, limits.id_bytes_max - GENERATED_ID_BYTES), "prefix")
     auth.check_context(identity, given or prefix)
-    fork_id = given or call.service.writes.new_id(prefix, identity.key_id, key)
+    fork_id = given or call.service.writes.new_id(prefix, f"{identity.key_id} {context_id}", key)
     operation, on_progress = Fork(body.seq, body.metadata, key), call.environment.renew_deadline
     view = await call.service.forks.fork_context(context_id, operation, fork_id, on_progress)
     call.environment.storage_limits.expire(identity.prefix)
