@@ -198,3 +198,12 @@ def test_all_members_of_rows_that_look_like_blocks_are_found() -> None:
     part = {"type": "tool_result", "tool_call_id": "1", "output": rows}
 
     assert {"late", "ada"} <= set(stems(message_text(json.dumps({"parts": [part]}).encode())))
+
+
+@pytest.mark.parametrize(("output", "is_found"), [("[history: #1 user] Hi", False), ("Mail", True)])
+def test_a_call_of_read_message_is_found_only_if_it_is_the_apps_own(
+    output: str, is_found: bool
+) -> None:
+    call = {"type": "tool-read_message", "toolCallId": "a", "state": "output-available"}
+    body = json.dumps({"parts": [{**call, "input": {"seq": 1}, "output": output}]})
+    assert bool(message_text(body.encode())) == is_found

@@ -47,9 +47,9 @@ ENCODED_CHARS_MIN: Final = 200
 
 _DEPTH_MAX: Final = 64
 
-_LOOKUP: Final = "search_history"
+_LOOKUP, _READ = "search_history", "read_message"
 _LOOKUP_RESULT: Final = re.compile(r'(\[?\{"(text|value|output|result)":")?\[history: ')
-"""One of the clients' two tools for a model, and the beginning of the results of both. SDKs may
+"""The clients' two tools for a model, and the beginning of the results of both. SDKs may
 wrap a result in an object."""
 
 _PAYLOADS: Final = INPUT_FIELDS | {"output", "result", "value", "json"}
@@ -161,7 +161,7 @@ def _searched(passage: Passage) -> list[str]:
     """What a search finds of a passage. A call of `search_history` would be its own best match, and
     the results of the clients' tools are copies. A call in one part with such a result goes too."""
     kind, text, tool, piece = passage
-    output = text if kind == RESULT else piece.part.get("output", "") if kind == CALL else ""
+    output = text if kind == RESULT else piece.part.get("output", "") if tool == _READ else ""
     if (kind == CALL and tool == _LOOKUP) or _LOOKUP_RESULT.match(as_text(output)):
         return []
     is_empty = kind == CALL and piece.value in (None, {})
