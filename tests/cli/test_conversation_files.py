@@ -96,6 +96,10 @@ def test_a_conversation_without_a_usable_id_gets_the_same_one_in_every_run() -> 
     assert "/" not in path.id and path.config == {"metadata": {"id": "a/b"}}
 
 
+def test_an_id_of_the_greatest_length_is_kept() -> None:
+    assert parse_record({**TWO[0], "id": "x" * 256}) == Conversation("x" * 256, HI)
+
+
 def test_equal_conversations_without_ids_stay_apart() -> None:
     found = read_all(json.dumps([{"messages": HI}] * 3).encode())
     assert len({entry.conversation.id for entry in found if entry.conversation}) == 3
