@@ -36,7 +36,7 @@ async def test_b1_a_context_is_whole_if_its_shard_leaves_the_node_between_two_pa
         return shard not in asked.engine.replicas
 
     async def move(query: Query) -> None:
-        is_within = isinstance(query, RowsQuery) and query.wants[0].cursor is not None
+        is_within = isinstance(query, RowsQuery) and query.wants[0].remainder is not None
         if is_within and shard in asked.engine.replicas:
             await cluster.append("c", "later")
             await admin.add_learner(shard, number)

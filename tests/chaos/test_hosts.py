@@ -93,17 +93,8 @@ def test_only_the_namespaces_of_dead_processes_are_removed() -> None:
 @pytest.mark.slow
 @pytest.mark.crash
 def test_s3_cuts_and_full_disks_break_no_promise() -> None:
-    command = [
-        sys.executable,
-        str(ROOT / "bench" / "faults" / "chaos.py"),
-        "--nodes",
-        "3",
-        "--seconds",
-        "3",
-        "partition",
-        "one way",
-        "full disk",
-    ]
+    chaos = [sys.executable, str(ROOT / "bench" / "faults" / "clusters.py"), "chaos"]
+    command = [*chaos, "--nodes", "3", "--seconds", "3", "partition", "one way", "full disk"]
     run = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
     try:
         output, errors = run.communicate(timeout=240)
