@@ -14,7 +14,11 @@ def test_h3_power_cuts_neither_lose_nor_repeat_acknowledged_messages() -> None:
     """H1, H2, H3, H4, W5: a cut may happen at any write or sync, also during a start. It keeps,
     drops or tears each unsynced write."""
     figures = Figures()
-    power_cuts(range(1000, 1015), figures)
+    # Few cuts leave a request without its response, and which do changes with the node's code.
+    for seed in range(1000, 1060):
+        power_cuts(range(seed, seed + 1), figures)
+        if seed >= 1014 and figures.retried > 10:
+            break
     print(f"\n{figures}")
     assert figures.cuts >= 45 and figures.cuts_in_starts >= 5
     assert figures.lost == figures.doubled == 0
