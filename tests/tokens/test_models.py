@@ -5,6 +5,7 @@
 
 import json
 import tomllib
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -53,11 +54,18 @@ def test_the_estimate_for_other_models_is_at_most_3_percent_below_any_open_token
     assert count_text("other-estimate", TEXTS[name]) >= 0.97 * highest
 
 
-def test_an_estimate_adds_its_surcharge_in_proportion_to_ascii() -> None:
+def test_an_estimate_adds_its_surcharge_only_to_the_tokens_of_ascii() -> None:
     estimate = ESTIMATES["other-estimate"]
-    assert estimate.of("abcd", 100) == 125
-    assert estimate.of("абвг", 100) == 100
-    assert estimate.of("abвг", 100) == 113
+    assert estimate.of("abcd" * 100, 100) == 125
+    assert estimate.of("аб" * 100, 100) == 100
+    assert estimate.of("ab" * 100 + "вг" * 50, 100) == 113
+
+
+@pytest.mark.parametrize("tokenizer", ESTIMATES)
+def test_w1_an_estimate_of_two_lines_is_at_most_the_sum_of_theirs(tokenizer: str) -> None:
+    for lines in product([f"{text.strip()}\n" for text in TEXTS.values()], repeat=2):
+        separate = sum(count_text(tokenizer, line) for line in lines)
+        assert count_text(tokenizer, "".join(lines)) <= separate
 
 
 def test_the_markup_of_a_template_counts() -> None:

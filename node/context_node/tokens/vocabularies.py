@@ -124,7 +124,11 @@ class Estimate:
     a window above its budget is worse than one with room left.
 
     An estimate is the count of another vocabulary with a surcharge. The surcharge is for English,
-    code and JSON, so it is in proportion to the ASCII characters of a text.
+    code and JSON, so the tokens of other scripts have none: about one for every two bytes that
+    UTF-8 takes beyond one a character.
+
+    Invariant: a text costs no more than its pieces together, so a text that the node joins from
+    counted pieces, such as a block of recalled messages, is never counted too low (W1).
     """
 
     vocabulary: str
@@ -134,10 +138,8 @@ class Estimate:
 
     def of(self, text: str, tokens: int) -> int:
         """The estimate for a text that has so many tokens in `vocabulary`."""
-        if text.isascii():
-            return tokens + -(-tokens * self.surcharge_percent // 100)
-        letters = len(text.encode("ascii", "ignore"))
-        return tokens + -(-tokens * self.surcharge_percent * letters // (100 * len(text)))
+        beyond = 0 if text.isascii() else len(text.encode(errors="surrogatepass")) - len(text)
+        return tokens + -(-max(0, 2 * tokens - beyond) * self.surcharge_percent // 200)
 
 
 ESTIMATES: dict[str, Estimate] = {

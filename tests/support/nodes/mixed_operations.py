@@ -223,6 +223,8 @@ class Chats:
             seq = branch[0].get("parent", seq - 1)
         assert (await self.api.get(f"{path}/messages?limit=1000")).json["messages"] == branch
         served = [(await self.api.get(f"{path}/export")).body]
+        assert len(served[0].splitlines()) == len(branch)
+        served.append((await self.api.get(f"{path}/messages?branch=all&limit=1000")).body)
         for at in range(version, -1, -3):
             own, others = [
                 await self.api.get(f"/v1/contexts/{each}/context?at_version={at}&explain=true")
@@ -297,13 +299,8 @@ def _check_budget(window: Message, tokenizer: str, model: str) -> None:
     for position, message in enumerate(messages):
         if position < max(summaries, default=0) and not message["token_count"]:
             continue  # The provider ignores what comes before its own summary.
-        costs = [sum(tokens.count_parts(tokenizer, message["parts"], model))]
-        if "recalled" in message["metadata"]:
-            # The node counts each quote, and an estimate for mixed scripts is no sum of its lines.
-            # It also rounds the three lines of the frame up only once.
-            lines = message["parts"][0]["text"].splitlines(keepends=True)
-            costs.append(sum(tokens.count_text(tokenizer, line) for line in lines) - 2)
-        fresh = MESSAGE_OVERHEAD_TOKENS + min(costs)
+        costs = tokens.count_parts(tokenizer, message["parts"], model)
+        fresh = MESSAGE_OVERHEAD_TOKENS + sum(costs)
         assert fresh <= message["token_count"], f"W1: {model} counts {fresh} for {message}"
 
 
