@@ -448,6 +448,27 @@ def test_branches_and_tombstones_survive_an_export_and_an_import(node: RunningNo
 
 
 @pytest.mark.slow
+def test_an_imported_fork_has_only_its_own_branches(node: RunningNode) -> None:
+    def append(context_id: str, text: str, parent: int) -> None:
+        body = {"message": {"role": "user", "content": text}, "parent": parent}
+        send(f"{node.url}/v1/contexts/{context_id}/messages?create=true", "POST", body)
+
+    for text, parent in (("Hi", 0), ("Left out", 1), ("Copied", 1)):
+        append("a", text, parent)
+    send(f"{node.url}/v1/contexts/a/fork", "POST", {"id": "f"})
+    append("f", "One", 3)
+    append("f", "Two", 3)
+    send(f"{node.url}/v1/contexts/f/branch", "PUT", {"head": 4})
+
+    exported = run_command("export", "--url", node.url).stdout
+    assert imported(node, "-", "--prefix", "b", stdin=exported).returncode == 0
+
+    page = get(node, "/v1/contexts/bf/messages")
+    assert [each["parts"][0]["text"] for each in page["messages"]] == ["Hi", "Copied", "One"]
+    assert page["siblings"] == {"3": [3, 4]}
+
+
+@pytest.mark.slow
 def test_a_large_photo_survives_an_import_and_an_export(node: RunningNode, tmp_path: Path) -> None:
     url = f"data:image/png;base64,{png(800, 600, padding=1_200_000)}"
     message = {"role": "user", "content": [{"type": "image_url", "image_url": {"url": url}}]}

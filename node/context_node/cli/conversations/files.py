@@ -307,8 +307,11 @@ def _from_messages(record: dict[str, Any]) -> Conversation:
         messages = chat_exports.read_sharegpt(messages).messages
     if isinstance(others.get("system"), (str, list)) and (system := others.pop("system")):
         messages = [{"role": "system", "content": system}, *messages]
-    messages = [_as_new(message, seq) for seq, message in enumerate(messages, 1)]
+    given_seqs = enumerate([0, *(message.get("seq") for message in messages)])
+    seqs = {old: new for new, old in given_seqs if type(old) is int}
+    messages = [_as_new(message, seq, seqs) for seq, message in enumerate(messages, 1)]
     head_seq = others.pop("head_seq", None)
+    head_seq = seqs.get(head_seq, head_seq) if type(head_seq) is int else head_seq
     if head_seq is not None and not (type(head_seq) is int and 0 <= head_seq <= len(messages)):
         raise InvalidRecord(f"`head_seq` must be a number from 0 to {len(messages)}.")
     config = {key: others.pop(key) for key in CONFIG_FIELDS if key in others}
@@ -334,11 +337,14 @@ def _from_messages(record: dict[str, Any]) -> Conversation:
     )
 
 
-def _as_new(message: dict[str, Any], seq: int) -> dict[str, Any]:
-    """The message for an append that gives it this seq. In a file with one branch of a history,
-    the seqs are others, and each message follows the one before."""
+def _as_new(message: dict[str, Any], seq: int, seqs: dict[int, int]) -> dict[str, Any]:
+    """The message for an append that gives it this seq. `seqs` has the new seq for each of the
+    file, which differ if the file has a fork or a part of a history. A message whose parent is not
+    in the file follows the one before."""
     if message.get("seq") not in (None, seq):
-        message = {key: value for key, value in message.items() if key != "parent"}
+        message = dict(message)
+        if type(old := message.pop("parent", None)) is int and seqs.get(old, seq) < seq - 1:
+            message["parent"] = seqs[old]
     elif "parts" in message and type(parent := message.get("parent")) is int and parent >= seq:
         raise InvalidRecord(f"Message {seq}: its `parent` must be an earlier message.")
     return {key: value for key, value in message.items() if key not in ASSIGNED_FIELDS}

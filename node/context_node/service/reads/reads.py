@@ -134,14 +134,16 @@ class Reads(Operations):
             except ContextNotFound:
                 return
             first = newest + 1
-            yield b"".join([line for message in messages for line in (message, b"\n")])
+            if messages:
+                yield b"".join([line for message in messages for line in (message, b"\n")])
 
     @read(On.SHARD_REPLICA)
     async def export_chunk(
         self, context_id: str, incarnation: int, first: int, last: int, has_all: bool
     ) -> tuple[list[bytes], int]:
         """The first `EXPORT_BYTES` of the messages [first, last] of this incarnation, and the seq
-        of the last of them. Without `has_all`, only messages of the branch that ends at `last`."""
+        of the last of them. Without `has_all`, only messages of the branch that ends at `last`.
+        Those that a fork has omitted are left out, or an import would take them for erased ones."""
         replica, context = await find_context(self.shards, context_id)
         if context.meta.incarnation != incarnation:
             raise not_found(context_id)
@@ -151,7 +153,8 @@ class Reads(Operations):
             if replica.context(context_id) is context:
                 raise AssertionError(f"messages {first} to {last} are missing")
             raise not_found(context_id)  # it was purged during the read
-        return [body for _, body in with_patches(replica, context, rows)], rows[-1][0]
+        own = [row for row in rows if not context.meta.omits(row[0])]
+        return [body for _, body in with_patches(replica, context, own)], rows[-1][0]
 
 
 def shown_branch(meta: ContextMeta, branch: Shown) -> Branch:
