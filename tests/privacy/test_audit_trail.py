@@ -12,6 +12,7 @@ from context_node.security.api_keys import KeyRing, create_key
 from context_node.security.key_format import Scope
 from context_node.storage.state import audit
 from contextstore import AccessDenied, AsyncStore
+from support.nodes.running_nodes import Clock
 from support.nodes.served_nodes import served
 
 
@@ -63,8 +64,8 @@ async def test_pages_have_each_of_the_newest_events_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(audit, "EVENTS_MAX", 4)
+    monkeypatch.setattr(Clock, "__call__", lambda clock: clock.now_ms)  # Only numbers order events.
     async with served(tmp_path, shards=2) as one:
-        one.node.service._now_ms = lambda: 1_700_000_000_000  # Only numbers order the events.
         for number in range(20):
             await one.chat(f"chat-{number}")
             await one.purge(f"chat-{number}")
