@@ -330,7 +330,8 @@ class Archiver:
                 known = self._led[replica.shard] = LedShard(term, backlog, former_backlog=former)
             if not known.is_scanned:
                 try:
-                    await known.backlog.scan(replica)
+                    async for stored in replica.scan():
+                        known.backlog.add_found(replica, stored)
                     known.is_scanned, known.former_backlog = True, None
                 except StorageError as error:
                     logger.info(

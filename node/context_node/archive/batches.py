@@ -46,9 +46,6 @@ TRIMMED_AT_ONCE = 2_000
 """Maximum number of messages that one batch trims. A lower `tail_keep` can affect millions, and
 other requests wait while they are removed."""
 
-SCANNED_AT_ONCE = 200
-"""Number of contexts that a new leader examines before other tasks run."""
-
 SAMPLED = 4
 """Number of pending messages of a context that are read to estimate the size of all."""
 
@@ -115,28 +112,7 @@ class Backlog:
         first = list(hot_history(replica, context, archived + 1, archived + min(1, count)))
         self._put(context_id, first, count, max(before - size, sum(len(body) for _, body in first)))
 
-    async def scan(self, replica: Replica) -> None:
-        """Add all contexts of a shard that this node has just begun to lead. Other tasks run in
-        between. Raises `StorageError`."""
-        # Memory before disk: a context without a row is still in memory at its turn, and one that
-        # was evicted by then has a row. Later changes are counted by `add`.
-        contexts = replica.machine.contexts
-        for index, context_id in enumerate(list(contexts), 1):
-            if (context := contexts.get(context_id)) is not None:
-                self._find(replica, context)
-            if index % SCANNED_AT_ONCE == 0:
-                await asyncio.sleep(0)
-        after = ""
-        while rows := replica.store.list_contexts(after=after, limit=SCANNED_AT_ONCE):
-            for row in rows:
-                if (context := contexts.get(row.id)) is not None:
-                    self._find(replica, context)
-                elif row.ordinal not in replica.machine.changes.purged:
-                    self._find(replica, row)
-            after = rows[-1].id
-            await asyncio.sleep(0)
-
-    def _find(self, replica: Replica, stored: Context | ContextRow) -> None:
+    def add_found(self, replica: Replica, stored: Context | ContextRow) -> None:
         """Add a context, from memory or from the database, if it is to be copied."""
         meta = stored.meta if isinstance(stored, Context) else read_meta(stored.record)
         if not self._is_behind(meta, replica.machine.archive_epoch):

@@ -45,9 +45,6 @@ from context_node.storage.errors import StorageError
 WATCH_S = 0.5
 """Interval between checks for new leaderships."""
 
-SCANNED_AT_ONCE = 200
-"""Number of contexts that a new leader examines before other tasks run."""
-
 Key = tuple[int, str]
 """Shard and id of a context."""
 
@@ -175,28 +172,17 @@ class DueContexts:
         }
         if not names:
             return
-        for index, context in enumerate(list(machine.contexts.values()), 1):
-            if context.meta.config.policy.ref in names:
-                self._find(replica, context)
-            if index % SCANNED_AT_ONCE == 0:
-                await asyncio.sleep(0)
-        after = ""
-        while rows := replica.store.list_contexts(after=after, limit=SCANNED_AT_ONCE):
-            for row in rows:
-                config = (meta := read_meta(row.record)).config
-                if row.id in machine.contexts or config.policy.ref not in names:
-                    continue
+        async for stored in replica.scan():
+            if isinstance(stored, Context):
+                if stored.meta.config.policy.ref in names:
+                    self._find(replica, stored)
+            elif (config := (meta := read_meta(stored.record)).config).policy.ref in names:
                 strategy = strategy_for(config.policy, machine.policies)
+                ratios = resolve_ratios(config.trigger_ratio, config.target_ratio, strategy)
                 # A necessary condition, which needs no window.
-                is_above = (
-                    meta.window.tokens
-                    > messages_budget(meta)
-                    * resolve_ratios(config.trigger_ratio, config.target_ratio, strategy).trigger
-                )
+                is_above = meta.window.tokens > messages_budget(meta) * ratios.trigger
                 if strategy.compactor is not None and is_above:
-                    self.add((replica.shard, row.id), is_for_worker=strategy.compactor.is_worker)
-            after = rows[-1].id
-            await asyncio.sleep(0)
+                    self.add((replica.shard, stored.id), is_for_worker=strategy.compactor.is_worker)
 
 
 T = TypeVar("T")

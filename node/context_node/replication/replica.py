@@ -8,7 +8,7 @@ Invariant: `machine.changes` contains exactly the changes of the entries after `
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -63,7 +63,7 @@ from context_node.replication.pending import (
 )
 from context_node.replication.shards import NOT_LED, SYSTEM_SHARD, NotShardLeader, host_node
 from context_node.storage.errors import StorageCorrupt, StorageError
-from context_node.storage.state.rows import Applied, state_changes
+from context_node.storage.state.rows import Applied, ContextRow, state_changes
 from context_node.storage.state.state_store import StateStore
 
 DISK_FULL = (
@@ -75,6 +75,9 @@ FULL_RETRY_S = 5
 
 DEFER_S = 0.01
 """Delay before a replica tries again to apply an entry that needs a flush."""
+
+SCANNED_AT_ONCE = 200
+"""Number of contexts that a scan yields before other tasks run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -489,6 +492,25 @@ class Replica:
         if context is None:
             context = load_context(context_id, self.machine, self.store, self.rows)
         return context
+
+    async def scan(self) -> AsyncIterator[Context | ContextRow]:
+        """Each context at least once: from memory, or else its row. Other tasks run in between.
+        Raises `StorageError`."""
+        # Memory before disk: a context without a row is still in memory at its turn, and one that
+        # was evicted by then has a row.
+        contexts = self.machine.contexts
+        for index, context_id in enumerate(list(contexts), 1):
+            if (context := contexts.get(context_id)) is not None:
+                yield context
+            if index % SCANNED_AT_ONCE == 0:
+                await asyncio.sleep(0)
+        after = ""
+        while rows := self.store.list_contexts(after=after, limit=SCANNED_AT_ONCE):
+            for row in rows:
+                if row.ordinal not in self.machine.changes.purged:
+                    yield contexts.get(row.id) or row
+            after = rows[-1].id
+            await asyncio.sleep(0)
 
     def totals(self, prefixes: Sequence[str]) -> list[Totals]:
         """The totals of the contexts whose ids begin with each prefix, as of `applied_index`. Only
