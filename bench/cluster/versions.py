@@ -96,6 +96,7 @@ def compare_nodes(
             "an append and its window in turn": lambda url: loads.window_after_append(
                 url, "bench-window"
             ),
+            "an agent's steps, with windows": loads.agent_steps,
         }
         for name, make in makers.items():
             if only not in name:

@@ -127,6 +127,23 @@ end
     return Load(url, script, 8)
 
 
+def agent_steps(url: str) -> Load:
+    """One agent: each append returns what is new in its window, in OpenAI's format."""
+    script = f"""
+local base, count, run = "none", 0, os.time()
+local roles = {{"user", "assistant"}}
+function request()
+  count = count + 1
+  local body = '{{"message":{{"role":"' .. roles[count % 2 + 1] .. '","content":"{TEXT}"}},'
+    .. '"window":{{"format":"openai","base":"' .. base .. '"}}}}'
+  local headers = {{["Content-Type"] = "application/json", ["Idempotency-Key"] = run .. count}}
+  return wrk.format("POST", "/v1/contexts/agent/messages?create=true&format=openai", headers, body)
+end
+function response(status, headers, body) base = body:match('"base":"(.-)"') end
+"""
+    return Load(url, script, 1)
+
+
 async def window_of_4000_tokens(url: str) -> tuple[str, bytes]:
     """Create a context with a window of about 4,000 tokens. Returns the window's path and bytes."""
     base = f"{url}/v1/contexts/bench-window"
