@@ -53,7 +53,6 @@ KEY_CHARACTERS_MAX = 256
 _KEY = re.compile(r"[!-~]{1,256}\Z")
 _ID = re.compile(r"[A-Za-z0-9._:~@-]+\Z")
 _SHA256 = re.compile(r"[0-9a-fA-F]{64}\Z")
-_PROXY_HEADERS = ("Forwarded", "X-Forwarded-For", "Via")
 _OBJECT = msgspec.json.Decoder(dict[str, Any])
 _encode = msgspec.json.Encoder().encode
 
@@ -374,7 +373,9 @@ def _too_large(bytes_max: int) -> TooLarge:
 
 def _may_be_far(request: web.Request) -> bool:
     """Whether the client has a public address, or a proxy hides it."""
-    return any(name in request.headers for name in _PROXY_HEADERS) or _is_public(request.remote)
+    headers = request.headers
+    is_proxied = "X-Forwarded-For" in headers or "Forwarded" in headers or "Via" in headers
+    return is_proxied or _is_public(request.remote)
 
 
 @lru_cache(maxsize=1024)

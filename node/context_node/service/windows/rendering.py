@@ -131,6 +131,7 @@ class Elements:
 
     def __init__(self, name: str) -> None:
         self.name = name
+        self.count = 0
         self._digests = bytearray(_empty_digest(name))
         """Of the first 0, 1, 2, … elements."""
         self._starts = packed_array("I")
@@ -143,13 +144,10 @@ class Elements:
         self._chunks_bytes = 0
         self._newest = bytearray()
 
-    def __len__(self) -> int:
-        return len(self._starts)
-
     @property
     def size_bytes(self) -> int:
         """The memory that it takes."""
-        return self._chunks_bytes + len(self._newest) + (DIGEST_BYTES + 4) * len(self)
+        return self._chunks_bytes + len(self._newest) + (DIGEST_BYTES + 4) * self.count
 
     @property
     def can_pack(self) -> bool:
@@ -157,12 +155,12 @@ class Elements:
         return self._packed_count < len(self._chunks) or len(self._newest) >= PACKED_BYTES_MIN
 
     def digest(self, count: int) -> bytes:
-        """The digest of the first `count` elements, in [0, len]."""
+        """The digest of the first `count` elements, in [0, `self.count`]."""
         return bytes(self._digests[count * DIGEST_BYTES : (count + 1) * DIGEST_BYTES])
 
     def extend(self, elements: Iterable[bytes]) -> None:
         """Add elements, each as JSON."""
-        digest = self.digest(len(self))
+        digest = self.digest(self.count)
         for element in elements:
             if self._starts:
                 self._newest += b","
@@ -170,12 +168,13 @@ class Elements:
             self._newest += element
             digest = _chained(digest, element)
             self._digests += digest
+            self.count += 1
             if len(self._newest) >= CHUNK_BYTES:
                 self._end_chunk()
 
     def read(self, position: int) -> list[bytes]:
         """The text of the elements from this position on, in pieces."""
-        if position >= len(self):
+        if position >= self.count:
             return []
         start = self._starts[position]
         first = bisect_right(self._chunk_starts, start) - 1
@@ -210,20 +209,20 @@ class Array:
 
     def __init__(self, settled: Elements, rest: Sequence[bytes]) -> None:
         self.name = settled.name.encode()
-        self.count = len(settled) + len(rest)
+        self.count = settled.count + len(rest)
         self._settled = settled
         self._rest = rest
-        self._digests = list(accumulate(rest, _chained, initial=settled.digest(len(settled))))
+        self._digests = list(accumulate(rest, _chained, initial=settled.digest(settled.count)))
 
     def digest(self, count: int) -> bytes:
         """The digest of the first `count` elements."""
-        later = count - len(self._settled)
+        later = count - self._settled.count
         return self._settled.digest(count) if later < 0 else self._digests[later]
 
     def prefixes(self) -> list[Prefix]:
         """The prefixes that a later window probably has. A new message often changes only the last
         element, and seldom a settled one."""
-        counts = {len(self._settled), max(len(self._settled), self.count - 1), self.count}
+        counts = {self._settled.count, max(self._settled.count, self.count - 1), self.count}
         return [(count, self.digest(count)) for count in sorted(counts) if count]
 
     def kept_count(self, prefixes: Sequence[Prefix]) -> int:
@@ -234,7 +233,7 @@ class Array:
     def read(self, position: int) -> list[bytes]:
         """The elements from this position on, with commas between them."""
         pieces = self._settled.read(position)
-        if rest := self._rest[max(0, position - len(self._settled)) :]:
+        if rest := self._rest[max(0, position - self._settled.count) :]:
             pieces.append(b",".join([b"", *rest] if pieces else rest))
         return pieces
 
