@@ -53,7 +53,7 @@ async def test_cancelled_requests_leave_nothing_behind() -> None:
     await asyncio.wait(tasks)
 
     queue = work.admission.queue
-    assert (queue.held_bytes, queue.waiting, queue.has_waiters) == (0, 0, False)
+    assert (queue.held_bytes, queue.waiting, queue._backlogged) == (0, 0, {})
     await work.start("app")
 
 

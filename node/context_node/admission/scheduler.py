@@ -119,7 +119,7 @@ class FairQueue:
     """The caller's duties for each request: `arrive`; `try_run`, and if that fails `wait` and
     `try_run` again whenever `next_turn` names the request; the same before each later slice;
     `leave`. It calls `next_turn` once in each turn of the event loop while `is_busy`, and from time
-    to time while `has_waiters`. Times are monotonic seconds."""
+    to time while requests wait. Times are monotonic seconds."""
 
     def __init__(self, limits: AdmissionLimits) -> None:
         self.held_bytes = 0
@@ -148,10 +148,6 @@ class FairQueue:
         self._rest_turns = 0
         self._light: Ticket | None = None
         """The newest request in progress that overtook others as the only one of its flow."""
-
-    @property
-    def has_waiters(self) -> bool:
-        return bool(self._backlogged)
 
     def arrive(self, id: FlowId, body_bytes: int, now_s: float, is_new: bool = True) -> Ticket:
         """Register a request. Unless it `is_new`, it holds no memory and is never refused."""
