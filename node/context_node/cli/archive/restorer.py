@@ -21,7 +21,8 @@ from context_node.backup.erasures import KnownErasures
 from context_node.backup.row_checks import MALFORMED
 from context_node.cli.archive.verifier import Comparison, compare_messages
 from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context, reason
-from context_node.cli.remote.progress import ProgressBar, for_each, in_order
+from context_node.cli.remote.concurrency import for_each, in_order
+from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.shard.context import (
     ContextMeta,
     WindowRecord,

@@ -31,7 +31,8 @@ from context_node.cli.remote.client import (
     lines,
     list_contexts,
 )
-from context_node.cli.remote.progress import ProgressBar, for_each
+from context_node.cli.remote.concurrency import for_each
+from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.shard.context import read_meta, read_open_message
 from context_node.contexts.window.items import info_decoder
 from context_node.messages.file_members import for_clients

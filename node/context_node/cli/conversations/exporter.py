@@ -28,7 +28,8 @@ from context_node.cli.remote.client import (
     list_contexts,
     reason,
 )
-from context_node.cli.remote.progress import ProgressBar, in_order
+from context_node.cli.remote.concurrency import in_order
+from context_node.cli.remote.progress import ProgressBar
 from context_node.http.schema.responses import exported_fields
 from context_node.server.exits import CannotStart
 from contextstore import AsyncStore, NotFound

@@ -22,7 +22,8 @@ import msgspec
 from context_node.cli.conversations.files import Conversation, ConversationFile, Entry
 from context_node.cli.conversations.named_policies import ImportedPolicies, PolicyMissing
 from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context, reason
-from context_node.cli.remote.progress import ProgressBar, for_each
+from context_node.cli.remote.concurrency import for_each
+from context_node.cli.remote.progress import ProgressBar
 from context_node.formats import FormatError, read
 from context_node.http.schema.responses import policy_for_request
 from contextstore import AsyncStore, Conflict, TooLarge

@@ -1,15 +1,9 @@
-"""Long commands: works on a limited number of contexts at a time, and shows the progress.
+"""Shows the progress of a long command on standard error: a bar on a terminal, else a line every
+few seconds, so that log files contain no control characters."""
 
-Progress goes to standard error: a bar on a terminal, else a line every few seconds, so that log
-files contain no control characters.
-"""
-
-import asyncio
 import sys
 import time
-from collections import deque
-from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine
-from typing import Any, Self, TypeVar
+from typing import Self
 
 from tqdm import tqdm  # type: ignore[import-untyped]
 
@@ -65,43 +59,3 @@ class ProgressBar:
             self._bar.write(line, file=sys.stderr)
         else:
             print(line, file=sys.stderr, flush=True)
-
-
-Item = TypeVar("Item")
-Result = TypeVar("Result")
-
-
-async def for_each(
-    items: AsyncIterable[Item], work: Callable[[Item], Coroutine[Any, Any, None]], concurrency: int
-) -> None:
-    """Run `work` for each item. The first error cancels the other tasks, and is raised."""
-    free = asyncio.Semaphore(concurrency)
-    try:
-        async with asyncio.TaskGroup() as tasks:
-            await free.acquire()
-            async for item in items:
-                tasks.create_task(work(item)).add_done_callback(lambda _: free.release())
-                await free.acquire()  # before the next item is read into memory
-    except ExceptionGroup as errors:
-        raise errors.exceptions[0] from None
-
-
-async def in_order(
-    items: AsyncIterable[Item],
-    work: Callable[[Item], Coroutine[Any, Any, Result]],
-    finish: Callable[[Item, Awaitable[Result]], Awaitable[None]],
-    concurrency: int,
-) -> None:
-    """Run `work` for each item, and pass the tasks to `finish` in the order of the items."""
-    waiting: deque[tuple[Item, asyncio.Task[Result]]] = deque()
-    try:
-        async for item in items:
-            waiting.append((item, asyncio.create_task(work(item))))
-            if len(waiting) >= concurrency:
-                await finish(*waiting.popleft())
-        while waiting:
-            await finish(*waiting.popleft())
-    finally:
-        for _, task in waiting:
-            task.cancel()
-        await asyncio.gather(*(task for _, task in waiting), return_exceptions=True)

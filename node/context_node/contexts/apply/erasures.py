@@ -19,7 +19,8 @@ from context_node.contexts.apply.archive_positions import bring_back
 from context_node.contexts.apply.checks import check_seq
 from context_node.contexts.apply.files import drop_files
 from context_node.contexts.apply.patched_metadata import clear_row
-from context_node.contexts.apply.rewrites import by_item, recounted_item, restored_item, upper_bound
+from context_node.contexts.apply.recounts import by_item, recounted_item, upper_bound
+from context_node.contexts.apply.rewrites import restored_item
 from context_node.contexts.compaction.identifier_lists import without_lists
 from context_node.contexts.compaction.plan import Plan, compact
 from context_node.contexts.shard.branches import Branch

@@ -22,7 +22,7 @@ from context_node.contexts.apply.erasures import RETURNING_BYTES_MAX, ROWS_PER_R
 from context_node.contexts.apply.files import end_upload
 from context_node.contexts.apply.patched_metadata import put_rows
 from context_node.contexts.apply.pins import UNIT_REACH
-from context_node.contexts.apply.rewrites import upper_bound
+from context_node.contexts.apply.recounts import upper_bound
 from context_node.contexts.compaction.plan import NOTHING, compact
 from context_node.contexts.shard.changes import Found, LoadedBatch, StoredRows
 from context_node.contexts.shard.commands import (

@@ -30,13 +30,8 @@ from context_node.contexts.apply.loads import (
 )
 from context_node.contexts.apply.patched_metadata import patch_message
 from context_node.contexts.apply.pins import pin
-from context_node.contexts.apply.rewrites import (
-    begin_run,
-    fail_run,
-    rebuild,
-    recounted_items,
-    replace_messages,
-)
+from context_node.contexts.apply.recounts import recounted_items
+from context_node.contexts.apply.rewrites import begin_run, fail_run, rebuild, replace_messages
 from context_node.contexts.apply.switches import switch_branch
 from context_node.contexts.shard.audit import NoteCall
 from context_node.contexts.shard.changes import NOTHING_FOUND, Found

@@ -4,8 +4,6 @@ The runs of a compactor, which end in such a rewrite, begin and fail here too. E
 an `ApiError` before it changes anything. docs/design/windows.md ("Rewriting") has the detailed
 rules. Invariants: history is never touched (W6), no unit is split (W2), waiting calls and the
 pinned prefix stay (W2, W3).
-
-A change of the model gives items the token counts that the leader has sent with the command.
 """
 
 from collections.abc import Sequence
@@ -18,6 +16,7 @@ from context_node.contexts.api.errors import Unprocessable, VersionConflict
 from context_node.contexts.api.results import Begun, CommandResult, Done, Rewritten
 from context_node.contexts.apply.archive_positions import bring_back
 from context_node.contexts.apply.checks import check_active, check_version, conflict
+from context_node.contexts.apply.recounts import recounted_item
 from context_node.contexts.compaction.compactors import begun, failed, next_run_ms
 from context_node.contexts.compaction.fitting import fit
 from context_node.contexts.compaction.identifier_lists import without_entries, without_lists
@@ -27,7 +26,6 @@ from context_node.contexts.shard.commands import (
     FailRun,
     PinMessage,
     RebuildWindow,
-    Recount,
     RewriteWindow,
     StoredMessage,
 )
@@ -39,20 +37,14 @@ from context_node.contexts.window.blocks import (
     without_blocks,
     without_stale_blocks,
 )
-from context_node.contexts.window.identifiers import recounted_entries
 from context_node.contexts.window.items import (
     IDENTIFIERS,
     LIVE,
     MARKER,
-    RECALLED,
-    SUMMARY,
     SYSTEM_ROLES,
     Item,
-    edited,
-    identifier_list,
     info_decoder,
     live_item,
-    recounted_summary,
     summary_item,
 )
 from context_node.contexts.window.ranges import Spans
@@ -60,14 +52,12 @@ from context_node.contexts.window.tombstones import mark_erased_results
 from context_node.contexts.window.units import (
     Links,
     analyse,
-    discounted,
     find_provider_summary,
     is_undisturbed,
     link,
     opens_call,
 )
 from context_node.contexts.window.window import Window
-from context_node.messages.parts import encode_json
 
 _REASONS = {RewriteWindow: "compact", RebuildWindow: "rebuild", PinMessage: "pin"}
 
@@ -473,41 +463,3 @@ def rebuilt(
     mark_erased_results(window, added)
     # Fitted only now: a late result must find its call.
     return fit(window, plan)
-
-
-def recounted_items(items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:
-    """The items of a window with their new counts."""
-    by_seq = by_item(recounts)
-    new = [recounted_item(item, by_seq.get((item.kind, item.seq), [])) for item in items]
-    return discounted(new) or new
-
-
-def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]:
-    """The recounts by the kind and the seq of their items, in order."""
-    found: dict[tuple[int, int], list[Recount]] = {}
-    for recount in recounts:
-        found.setdefault((recount.kind, recount.seq), []).append(recount)
-    return found
-
-
-def recounted_item(item: Item, recounts: list[Recount]) -> Item:
-    """The item with its new counts. Summaries with the same seq take the counts in window order."""
-    if recounts and item.identifiers:
-        return identifier_list(recounted_entries(item.identifiers, recounts[0].counts))
-    if not recounts or item.kind not in (LIVE, SUMMARY, RECALLED):
-        return item
-    counts, cut_tokens = recounts[0].counts, recounts[0].cut_tokens
-    bare_tokens = recounts[0].bare_tokens
-    if len(counts) != len(item.parts) or {len(cut_tokens), len(bare_tokens)} - {0, len(counts)}:
-        return item
-    if item.kind == LIVE:
-        return edited(item, counts=counts, cut_tokens=cut_tokens, bare_tokens=bare_tokens)
-    return recounted_summary(item, recounts.pop(0).counts)
-
-
-def upper_bound(item: Item) -> Recount:
-    """Counts for an item that the leader has not counted: no text has more tokens than bytes."""
-    parts = msgspec.json.decode(item.original)["parts"]
-    sizes = zip(parts, item.parts, strict=True)
-    counts = tuple(max(len(encode_json(part)), info.tokens) for part, info in sizes)
-    return Recount(item.kind, item.seq, counts)

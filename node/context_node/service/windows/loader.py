@@ -18,7 +18,8 @@ from context_node.admission.scheduler import next_slice
 from context_node.contexts.api.errors import ArchiveUnavailable, ContextNotFound
 from context_node.contexts.apply.erasures import RETURNING_BYTES_MAX
 from context_node.contexts.apply.pins import UNIT_REACH, find_unit, newest_callers, with_unit
-from context_node.contexts.apply.rewrites import recounted_items, restored_item
+from context_node.contexts.apply.recounts import recounted_items
+from context_node.contexts.apply.rewrites import restored_item
 from context_node.contexts.apply.switches import pinned_seqs, whole_messages
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import FoundCall, NewHead, Recount, StoredMessage

@@ -28,7 +28,7 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.api.requests import ReadWindow
 from context_node.contexts.api.views import Explained, WindowJson, WindowMetadata
-from context_node.contexts.apply.rewrites import recounted_item
+from context_node.contexts.apply.recounts import recounted_item
 from context_node.contexts.compaction.explanations import Explanation
 from context_node.contexts.compaction.fitting import Fitting, fit
 from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_compaction

@@ -1,0 +1,45 @@
+"""Works on many contexts, a limited number at a time."""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine
+from typing import Any, TypeVar
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+
+
+async def for_each(
+    items: AsyncIterable[Item], work: Callable[[Item], Coroutine[Any, Any, None]], concurrency: int
+) -> None:
+    """Run `work` for each item. The first error cancels the other tasks, and is raised."""
+    free = asyncio.Semaphore(concurrency)
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            await free.acquire()
+            async for item in items:
+                tasks.create_task(work(item)).add_done_callback(lambda _: free.release())
+                await free.acquire()  # before the next item is read into memory
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+
+
+async def in_order(
+    items: AsyncIterable[Item],
+    work: Callable[[Item], Coroutine[Any, Any, Result]],
+    finish: Callable[[Item, Awaitable[Result]], Awaitable[None]],
+    concurrency: int,
+) -> None:
+    """Run `work` for each item, and pass the tasks to `finish` in the order of the items."""
+    waiting: deque[tuple[Item, asyncio.Task[Result]]] = deque()
+    try:
+        async for item in items:
+            waiting.append((item, asyncio.create_task(work(item))))
+            if len(waiting) >= concurrency:
+                await finish(*waiting.popleft())
+        while waiting:
+            await finish(*waiting.popleft())
+    finally:
+        for _, task in waiting:
+            task.cancel()
+        await asyncio.gather(*(task for _, task in waiting), return_exceptions=True)
