@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from types import SimpleNamespace
+from types import MethodType, SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,6 +16,7 @@ from context_node.archive.rows import ArchivedContext, ArchivedMessage
 from context_node.backoff import Backoff
 from context_node.config.settings import ArchiverOptions
 from context_node.contexts.shard.shard_state import Event
+from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.storage.state.audit import NumberedEvent
 from support.machine.waiting import until
@@ -101,7 +102,7 @@ class CountingCopier:
 
 
 def led_replica(shard: int) -> Any:
-    return SimpleNamespace(
+    replica = SimpleNamespace(
         shard=shard,
         leads=True,
         applied_term=1,
@@ -109,6 +110,8 @@ def led_replica(shard: int) -> Any:
         machine=SimpleNamespace(contexts={}),
         store=SimpleNamespace(list_contexts=lambda **_asked: []),
     )
+    replica.scan = MethodType(Replica.scan, replica)
+    return replica
 
 
 @pytest.mark.parametrize("waiting", [BATCHES_AT_ONCE, BATCHES_AT_ONCE + 2])
