@@ -180,6 +180,7 @@ async def kill(node: Node) -> None:
     if engine is not None:
         # Makes the engine ignore outcomes that still arrive.
         engine.writer.failure = engine.failure or RuntimeError("killed")
+    node.state.close("killed")  # Or a balancer would take its replicas for lost, and remove them.
     node.shards.close("killed")
     await node._end_tasks()
     if node.cluster is not None:
