@@ -178,7 +178,7 @@ GOLDEN: list[tuple[Command, str]] = [
         FinishLoad(
             "c", 1, RULES, "n", 2, Completion(ContextEnd("c", b"r", b"p"), (), True, (3,)), 4, KEY
         ),
-        "9aaa6c6f61642d656e642f31a163019401020304a16e029494a163c40172c401709090c391030492a16b"
+        "9aaa6c6f61642d656e642f31a163019401020304a16e029495a163c40172c40170909090c391030492a16b"
         "c4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b95a0a0a0a0a772657175657374",
     ),
     (

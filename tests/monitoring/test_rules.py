@@ -57,6 +57,7 @@ CONDITIONS: dict[str, tuple[Values, tuple[str, ...]]] = {
     "ReplicaDiverged": ({"shards_under_replicated": 1}, (NodeCondition.REPLICA_DIVERGED,)),
     "DataCorrupt": ({"shards_under_replicated": 1}, (NodeCondition.DATA_CORRUPT,)),
     "CorruptionFound": ({"corruptions_total": 1}, ()),
+    "FileCorrupt": ({}, (NodeCondition.FILE_CORRUPT,)),
     "DiskFull": ({}, (NodeCondition.DISK_FULL,)),
     "DiskLow": ({}, (NodeCondition.DISK_LOW,)),
     "DiskSlow": ({}, (NodeCondition.DISK_SLOW,)),

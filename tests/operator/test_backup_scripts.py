@@ -15,6 +15,7 @@ from context_operator.planning import backup_status, job_state
 from context_operator.resources import backup_jobs
 from context_operator.resources.spec import parse_cluster
 from support.nodes.contextstore_process import clean_environment, running_node
+from support.nodes.corrupt_files import node_with_corrupt_file
 
 NOW = "2030-01-01T00:00:00Z"
 
@@ -74,3 +75,17 @@ def test_a_job_backs_up_prunes_and_restores_and_may_be_repeated(tmp_path: Path) 
         missing = restore("a")
         assert isinstance(missing, job_state.Failed) and "has no backup a" in missing.cause
         assert restore("") == job_state.Succeeded(second.result)
+
+
+@pytest.mark.slow
+def test_a_job_whose_backup_lacks_a_corrupt_file_succeeds_and_says_so(tmp_path: Path) -> None:
+    spec = {"backup": {"destination": {"persistentVolumeClaim": {"claimName": "backups"}}}}
+    cluster = parse_cluster({"metadata": {"name": "demo", "namespace": "apps"}, "spec": spec})
+    assert cluster.spec.backup is not None
+    job = backup_jobs.backup(
+        cluster, cluster.spec.backup, "a", "image", "id", is_tls=False, assigns_user=False
+    )
+    with node_with_corrupt_file(tmp_path) as (node, _):
+        state = run_job(job, tmp_path, node.url)
+
+    assert isinstance(state, job_state.Succeeded) and state.result["corrupt_files"] == 1

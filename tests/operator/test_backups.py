@@ -117,6 +117,14 @@ def test_a_failure_has_its_cause_in_status_and_events_and_leaves_the_cluster_rea
         assert backup_states(operator) == {"b": "Completed PruneFailed"}
         assert health(operator) == ("False", "PruneFailed")
 
+        request_backup(operator, "c")
+        await operator.reconcile()
+        succeed(operator, corrupt_files=2)
+        await operator.reconcile()
+        assert backup_states(operator)["c"] == "Completed FilesCorrupt"
+        assert health(operator) == ("False", "FilesCorrupt")
+        assert "lacks 2 corrupt files" in dict(operator.events("Warning"))["FilesCorrupt"]
+
     run(check)
 
 

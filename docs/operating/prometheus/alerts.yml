@@ -88,6 +88,14 @@ groups:
     annotations:
       summary: A replica on {{ $labels.node }} stopped because of a fault.
       runbook_url: http://127.0.0.1:4000/runbook#a-replica-has-stopped
+  - alert: ContextStoreFileCorrupt
+    expr: max by (namespace, job, node) (contextstore_node_condition{condition="file_corrupt"}) > 0
+    for: 1m
+    labels:
+      severity: critical
+    annotations:
+      summary: '{{ $labels.node }} has found files of messages that are corrupt or missing.'
+      runbook_url: http://127.0.0.1:4000/runbook#a-file-is-corrupt
   - alert: ContextStoreDiskFull
     expr: max by (namespace, job, node) (contextstore_node_condition{condition="disk_full"}) > 0
     for: 1m

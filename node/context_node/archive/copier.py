@@ -24,7 +24,7 @@ from context_node.contexts.shard.context import Context, archived_upto
 from context_node.contexts.shard.file_state import split_chunks
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.service.files.files import PIECE_BYTES, read_content
+from context_node.service.files.files import PIECE_BYTES, Span, is_corrupt_file, read_content
 from context_node.storage.errors import StorageError
 from context_node.storage.state.audit import NEWEST, oldest_first, read_events
 
@@ -357,7 +357,7 @@ class FileCopier:
                 if context is None or digest not in context.files:
                     return False
                 logger.error(
-                    "the content of the file %s is missing",
+                    "the content of the file %s is corrupt or missing",
                     digest.hex(),
                     extra={"event": "archive_file_missing", "context_id": key[0]},
                 )
@@ -371,10 +371,15 @@ class FileCopier:
             self._done[key] = changes
 
     async def _copy(self, digest: bytes, size: int) -> bool:
-        """Returns False if the content is gone."""
+        """Returns False if the content is gone or corrupt, which must not hold up its shard."""
         for start in range(0, size, PIECE_BYTES):
-            stop = min(size, start + PIECE_BYTES)
-            data = await read_content(self._replica, self._bucket, digest, start, stop)
+            span = Span(digest, size, start, min(size, start + PIECE_BYTES))
+            try:
+                data = await read_content(self._replica, self._bucket, span)
+            except ApiError as error:
+                if not is_corrupt_file(error):
+                    raise
+                return False
             if data is None:
                 return False
             chunks = split_chunks(digest, start, data)

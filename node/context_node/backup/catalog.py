@@ -105,7 +105,7 @@ class Entry:
     def is_sound(self) -> bool:
         """Whether it is finished, and not known to be damaged or to lack something."""
         return self.is_finished and not (
-            self.problem or not self.manifest or self.manifest.warnings
+            self.problem or not self.manifest or self.manifest.omissions
         )
 
     def objects(self) -> Iterable[StoredObject]:

@@ -27,6 +27,7 @@ from context_node.backup.errors import BackupDamaged, BackupError, BackupFailed,
 from context_node.backup.format import (
     BackupBatch,
     BackupCursor,
+    CorruptFile,
     Manifest,
     Policies,
     ShardBackup,
@@ -55,7 +56,7 @@ from context_node.backup.pages import (
 )
 from context_node.contexts.shard.file_state import HeldFile, split_chunks
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.storage.state.rows import PolicyRow
+from context_node.storage.state.rows import ContextRow, PolicyRow
 
 SHARDS_AT_ONCE: Final = 3
 """So the node is read while objects are sent. It paces its reads itself."""
@@ -326,6 +327,8 @@ class ShardCopy:
         """Ordinals whose rows in the base are no longer valid."""
         self._replaced: list[int] = []
         """Those of them that have other rows in the new layer."""
+        self._corrupt: dict[int, list[CorruptFile]] = {}
+        """By ordinal, the files that the new layer lacks."""
         self._restarts = 0
         self._result: ShardBackup | None = None
 
@@ -334,7 +337,7 @@ class ShardCopy:
         if self._result is not None:
             return self._result
         layers = [*self._base.layers, list(self._writer.layer)]
-        void = [*self._base.void, *self._replaced, *self._writer.cut]
+        void = [*self._base.void, *self._replaced, *self._writer.cut, *self._corrupt]
         return ShardBackup([layer for layer in layers if layer], void=void)
 
     async def run(self) -> None:
@@ -351,6 +354,7 @@ class ShardCopy:
             self._base, self._result = self._result, None
             self._writer, self._gone, self._replaced = LayerWriter(uploads), [], []
             self.contexts = self.messages = 0
+            self._corrupt = {}
         self._base = ShardBackup(
             await without_contexts(uploads, self._base.layers, self._base.void)
         )
@@ -367,7 +371,14 @@ class ShardCopy:
         layers = await with_few_layers(uploads, [*layers, self._writer.layer])
         end = await self._reader.state()
         self._result = ShardBackup(
-            layers, self.contexts, self.messages, start.applied_index, end.clock_ms, end.archive_id
+            layers,
+            self.contexts,
+            self.messages,
+            start.applied_index,
+            end.clock_ms,
+            end.archive_id,
+            void=list(self._corrupt),
+            corrupt_files=[file for files in self._corrupt.values() for file in files],
         )
         self.policies, self.share = end.policies, 1.0
         return end.erased_messages == start.erased_messages
@@ -421,21 +432,25 @@ class ShardCopy:
         """Write this batch, the following ones, and the files that came after `known`. Returns
         False if their rows are gone."""
         header = None if response.batch is None else response.batch.header
+        if header is None:
+            return False
         after = 0 if known is None else known.sealed_seq
-        files = [one for one in (header.files if header else ()) if one[1].seqs[0] > after]
+        files = [one for one in header.files if one[1].seqs[0] > after]
         while (batch := response.batch) is not None:
             if batch.missing and not await self._add_archived(batch):
                 return False
             await self._writer.add(batch, is_last=response.remainder is None and not files)
             if response.remainder is None:
-                return await self._add_files(batch.ordinal, files)
+                return await self._add_files(header.context, files)
             (response,) = await self._reader.rows(
                 [Want(batch.ordinal, remainder=response.remainder)]
             )
         return False
 
-    async def _add_files(self, ordinal: int, files: list[tuple[bytes, HeldFile]]) -> bool:
-        """Write the contents of files. Returns False if the context has lost one."""
+    async def _add_files(self, context: ContextRow, files: list[tuple[bytes, HeldFile]]) -> bool:
+        """Write the contents of files, and note the corrupt ones. Returns False if the context no
+        longer has one of them."""
+        ordinal = context.ordinal
         for digest, file in files:
             hashed = sha256()
             for start in range(0, file.size_bytes, FILE_PAGE_BYTES):
@@ -444,8 +459,10 @@ class ShardCopy:
                     return False
                 hashed.update(data)
                 is_end = start + FILE_PAGE_BYTES >= file.size_bytes
-                if is_end and hashed.digest() != digest:
-                    raise BackupFailed(f"The file {digest.hex()} does not match its hash.")
+                if not data or (is_end and hashed.digest() != digest):
+                    corrupt = CorruptFile(context.id, digest.hex())
+                    self._corrupt.setdefault(ordinal, []).append(corrupt)
+                    break
                 batch = BackupBatch(ordinal, chunks=split_chunks(digest, start, data))
                 await self._writer.add(batch, is_last=is_end and digest == files[-1][0])
         return True
@@ -479,6 +496,7 @@ class ShardCopy:
         await self._writer.flush(is_whole=False)
         layers = await without_contexts(self._uploads, [self._writer.layer], [ordinal])
         self._writer = LayerWriter(self._uploads, layers[0] if layers else [])
+        self._corrupt.pop(ordinal, None)
 
     def _count(self, cursor: BackupCursor | None) -> None:
         if cursor is not None:

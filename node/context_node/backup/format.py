@@ -63,6 +63,13 @@ Layer = list[RowsObject]
 """What one backup added to a shard, by ascending ordinal."""
 
 
+class CorruptFile(msgspec.Struct, frozen=True):
+    """A file that a backup lacks, because the cluster could not provide its content."""
+
+    context_id: str
+    sha256: str
+
+
 class ShardBackup(msgspec.Struct, frozen=True):
     """The contexts of one shard."""
 
@@ -78,7 +85,10 @@ class ShardBackup(msgspec.Struct, frozen=True):
     archive_id: str = ""
     """The archive that the positions in its records refer to; empty without one."""
     void: list[int] = []
-    """Only in an unfinished backup: ordinals of contexts whose rows are not valid."""
+    """Ordinals of the contexts that the next backup copies again: those with a corrupt file, and in
+    an unfinished backup those whose rows are not valid."""
+    corrupt_files: list[CorruptFile] = []
+    """Their contexts are complete otherwise. The layers may have the first chunks of them."""
 
 
 class Versions(msgspec.Struct, frozen=True):
@@ -124,6 +134,18 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     def bytes(self) -> int:
         """The size of all its objects."""
         return sum(one.bytes for one in self.objects())
+
+    @property
+    def corrupt_files(self) -> list[CorruptFile]:
+        return [file for shard in self.shards for file in shard.corrupt_files]
+
+    @property
+    def omissions(self) -> list[str]:
+        """Sentences about all that it lacks or may lack. With any, the backup is partial."""
+        return self.warnings + [
+            f"It lacks the file {file.sha256} of {file.context_id}, which was corrupt or missing."
+            for file in self.corrupt_files
+        ]
 
     def objects(self) -> Iterator[StoredObject]:
         """All objects that it needs."""

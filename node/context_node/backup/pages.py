@@ -123,7 +123,8 @@ class ArchivedQuery(msgspec.Struct, frozen=True, tag="archived"):
 
 class FileQuery(msgspec.Struct, frozen=True, tag="file"):
     """Asks for the bytes [start, start + `FILE_PAGE_BYTES`) of a file of a context, or fewer at its
-    end. None if the context no longer has the file. `read_page` does not respond to this."""
+    end. None if the context no longer has the file, and empty if its content is corrupt.
+    `read_page` does not respond to this."""
 
     ordinal: Number
     digest: bytes

@@ -68,12 +68,18 @@ class RestorePlan:
         """The rows of all contexts, each batch with its new shard."""
         for old in self.manifest.shards:
             shard, end, batch = 0, None, None
+            lost: dict[str, list[bytes]] = {}
+            for file in old.corrupt_files:
+                lost.setdefault(file.context_id, []).append(bytes.fromhex(file.sha256))
             async for rows in read_batches(self.destination, old):
                 if batch is not None:
                     yield shard, batch if rows.header is None else replace(batch, end=end)
                 if (header := rows.header) is not None:
                     row, shard = header.context, shard_for(header.context.id, self.shards)
-                    end = ContextEnd(row.id, row.record, header.preamble or b"", header.files)
+                    preamble, lost_files = header.preamble or b"", lost.get(row.id, [])
+                    end = ContextEnd(row.id, row.record, preamble, header.files, lost_files)
+                if end is not None and end.lost_files:
+                    rows.chunks = [one for one in rows.chunks if one[0] not in end.lost_files]
                 batch = _batch(rows)
                 self.read_messages += len(batch.messages)
             if batch is not None:

@@ -304,7 +304,8 @@ class ScrubOptions:
     )
     rate_bytes: int = setting(
         8 * MIB, group=STORAGE, unit="bytes", low=MIB, high=GIB,
-        reason="maximum amount of data whose checksums a scrub checks in a second",
+        reason="maximum amount of data whose checksums a scrub checks in a second, on the disk "
+        "and again in the object storage of files",
     )
 
 

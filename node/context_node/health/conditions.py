@@ -32,6 +32,8 @@ class NodeCondition(StrEnum):
     """Files of a replica are damaged, and it has not been replaced yet."""
     REPLICA_STOPPED = "replica_stopped"
     """A replica has stopped because of a fault."""
+    FILE_CORRUPT = "file_corrupt"
+    """It has found that the content of a message's file is wrong or lost, and has no other copy."""
     DISK_FULL = "disk_full"
     DISK_LOW = "disk_low"
     """Its disk is nearly full."""
@@ -83,6 +85,7 @@ RUNBOOK = {
     NodeCondition.REPLICA_DIVERGED: "replicas-have-diverged",
     NodeCondition.DATA_CORRUPT: "data-is-corrupt",
     NodeCondition.REPLICA_STOPPED: "a-replica-has-stopped",
+    NodeCondition.FILE_CORRUPT: "a-file-is-corrupt",
     NodeCondition.DISK_FULL: "a-disk-is-full",
     NodeCondition.DISK_LOW: "a-disk-is-nearly-full",
     NodeCondition.DISK_SLOW: "a-disk-is-slow",

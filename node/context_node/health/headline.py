@@ -26,6 +26,7 @@ _PHRASES: Mapping[NodeCondition, tuple[str, str]] = {
     ),
     NodeCondition.DATA_CORRUPT: ("data on {} is corrupt", "data on {} is corrupt"),
     NodeCondition.REPLICA_STOPPED: ("a replica on {} has stopped", "replicas on {} have stopped"),
+    NodeCondition.FILE_CORRUPT: ("{} has found corrupt files", "{} have found corrupt files"),
     NodeCondition.DISK_FULL: ("the disk of {} is full", "the disks of {} are full"),
     NodeCondition.DISK_LOW: ("the disk of {} is nearly full", "the disks of {} are nearly full"),
     NodeCondition.DISK_SLOW: ("the disk of {} is slow", "the disks of {} are slow"),

@@ -76,6 +76,7 @@ class HealthWatch:
     """Returns the numbers of the other nodes whose disks are full."""
     compare: Callable[[], dict[NodeCondition, str]]
     """See `MembersWatch.compare`."""
+    has_corrupt_files: Callable[[], bool]
 
     def __post_init__(self) -> None:
         self._refused: Callable[[], int] = lambda: 0
@@ -109,6 +110,7 @@ class HealthWatch:
             NodeCondition.REPLICA_DIVERGED: any(one.has_diverged for one in store.shards.all()),
             NodeCondition.DATA_CORRUPT: store.has_corrupt_data,
             NodeCondition.REPLICA_STOPPED: self._has_stopped_replica(),
+            NodeCondition.FILE_CORRUPT: self.has_corrupt_files(),
             NodeCondition.DISK_FULL: store.has_full_disk,
             NodeCondition.DISK_LOW: space.is_low and not store.has_full_disk,
             NodeCondition.DISK_SLOW: store.has_slow_disk,

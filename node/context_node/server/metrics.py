@@ -262,6 +262,11 @@ def _health_metrics(node: Node) -> Iterator[Metric]:
         "Corrupt databases that were found, also those that are repaired.",
         node.store.directory.corruptions,
     )
+    yield gauge(
+        "files_corrupt",
+        "Files of messages whose content was found wrong or lost, and is not repaired.",
+        len(node.service.files.corrupt),
+    )
     yield counter("scrubs", "Complete checks of all data.", node.scrub.count if node.scrub else 0)
     space = node.store.space.found
     yield gauge(

@@ -31,6 +31,7 @@ from context_node.server.health import HealthWatch
 from context_node.server.options import NodeOptions
 from context_node.server.recovery import Recovery
 from context_node.service.appends.deltas import OpenRevisions
+from context_node.service.files.scrub import FileScrub
 from context_node.service.files.upkeep import FileMover, IdleUploads
 from context_node.service.history import Cold, HistoryReader
 from context_node.service.preparation import MessagePreparer
@@ -120,6 +121,7 @@ class Node:
             share_rates(self.admission.rates, members, connections, self.admission.clock)
         self.service = self._make_service()
         self.idle_uploads = IdleUploads(self.shards, now_ms)
+        self.file_scrub = FileScrub(self.shards, self.service.files, options.scrub, random_bytes)
         self.file_mover = None
         if options.bucket is not None:
             self.file_mover = FileMover(
@@ -171,6 +173,7 @@ class Node:
             pauses=lambda: 0 if self.cluster is None else self.cluster.heartbeat.pauses.count,
             full_nodes=lambda: () if self.cluster is None else self.cluster.reports.full_nodes(),
             compare=lambda: {} if self.cluster is None else self.cluster.watch.compare(),
+            has_corrupt_files=lambda: bool(self.service.files.corrupt),
         )
 
     def _make_embeddings(self) -> "Embeddings | None":
@@ -339,6 +342,8 @@ class Node:
         self.tasks.spawn(self.scrub.run(), "scrub")
         self.tasks.spawn(self.runs.due.run(), "due compactions")
         self.tasks.spawn(self.idle_uploads.run(), "idle uploads")
+        self.tasks.spawn(self.file_scrub.run(), "file scrub")
+        self.tasks.spawn(self.file_scrub.run_rechecks(), "corrupt files")
         if self.file_mover is not None:
             self.tasks.spawn(self.file_mover.run(), "file mover")
         self.tasks.spawn(self.expiry.run(), "expiry")

@@ -203,7 +203,7 @@ class Service:
             shards=shards,
             router=router,
             histories=histories,
-            bucket=parts.bucket,
+            files=self.files,
             worker=parts.worker,
             cluster_id=parts.cluster_id,
             now_ms=now_ms,

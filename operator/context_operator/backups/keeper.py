@@ -11,7 +11,7 @@ import msgspec
 from context_operator.backups import jobs
 from context_operator.backups.records import Records
 from context_operator.kube_client import KubeClient, KubeError
-from context_operator.planning import backup_status, job_state
+from context_operator.planning import backup_status, job_state, wording
 from context_operator.planning.backup_status import COMPLETED, FAILED, PENDING, RUNNING, phase
 from context_operator.planning.observed import Observed, offers_tls, working_image
 from context_operator.planning.steps import BackupSummary
@@ -151,6 +151,12 @@ class BackupKeeper:
         if state.prune_error:
             reason = backup_status.PRUNE_FAILED
             sentence += f" Older backups were not deleted: {state.prune_error}"
+        if count := state.result.get("corrupt_files"):
+            reason = backup_status.FILES_CORRUPT
+            sentence += (
+                f" It lacks {wording.count(count, 'corrupt file')}; `contextstore backup list` has"
+                " the names. See docs/operating/troubleshooting.md#a-file-is-corrupt"
+            )
         for one in backup_status.pruned(backups, state.removed):
             await self._delete(one)
         fields = backup_status.stored_fields(state.result)

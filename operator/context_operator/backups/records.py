@@ -7,9 +7,18 @@ import msgspec
 from context_operator.applier import suppress_missing
 from context_operator.kube_client import KubeClient
 from context_operator.planning import backup_status
-from context_operator.planning.backup_status import FAILED, PENDING, PRUNE_FAILED, RUNNING
+from context_operator.planning.backup_status import (
+    FAILED,
+    FILES_CORRUPT,
+    PENDING,
+    PRUNE_FAILED,
+    RUNNING,
+)
 from context_operator.reporter import create_event
 from context_operator.resources.spec import Backup, Object
+
+WARNED = (PRUNE_FAILED, FILES_CORRUPT, "Retrying", "CannotStart")
+"""Reasons whose event is a warning, although the backup has not failed."""
 
 
 class Records:
@@ -44,7 +53,7 @@ class Records:
                     "ContextBackup", meta.namespace, meta.name, {"status": status}, "status"
                 )
         if reason != backup_status.ready(backup).get("reason"):
-            is_bad = phase == FAILED or reason in (PRUNE_FAILED, "Retrying", "CannotStart")
+            is_bad = phase == FAILED or reason in WARNED
             kind = "Warning" if is_bad else "Normal"
             await create_event(self._kube, ("ContextBackup", meta), kind, reason, sentence, now)
         return msgspec.structs.replace(backup, status=status)

@@ -13,6 +13,8 @@ from context_operator.resources.spec import Backup, Cluster, Object
 PENDING, RUNNING, COMPLETED, FAILED = "Pending", "Running", "Completed", "Failed"
 PRUNE_FAILED = "PruneFailed"
 """Reason of a complete backup after which the retention could not be applied."""
+FILES_CORRUPT = "FilesCorrupt"
+"""Reason of a stored backup that lacks files, because they were corrupt in the cluster."""
 
 
 def phase(backup: Backup) -> str:
@@ -137,7 +139,7 @@ def _condition(
         return None, "NoBackupYet", "No backup is complete yet."
     for backup in backups:
         is_last = backup.status.get("backupName") == fields["lastSuccessName"]
-        if is_last and ready(backup)["reason"] == PRUNE_FAILED:
-            return False, PRUNE_FAILED, ready(backup)["message"]
+        if is_last and ready(backup)["reason"] in (PRUNE_FAILED, FILES_CORRUPT):
+            return False, ready(backup)["reason"], ready(backup)["message"]
     sentence = f"{fields['lastSuccessName']} has all writes until {fields['lastSuccessAt']}."
     return True, "LastBackupCompleted", sentence

@@ -93,6 +93,10 @@ CONDITION_ALERTS = {
         *("ReplicaStopped", "1m", "critical"),
         "A replica on {} stopped because of a fault.",
     ),
+    NodeCondition.FILE_CORRUPT: (
+        *("FileCorrupt", "1m", "critical"),
+        "{} has found files of messages that are corrupt or missing.",
+    ),
     NodeCondition.DISK_FULL: ("DiskFull", "1m", "critical", "The disk of {} is full."),
     NodeCondition.DISK_LOW: ("DiskLow", "5m", "warning", "The disk of {} is nearly full."),
     NodeCondition.DISK_SLOW: ("DiskSlow", "10m", "warning", "The disk of {} is slow."),

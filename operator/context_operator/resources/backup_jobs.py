@@ -26,10 +26,11 @@ KEPT_S = 24 * 3600
 """Time for which the Job of a failed backup or a complete restore stays, with its logs."""
 
 # The arguments of the script are the options of `prune`. Its failure leaves the backup complete. A
-# termination message has at most 4096 bytes.
+# termination message has at most 4096 bytes. Exit code 3 is that of a stored backup that lacks
+# corrupt files: a retry would not help, and the result says so.
 BACKUP = """\
 contextstore backup create "$DESTINATION" --name "$NAME" --exists-ok --json \\
-  > /dev/termination-log || exit
+  > /dev/termination-log || { code=$?; [ $code = 3 ] || exit $code; }
 [ $# = 0 ] && exit
 contextstore backup prune "$DESTINATION" "$@" --json 2>&1 | tee /tmp/pruned
 tail -n 1 /tmp/pruned | tail -c 3000 >> /dev/termination-log

@@ -67,7 +67,7 @@ def fail(operator: Operator, code: int, log: str) -> None:
     add_pod(operator, {"terminated": {"exitCode": code, "message": log}}, "Failed")
 
 
-def succeed(operator: Operator, pruned: str = "") -> None:
+def succeed(operator: Operator, pruned: str = "", **more: int) -> None:
     """End the only active Job with a result. `pruned` is the last line of `prune`."""
     (job,) = active_jobs(operator)
     result = {
@@ -78,6 +78,7 @@ def succeed(operator: Operator, pruned: str = "") -> None:
         "messages": 30,
         "bytes": 4096,
         "sent_bytes": 1024,
+        **more,
     }
     message = f"{json.dumps(result)}\n{pruned}"
     add_pod(operator, {"terminated": {"exitCode": 0, "message": message}}, "Succeeded")

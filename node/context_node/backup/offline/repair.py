@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from context_node.backup.copies import ContextCopy, CopiedMessage, as_loaded, new_window
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupRefused
+from context_node.backup.file_objects import read_chunks
 from context_node.backup.pages import FILE_PAGE_BYTES, FileQuery, encode_response
 from context_node.backup.row_checks import message_id
 from context_node.contexts.api.patched_metadata import PatchedRow
@@ -302,7 +303,7 @@ async def read_file_page(
     statement = "SELECT record FROM file_holders WHERE ordinal=? AND digest=?"
     size = decode_held(connection.execute(statement, (query.ordinal, query.digest)).get).size_bytes
     stop = min(size, query.start + FILE_PAGE_BYTES)
-    data = await _read_content(connection, bucket, query.digest, query.start, stop)
+    data = await _read_content(connection, bucket, query.digest, size, query.start, stop)
     return encode_response(read_applied(connection).index, data)
 
 
@@ -313,7 +314,8 @@ async def find_lost(connection: apsw.Connection, bucket: Destination | None) -> 
         "SELECT digest, record FROM file_holders GROUP BY digest"
     ).fetchall()
     for digest, record in held:
-        content = await _read_content(connection, bucket, digest, 0, decode_held(record).size_bytes)
+        size = decode_held(record).size_bytes
+        content = await _read_content(connection, bucket, digest, size, 0, size)
         if content is None or sha256(content).digest() != digest:
             lost.add(digest)
     return lost
@@ -412,8 +414,14 @@ def _for_any_window(command: PreparedCommand) -> PreparedCommand:
 
 
 async def _read_content(
-    connection: apsw.Connection, bucket: Destination | None, digest: bytes, start: int, stop: int
+    connection: apsw.Connection,
+    bucket: Destination | None,
+    digest: bytes,
+    size: int,
+    start: int,
+    stop: int,
 ) -> bytes | None:
+    """The chunks from `start` to `stop`; None if one is missing or corrupt."""
     numbers = range(start // CHUNK_BYTES, chunk_count(stop))
     chunks = [connection.execute(CHUNK, (digest, number)).get for number in numbers]
     if all(chunks):
@@ -422,4 +430,5 @@ async def _read_content(
         return None
     if bucket is None:
         raise BackupRefused(NO_BUCKET)
-    return await bucket.get(name, stop, start)
+    found = await read_chunks(bucket, name, digest, size, numbers)
+    return None if found is None else b"".join(found)

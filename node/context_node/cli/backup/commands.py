@@ -38,6 +38,9 @@ from context_node.contexts.window.items import timestamp
 from context_node.health.cluster_view import bytes_text
 from context_node.server.exits import CannotStart, WorkFailed
 
+LACKS_FILES = 3
+"""Exit code for a backup that is stored and can be restored, but lacks corrupt files."""
+
 COLUMNS = ("NAME", "STATE", "STARTED", "CLUSTER", "CONTEXTS", "MESSAGES", "SIZE", "SENT")
 SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
@@ -76,7 +79,8 @@ def backup() -> None:
     Credentials and endpoint come from the usual variables, such as AWS_ACCESS_KEY_ID,
     AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL.
 
-    The exit code is 1 after a failure that a repeat may overcome, and 2 if it cannot.
+    The exit code is 1 after a failure that a repeat may overcome, and 2 if it cannot. It is 3 if a
+    backup is stored, but lacks files that were corrupt in the cluster.
     """
 
 
@@ -141,10 +145,10 @@ async def create_command(
             destination_url, url, key, name=name, is_full=full, exists_ok=exists_ok, quiet=quiet
         )
     sent = bytes_text(manifest.sent_bytes)
-    sentence = (
-        f"Backup {manifest.name} is complete: {_contents(manifest)}, of which {sent} are new."
-    )
+    state = "partial" if manifest.corrupt_files else "complete"
+    sentence = f"Backup {manifest.name} is {state}: {_contents(manifest)}, of which {sent} are new."
     _print_result(_summary(manifest), sentence, as_json=as_json)
+    _exit_if_files_lack(manifest)
 
 
 @backup.command("restore")
@@ -278,6 +282,7 @@ async def verify_command(
         click.echo(warning, err=True)
     sentence = f"Backup {manifest.name} is intact: {_contents(manifest)}."
     _print_result(_summary(manifest), sentence, as_json=as_json)
+    _exit_if_files_lack(manifest)
 
 
 @backup.command("prune")
@@ -338,6 +343,18 @@ async def prune_command(
     _print_result(result, "\n".join(lines), as_json=as_json)
 
 
+def _exit_if_files_lack(manifest: Manifest) -> None:
+    if manifest.corrupt_files:
+        for sentence in manifest.omissions[len(manifest.warnings) :]:
+            click.echo(f"Warning: {sentence}", err=True)
+        click.echo(
+            "The backup has everything else. Repair these files, and make another backup; see"
+            " /runbook#a-file-is-corrupt on any node.",
+            err=True,
+        )
+        raise click.exceptions.Exit(LACKS_FILES)
+
+
 def _state(entry: Entry) -> str:
     if not entry.is_finished:
         return "unfinished"
@@ -350,7 +367,7 @@ def _notes(entry: Entry) -> list[str]:
     problems = str(entry.problem).splitlines() if entry.problem else []
     if len(problems) > 1:
         problems = [f"{problems[0]} It has {len(problems)} such objects; `verify` names all."]
-    return [*problems, *(entry.manifest.warnings if entry.manifest else ())]
+    return [*problems, *(entry.manifest.omissions if entry.manifest else ())]
 
 
 def _row(entry: Entry) -> tuple[str, ...]:
@@ -385,6 +402,7 @@ def _summary(manifest: Manifest) -> dict[str, Any]:
         "messages": manifest.messages,
         "bytes": manifest.bytes,
         "sent_bytes": manifest.sent_bytes,
+        **({"corrupt_files": len(manifest.corrupt_files)} if manifest.corrupt_files else {}),
     }
 
 

@@ -58,7 +58,7 @@ async def restore_backup(
         check_can_restore(found, backup)
     except Unprocessable as error:
         raise BackupRefused(error.message) from None
-    for warning in manifest.warnings:
+    for warning in manifest.omissions:
         _say(f"Warning: {warning}")
     plan = await _checked(destination, manifest, len(found.shards), known, quiet)
     found = await _call(client, "PUT", (backup, plan.policies, True))

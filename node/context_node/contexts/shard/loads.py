@@ -28,7 +28,9 @@ class ContextEnd(msgspec.Struct, frozen=True, gc=False, array_like=True):
     preamble: bytes = b""
     """Its own instructions and tools as they are stored, if it has any."""
     files: list[tuple[bytes, HeldFile]] = []
-    """With their digests. The batches up to here have all their chunks."""
+    """With their digests. The batches up to here have all their chunks, but for `lost_files`."""
+    lost_files: list[bytes] = []
+    """The digests of those that a backup lacks. They have no chunk, and read as corrupt."""
 
 
 class RowBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):

@@ -9,9 +9,13 @@ A content goes through the shard's log in chunks, slowly enough that other write
 It is read from where it is: memory, the state database, or the object storage that the setting
 `files_url` names. While a response with files is sent, only a few pieces of them are in memory at a
 time, and one slice of base64. Nothing keeps it.
+
+A read of a corrupt file raises `Unavailable`; see `is_corrupt_file`. The shard's leader remembers
+the file, and lets the next upload of its content replace the object.
 """
 
 import asyncio
+import logging
 from collections.abc import (
     AsyncIterator,
     Callable,
@@ -22,14 +26,15 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
-from typing import Final
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
 
 import msgspec
 
 from context_node.admission.scheduler import gather_all, in_thread, next_slice
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupError
+from context_node.backup.file_objects import read_chunks
 from context_node.contexts.api.errors import (
     ApiError,
     ContextNotFound,
@@ -60,8 +65,11 @@ from context_node.messages.file_stubs import (
     split_at_stubs,
 )
 from context_node.replication.replica import Replica
+from context_node.replication.shards import shard_for
 from context_node.service.lookups import find_context
 from context_node.service.routing import On, Operations, read, write
+
+logger = logging.getLogger("contextstore.files")
 
 UNSTORED_BYTES_MAX = 4 << 20
 """Size of a shard's changes in memory at which a chunk waits for their flush."""
@@ -86,9 +94,21 @@ AHEAD_FILES_MAX = 4
 RANGE_FILE_BYTES_MAX = 64 << 20
 """Size of the base64 of a range above which a webhook or a plugin gets references."""
 
+CORRUPT_FILES_MAX = 10_000
+"""Number of corrupt files that a node remembers. Another one takes the place of the oldest."""
+
 _messages = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 _Piece = bytes | tuple[str, Stub]
+
+
+class Span(NamedTuple):
+    """The bytes [start, stop) of a content, within its size."""
+
+    digest: bytes
+    size_bytes: int
+    start: int
+    stop: int
 
 
 @dataclass(kw_only=True, eq=False)
@@ -100,6 +120,9 @@ class Files(Operations):
     """Rate at which the node proposes chunks of files, for all uploads and shards together."""
     now_ms: Callable[[], int]
     random_bytes: Callable[[int], bytes]
+    corrupt: dict[tuple[int, bytes], Span] = field(default_factory=dict)
+    """By shard and digest, the corrupt bytes that this node has found as a leader. `FileScrub`
+    removes them after their repair."""
     _next_chunk_at_s: float = 0.0
 
     @asynccontextmanager
@@ -116,8 +139,7 @@ class Files(Operations):
 
         Raises `Unavailable`, `Overloaded` and `StorageLimitExceeded`; nothing is written then.
         """
-        held = await self.find_files(context_id, list(contents)) if contents else []
-        new = sorted(contents.keys() - {file.digest for file in held})
+        new = await self.files_to_send(context_id, sorted(contents)) if contents else []
         if not new:
             yield
             return
@@ -135,6 +157,13 @@ class Files(Operations):
             if name:
                 with suppress(ApiError):
                     await self.end_upload(context_id, name)
+
+    @read(On.SHARD_LEADER)
+    async def files_to_send(self, context_id: str, digests: Sequence[bytes]) -> list[bytes]:
+        """Those of the files that the context does not have, or that are known to be corrupt."""
+        held = {file.digest for file in await self.find_files(context_id, digests)}
+        shard = shard_for(context_id, self.shards.count)
+        return [one for one in digests if one not in held or (shard, one) in self.corrupt]
 
     @read(On.SHARD_REPLICA)
     async def find_files(self, context_id: str, digests: Sequence[bytes]) -> list[FileRef]:
@@ -166,6 +195,21 @@ class Files(Operations):
     @read(On.SHARD_REPLICA)
     async def file_piece(self, context_id: str, digest: bytes, start: int, size: int) -> bytes:
         """At most `size` bytes of a file from `start` on."""
+        try:
+            return await self._piece(context_id, digest, start, size)
+        except Unavailable as error:
+            if not is_corrupt_file(error) or self.shards.replica_for(context_id).leads:
+                raise
+        return await self.leader_file_piece(context_id, digest, start, size)
+
+    @read(On.SHARD_LEADER)
+    async def leader_file_piece(
+        self, context_id: str, digest: bytes, start: int, size: int
+    ) -> bytes:
+        """As `file_piece`, so that the leader learns of corruption that a follower has found."""
+        return await self._piece(context_id, digest, start, size)
+
+    async def _piece(self, context_id: str, digest: bytes, start: int, size: int) -> bytes:
         replica = self.shards.replica_for(context_id)
         # A content never changes, so only a miss needs a replica that is up to date.
         for is_current in (False, True):
@@ -174,13 +218,28 @@ class Files(Operations):
             context = replica.context(context_id)
             if context is None or (held := context.files.get(digest)) is None:
                 continue
-            stop = min(start + size, held.size_bytes)
-            piece = await read_content(replica, self.bucket, digest, start, stop)
-            if piece is not None:
+            span = Span(digest, held.size_bytes, start, min(start + size, held.size_bytes))
+            if (piece := await self.read_span(replica, span)) is not None:
                 return piece
-            if is_current:
-                raise Unavailable("The content of the file is missing; retry.", retry_after_s=1)
         raise file_not_found(digest)
+
+    async def read_span(self, replica: Replica, span: Span) -> bytes | None:
+        """As `read_content`. A leader also adds a corrupt file to `corrupt`, and logs it once."""
+        try:
+            return await read_content(replica, self.bucket, span)
+        except Unavailable as error:
+            key = replica.shard, span.digest
+            if is_corrupt_file(error) and replica.leads and key not in self.corrupt:
+                if len(self.corrupt) >= CORRUPT_FILES_MAX:
+                    del self.corrupt[next(iter(self.corrupt))]
+                self.corrupt[key] = span
+                fields = {
+                    "sha256": span.digest.hex(),
+                    "context_id": replica.store.files.holder(span.digest),
+                    "object": replica.store.files.object_name(span.digest),
+                }
+                logger.error("a file is corrupt", extra={"event": "file_corrupt", **fields})
+            raise
 
     async def inline_files(
         self, pieces: Iterable[tuple[str, bytes]], keys: Container[str]
@@ -317,31 +376,53 @@ def file_not_found(digest: bytes) -> FileNotFound:
     )
 
 
-async def read_content(
-    replica: Replica, bucket: Destination | None, digest: bytes, start: int, stop: int
-) -> bytes | None:
-    """The bytes [start, stop) of a content, within its size; None if it is gone. Chunks are read
-    without a pause, so ask for about a megabyte at most. Raises `Unavailable`."""
+def is_corrupt_file(error: Exception) -> bool:
+    """Whether a read of a file, on any node, has failed because its content is wrong or lost."""
+    return isinstance(error, Unavailable) and "sha256" in error.details
+
+
+async def read_content(replica: Replica, bucket: Destination | None, span: Span) -> bytes | None:
+    """Verified bytes of a content; None if no context has it any more. Chunks are read without a
+    pause, so ask for about a megabyte at most. Raises `Unavailable`, also for a corrupt file."""
+    digest, _, start, stop = span
     if start >= stop:
         return b""
-    pending, stored = replica.machine.changes.files, replica.store.files
-    first, chunks = start // CHUNK_BYTES, []
-    for number in range(first, chunk_count(stop)):
+    numbers = range(start // CHUNK_BYTES, chunk_count(stop))
+    # A replica that is behind may name an object that has been replaced or deleted.
+    for _ in range(2):
+        if (chunks := await _read_chunks(replica, bucket, span, numbers)) is not None:
+            offset = numbers.start * CHUNK_BYTES
+            return b"".join(chunks)[start - offset : stop - offset]
+        await replica.read_barrier()
+        await replica.stored()
+        if replica.store.files.holder(digest) is None:
+            return None
+    raise Unavailable(
+        f"The stored content of the file {digest.hex()} is corrupt or missing. Send the file again,"
+        " or erase its message; see /runbook#a-file-is-corrupt.",
+        why="data_corrupt",
+        sha256=digest.hex(),
+        retry_after_s=5,
+    )
+
+
+async def _read_chunks(
+    replica: Replica, bucket: Destination | None, span: Span, numbers: range
+) -> Sequence[bytes | memoryview] | None:
+    """None if one of them is missing or corrupt. Raises `Unavailable`."""
+    pending, stored, digest = replica.machine.changes.files, replica.store.files, span.digest
+    chunks = []
+    for number in numbers:
         chunk = pending.chunks.get((digest, number)) or stored.chunk(digest, number)
         if chunk is None:
             break
         chunks.append(chunk)
     else:
-        return b"".join(chunks)[start - first * CHUNK_BYTES : stop - first * CHUNK_BYTES]
+        return chunks
     names = [name for moved, name in pending.objects if moved == digest]
     name = names[-1] if names else stored.object_name(digest)
-    return None if name is None else await _read_object(bucket, name, start, stop)
-
-
-async def _read_object(
-    bucket: Destination | None, name: str, start: int, stop: int
-) -> bytes | None:
-    """The bytes [start, stop) of an object; None if there is none. Raises `Unavailable`."""
+    if name is None:
+        return None
     if bucket is None:
         raise Unavailable(
             "This file is in object storage, but this node has none; start it with files_url.",
@@ -349,12 +430,11 @@ async def _read_object(
         )
     try:
         async with asyncio.timeout(READ_TIMEOUT_S):
-            data = await bucket.get(name, stop, start)
+            return await read_chunks(bucket, name, digest, span.size_bytes, numbers)
     except (BackupError, TimeoutError) as error:
         raise Unavailable(
             "The object storage of files cannot be read; retry shortly.", retry_after_s=5
         ) from error
-    return data if data is not None and len(data) == stop - start else None
 
 
 def _groups(pieces: Iterable[_Piece]) -> Iterator[list[_Piece]]:

@@ -21,12 +21,13 @@ from typing import Final
 
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupError, BackupFailed
-from context_node.contexts.api.errors import ApiError, accepted
-from context_node.contexts.shard.file_state import EndUpload, MoveFile
+from context_node.backup.file_objects import encode_object
+from context_node.contexts.api.errors import ApiError, Unavailable, accepted
+from context_node.contexts.shard.file_state import EndUpload, MoveFile, split_chunks
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.service.files.files import PIECE_BYTES, read_content
+from context_node.service.files.files import PIECE_BYTES, Span, is_corrupt_file, read_content
 from context_node.storage.errors import StorageError
 
 logger = logging.getLogger("contextstore.files")
@@ -162,18 +163,24 @@ class FileMover:
 
     async def _move(self, replica: Replica, term: int, digest: bytes, size: int) -> bool:
         """Returns False if the content is damaged."""
-        pieces, hashed = [], sha256()
+        chunks: list[bytes] = []
+        hashed = sha256()
         for start in range(0, size, PIECE_BYTES):
-            stop = min(size, start + PIECE_BYTES)
-            piece = await read_content(replica, self.bucket, digest, start, stop)
+            span = Span(digest, size, start, min(size, start + PIECE_BYTES))
+            try:
+                piece = await read_content(replica, self.bucket, span)
+            except Unavailable as error:
+                if not is_corrupt_file(error):
+                    raise
+                return True  # A backup lacked it, and the upload that repairs it is not complete.
             if piece is None:
                 return True  # It has lost its last holder.
-            pieces.append(piece)
+            chunks += [chunk for _, _, chunk in split_chunks(digest, start, piece)]
             await asyncio.to_thread(hashed.update, piece)
         if hashed.digest() != digest:
             return False
         name = object_name(self._folder(replica), digest, term, self.random_bytes(6))
-        await self.bucket.put(name, await asyncio.to_thread(b"".join, pieces))
+        await self.bucket.put(name, await asyncio.to_thread(encode_object, digest, chunks))
         if replica.leads and replica.group.status().term == term:
             accepted(await replica.propose(MoveFile(self.now_ms(), digest, name)))
         else:

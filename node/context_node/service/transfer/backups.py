@@ -17,11 +17,17 @@ from typing import TypeVar
 
 from context_node.admission.scheduler import gather_all
 from context_node.backup import pages
-from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupRefused
 from context_node.backup.pages import Origin
 from context_node.backup.row_checks import check_policy
-from context_node.contexts.api.errors import ApiError, Stale, Unavailable, Unprocessable, accepted
+from context_node.contexts.api.errors import (
+    ApiError,
+    FileNotFound,
+    Stale,
+    Unavailable,
+    Unprocessable,
+    accepted,
+)
 from context_node.contexts.apply.loads import check_can_restore, has_same_settings, is_restoring
 from context_node.contexts.shard.audit import Actor
 from context_node.contexts.shard.cluster_state import BackupRecord, NoteBackup
@@ -36,7 +42,7 @@ from context_node.contexts.shard.loads import (
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.contexts.writes import Writes, purge_all
-from context_node.service.files.files import read_content
+from context_node.service.files.files import Files, is_corrupt_file
 from context_node.service.history import ROWS_PER_READ, HistoryReader
 from context_node.service.lookups import stored_replica
 from context_node.service.policies import NamedPolicies, check_numbers
@@ -67,7 +73,7 @@ class Backups(Operations):
     writes: Writes
     policies: NamedPolicies
     histories: HistoryReader
-    bucket: Destination | None
+    files: Files
     worker: Worker
     """Checkpoints the state databases, and may read them."""
     cluster_id: Callable[[], str]
@@ -133,14 +139,21 @@ class Backups(Operations):
     async def _file(self, replica: Replica, query: pages.FileQuery) -> bytes:
         row = replica.store.context_by_ordinal(query.ordinal)
         context = None if row is None else replica.context(row.id)
-        if context is None or context.ordinal != query.ordinal or query.digest not in context.files:
+        data = None
+        if context is not None and context.ordinal == query.ordinal:
+            try:
+                with suppress(FileNotFound):
+                    data = await self.files.file_piece(
+                        context.id, query.digest, query.start, pages.FILE_PAGE_BYTES
+                    )
+            except Unavailable as error:
+                if not is_corrupt_file(error):
+                    raise
+                data = b""
+        if data is None:
+            await replica.read_barrier()
             await replica.stored()  # The next page must know that the file is gone.
             return pages.encode_response(replica.stored_index, None)
-        stop = min(query.start + pages.FILE_PAGE_BYTES, context.files[query.digest].size_bytes)
-        data = await read_content(replica, self.bucket, query.digest, query.start, stop)
-        if data is None:
-            text = f"The content of the file {query.digest.hex()} of {context.id} is missing."
-            raise Unavailable(text, retry_after_s=1)
         return await self._paced(
             replica, partial(pages.encode_response, replica.stored_index, data)
         )

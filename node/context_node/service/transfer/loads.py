@@ -154,6 +154,8 @@ class _LoadChecker:
         for digest, file in end.files:
             count, hashed = chunk_count(file.size_bytes), sha256()
             _require(bool(file.seqs), "a file has no message")
+            if digest in end.lost_files and digest not in self._load.chunks:
+                continue
             _require(self._load.chunks.get(digest) == count, "a file is incomplete")
             for number in range(count):
                 data = self._store.files.chunk(digest, number) or self._chunks.get(

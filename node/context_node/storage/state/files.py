@@ -4,7 +4,8 @@
 object storage under the name in `file_objects`. `pending_file_deletions` has digests that may have
 lost their last holder: removing a content takes long, so a worker does it later (`sweep`).
 
-Invariant: a file with a holder has all its chunks, or an object.
+Invariant: a file with a holder has all its chunks, or an object, unless it was restored from a
+backup that lacked it.
 """
 
 from collections.abc import Callable, Sequence
@@ -31,6 +32,11 @@ SELECT digest, (SELECT record FROM file_holders WHERE digest=c.digest LIMIT 1) A
 FROM file_chunks AS c WHERE number=0 AND record IS NOT NULL
 AND NOT EXISTS(SELECT 1 FROM file_objects WHERE digest=c.digest) LIMIT ?
 """
+_NEXT_OBJECT: Final = """
+SELECT digest, record FROM file_objects JOIN file_holders USING(digest)
+WHERE digest>? AND digest<=? ORDER BY digest LIMIT 1
+"""
+_HOLDER: Final = "SELECT id FROM file_holders JOIN contexts USING(ordinal) WHERE digest=? LIMIT 1"
 
 _encode = msgspec.msgpack.Encoder().encode
 decode_held = msgspec.msgpack.Decoder(HeldFile).decode
@@ -53,6 +59,16 @@ class StoredFiles:
     def object_name(self, digest: bytes) -> str | None:
         rows = self._query(OBJECT, (digest,))
         return rows[0][0] if rows else None
+
+    def holder(self, digest: bytes) -> str | None:
+        """The id of a context that has the file; None if there is none."""
+        rows = self._query(_HOLDER, (digest,))
+        return rows[0][0] if rows else None
+
+    def next_object(self, after: bytes, last: bytes) -> tuple[bytes, int] | None:
+        """(digest, size in bytes) of the first file in (after, last] with holder and object."""
+        rows = self._query(_NEXT_OBJECT, (after, last))
+        return (rows[0][0], decode_held(rows[0][1]).size_bytes) if rows else None
 
     def to_move(self, limit: int) -> list[tuple[bytes, int]]:
         """(digest, size in bytes) of files with a holder and without an object."""

@@ -1,0 +1,96 @@
+"""Reads the object storage of files in the background, so that a corrupt file is found while a
+backup or its sender still has the content.
+
+All replicas of a shard share its objects, so only the leader reads them. Shards and files are read
+from a random position on, so that a node that often restarts does not always miss the same ones.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from context_node.config.settings import ScrubOptions
+from context_node.contexts.api.errors import ApiError
+from context_node.contexts.shard.file_state import CHUNK_BYTES
+from context_node.replication.maintenance.scrub import FIRST_AFTER_S
+from context_node.replication.replica import Replica
+from context_node.replication.shard_directory import ShardDirectory
+from context_node.service.files.files import PIECE_BYTES, Files, Span, is_corrupt_file
+from context_node.service.files.upkeep import FAILURE_PAUSE_S
+from context_node.storage.errors import StorageError
+
+logger = logging.getLogger("contextstore.files")
+
+RECHECK_S = 30.0
+"""Interval at which the corrupt files are read again, to notice their repair or removal."""
+
+
+@dataclass(eq=False)
+class FileScrub:
+    """Keeps `files.corrupt` up to date. Run both `run` and `run_rechecks`."""
+
+    shards: ShardDirectory
+    files: Files
+    options: ScrubOptions
+    random_bytes: Callable[[int], bytes]
+    _due_s: dict[int, float] = field(default_factory=dict)
+    """By shard, the time of its next scrub on this node."""
+    _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    async def run(self) -> None:
+        """Scrub each shard that this node leads once in an interval, until cancelled."""
+        loop, interval_s = asyncio.get_running_loop(), self.options.interval_s
+        while interval_s and self.files.bucket is not None:
+            await asyncio.sleep(min(FIRST_AFTER_S, interval_s))
+            for replica in sorted(self.shards.all(), key=lambda _: self.random_bytes(2)):
+                is_due = loop.time() >= self._due_s.get(replica.shard, 0)
+                if is_due and await self.check_shard(replica):
+                    self._due_s[replica.shard] = loop.time() + interval_s
+
+    async def check_shard(self, replica: Replica) -> bool:
+        """Read all objects of a shard. Returns False unless this node leads it to the end."""
+        start = self.random_bytes(32)
+        for after, last in ((start, b"\xff" * 32), (b"", start)):
+            while replica.leads:
+                try:
+                    found = replica.store.files.next_object(after, last)
+                except (ApiError, StorageError):
+                    return False
+                if found is None:
+                    break
+                after, size = found
+                for at in range(0, size, PIECE_BYTES):
+                    span = Span(after, size, at, min(size, at + PIECE_BYTES))
+                    if not await self._passes(replica, span):
+                        break
+        return replica.leads
+
+    async def run_rechecks(self) -> None:
+        while True:
+            await asyncio.sleep(RECHECK_S)
+            await self.recheck()
+
+    async def recheck(self) -> None:
+        """Forget the corrupt files that were repaired or removed, or whose shard has left."""
+        for (shard, digest), span in list(self.files.corrupt.items()):
+            replica = self.shards.held(shard)
+            if replica is None or await self._passes(replica, span):
+                self.files.corrupt.pop((shard, digest), None)
+
+    async def _passes(self, replica: Replica, span: Span) -> bool:
+        """Whether the bytes are intact, or no longer needed. False if they cannot be read now."""
+        async with self._turn:
+            # A small file counts as a chunk, which also limits the rate of requests.
+            await asyncio.sleep(max(span.stop - span.start, CHUNK_BYTES) / self.options.rate_bytes)
+            try:
+                await self.files.read_span(replica, span)
+            except (ApiError, StorageError) as error:
+                if not is_corrupt_file(error):
+                    logger.warning(
+                        "a scrub could not read a file",
+                        extra={"event": "file_storage_failed", "reason": str(error)},
+                    )
+                    await asyncio.sleep(FAILURE_PAUSE_S)
+                return False
+            return True
