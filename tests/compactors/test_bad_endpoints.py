@@ -46,15 +46,15 @@ SUMMARIES = {
     ),
     "a short context": (
         json_responder({"error": {"code": 400, "type": "exceed_context_size_error"}}, 400),
-        "The endpoint responded with status 400 (exceed_context_size_error).",
+        "The endpoint responded with status 400 (exceed_context_size_error); it refuses this",
     ),
     "Google's error": (
         json_responder([{"error": {"code": 400, "status": "INVALID_ARGUMENT"}}], 400),
-        "The endpoint responded with status 400 (INVALID_ARGUMENT).",
+        "The endpoint responded with status 400 (INVALID_ARGUMENT); it refuses this context",
     ),
     "a sentence as code": (
         json_responder({"error": {"code": "They said sk-12"}}, 400),
-        "The endpoint responded with status 400.",
+        "The endpoint responded with status 400; it refuses this context",
     ),
     "no JSON": (raw(b"<html>"), "The response is not a JSON object."),
     "no body": (raw(b""), "The response is not a JSON object."),

@@ -37,6 +37,13 @@ class RunError(Exception):
         """Whether other contexts with the same endpoint would probably fail too."""
 
 
+class Refused(RunError):
+    """A model or an endpoint works, but does not take this input. Others go on using it."""
+
+    def __init__(self, cause: str, message: str) -> None:
+        super().__init__(cause, message, blames_endpoint=False)
+
+
 class HttpCalls:
     """The HTTP client of all compactors, with the keys in the directory `compactor_keys_dir`. Call
     `close` at the end."""
@@ -148,17 +155,25 @@ def _find_proxy(url: str) -> str | None:
 
 def check_status(status: int, data: bytes, advices: Mapping[int, str] | None = None) -> None:
     """Raises `RunError` for any other status than 2xx, with what to do and the endpoint's own code
-    for the error. `advices` replace those for a policy."""
+    for the error: `Refused` if the status is about the request's content. `advices` replace those
+    for a policy."""
     if not 200 <= status < 300:
         code = _error_code(data)
         advice = (
             "redirects are not followed" if status < 400 else (advices or _ADVICE).get(status, "")
         )
         text = f"The endpoint responded with status {status}{code and f' ({code})'}"
-        raise RunError("status", f"{text}{advice and f'; {advice}'}.")
+        is_refused = status in _REFUSALS or (status == 500 and _TOO_LONG.search(data))
+        raise (Refused if is_refused else RunError)("status", f"{text}{advice and f'; {advice}'}.")
 
+
+_REFUSALS = (400, 413, 422)
+
+_TOO_LONG = re.compile(rb"too large|too long|context (length|size)")
+"""In the errors with which llama.cpp and Ollama refuse a text. They may have status 500."""
 
 _ADVICE = {
+    **dict.fromkeys(_REFUSALS, "it refuses this context's messages, or the policy's settings"),
     401: "check the policy's `key`",
     403: "check the policy's `key`",
     404: "check the policy's address, and its `model` if it has one",

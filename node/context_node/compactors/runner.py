@@ -16,7 +16,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from context_node.backoff import Backoff
-from context_node.compactors.calls import HttpCalls, RunError, time_limit
+from context_node.compactors.calls import HttpCalls, Refused, RunError, time_limit
 from context_node.compactors.replacements import (
     check_size,
     plugin_replacement,
@@ -51,6 +51,10 @@ failing. A slot that becomes free ends the first one early."""
 
 WRITE_TRIES, WRITE_PAUSE_S = 5, 0.5
 """Attempts to write a result while the shard has no leader or too much work."""
+
+WORKING_S = 900.0
+"""Time after a policy's last success in which a refusal is blamed on the context alone. Later the
+policy shows it too: providers also respond with 400 to wrong parameters, or without credit."""
 
 STOP_S = 2.0
 """Longest time for which a run delays the end of its node."""
@@ -96,6 +100,8 @@ class Compactors:
         self._loop = asyncio.get_running_loop()
         self._busy: dict[Key, str] = {}
         """The contexts in work, with the address that each uses; empty until that is known."""
+        self._works_until_s: dict[str, float] = {}
+        """By policy; see `WORKING_S`."""
         self._calls = HttpCalls(options.compactor_keys_dir)
 
     def paused_count(self) -> int:
@@ -167,9 +173,8 @@ class Compactors:
                 await check_size(run, messages)
             await self._write(run, messages)
         except RunError as error:
-            if error.blames_endpoint and self.circuits.note(
-                config, self._loop.time(), has_failed=True
-            ):
+            # Also after a refusal: if that was the attempt after a pause, it must end the pause.
+            if self.circuits.note(config, self._loop.time(), has_failed=error.blames_endpoint):
                 logger.warning(
                     "paused the compactor of policy %s, because it keeps failing",
                     run.policy,
@@ -181,6 +186,7 @@ class Compactors:
             await self._fail(run, RunError("unexpected", "Internal error; see the node's log."))
         else:
             self.circuits.note(config, self._loop.time(), has_failed=False)
+            self._works_until_s[run.policy] = self._loop.time() + WORKING_S
             self.counters.done += 1
             self._runs.finish(run)
 
@@ -243,7 +249,9 @@ class Compactors:
         )
         backoff = Backoff(self._options.backoff_s, BACKOFF_MAX_S)
         pause_ms = round(1000 * backoff.pause_s(run.failures, self._jitter()))
-        await self._runs.fail(run, str(error), pause_ms, blames_policy=error.blames_endpoint)
+        works = self._loop.time() < self._works_until_s.get(run.policy, 0)
+        blames_policy = error.blames_endpoint or (isinstance(error, Refused) and not works)
+        await self._runs.fail(run, str(error), pause_ms, blames_policy=blames_policy)
 
 
 def _log_unexpected(error: Exception) -> None:

@@ -11,7 +11,6 @@ many servers ignore it. So a model is known by its vectors of fixed texts, its f
 """
 
 import asyncio
-import re
 from collections.abc import Sequence
 from contextlib import suppress
 from hashlib import blake2b
@@ -23,6 +22,7 @@ from numpy.typing import NDArray
 
 from context_node.compactors.calls import (
     HttpCalls,
+    Refused,
     RunError,
     check_status,
     read_key,
@@ -66,10 +66,6 @@ PROBES: Final = (
     "明天图书馆不开门。",
 )
 """The texts of the fingerprint. They also show how close unrelated texts are for a model."""
-
-
-class Refused(RunError):
-    """The model does not take one of the texts, or none at all."""
 
 
 def model_input(text: str) -> str:
@@ -201,9 +197,6 @@ class Model:
 NUMBER_BYTES_MAX: Final = 40
 """Of a number in a response, with its indentation."""
 
-_TOO_LONG: Final = re.compile(rb"too large|too long|context (length|size)")
-"""In the errors with which llama.cpp and Ollama refuse a text. They may have status 500."""
-
 _ADVICE: Final = {
     401: "check `embeddings_key_file`",
     403: "check `embeddings_key_file`",
@@ -245,12 +238,7 @@ class Endpoint:
         body = msgspec.json.encode({"model": self._options.model, "input": texts})
         bytes_max = len(texts) * DIMENSIONS_MAX * NUMBER_BYTES_MAX
         status, data = await self._calls.post(self._url, body, headers, bytes_max)
-        try:
-            check_status(status, data, _ADVICE)
-        except RunError as error:
-            if status in (400, 413, 422) or (status == 500 and _TOO_LONG.search(data)):
-                raise Refused(error.cause, str(error)) from None
-            raise
+        check_status(status, data, _ADVICE)
         try:
             found = _decode_response(data).data
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
