@@ -4,7 +4,7 @@ from context_node.compactors.scheduler import DueContexts, Key
 from context_node.replication.shard_directory import ShardDirectory
 
 
-def test_a_free_slot_goes_to_the_context_that_has_waited_for_it_longest() -> None:
+def test_contexts_that_wait_for_a_slot_are_ready_in_order_when_their_endpoint_has_one() -> None:
     due = DueContexts(ShardDirectory(1))
     for name, address in (("a", "slow"), ("b", "full"), ("c", "full")):
         due.add((0, name), is_for_worker=False)
@@ -12,14 +12,9 @@ def test_a_free_slot_goes_to_the_context_that_has_waited_for_it_longest() -> Non
         assert waiting is not None
         waiting.address, waiting.at_ms = address, 1_000
 
-    assert _ready(due) == []
-    due.next_for("full")
-    assert _ready(due) == [(0, "b")]
-    due.next_for("full")
-    assert _ready(due) == [(0, "b"), (0, "c")]
-    due.next_for("full")
-    assert _ready(due) == [(0, "b"), (0, "c")]
+    assert _ready(due, "slow", "full") == []
+    assert _ready(due, "slow") == [(0, "b"), (0, "c")]
 
 
-def _ready(due: DueContexts) -> list[Key]:
-    return list(due.ready(500, is_for_worker=False))
+def _ready(due: DueContexts, *full: str) -> list[Key]:
+    return [key for key, _ in due.ready(500, is_for_worker=False, full=full)]

@@ -3,12 +3,13 @@
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import pytest
 
 from context_node.backoff import Backoff
 from context_node.embeddings import indexer
-from context_node.embeddings.model import quantised
+from context_node.embeddings.model import MISSES_MAX, quantised
 from context_node.embeddings.store import FILE_NAME
 from support.machine.waiting import until as until_true
 from support.nodes.backed_up_nodes import back_up, in_memory
@@ -93,6 +94,22 @@ async def test_a_text_that_is_too_long_for_the_model_is_shortened(tmp_path: Path
         messages = [{"role": "user", "content": text} for text in (SOUP, DOG * 50, TRAIN)]
         await node.ask("POST", "/contexts/c/messages?create=true", {"messages": messages})
         assert [await search(node, text) for text in ("puppy", "platform")] == [[2], [3]]
+
+
+@pytest.mark.slow
+async def test_texts_that_the_model_refuses_do_not_pause_it_for_others(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with topic_model() as model, served(tmp_path, embeddings=model.options()) as node:
+        model.refused = SOUP
+        for number in range(30):
+            await node.chat(f"acme:{number}", SOUP)
+        await node.chat("c", TRAIN, DOG)
+        assert await search(node, "puppy") == [2]
+        for _ in range(MISSES_MAX):
+            await node.ask("GET", f"/contexts/c/search?q={quote(SOUP)}")
+        assert (await node.ask("GET", "/contexts/c/search?q=platform"))["embeddings"] == "complete"
+        assert "embeddings failed" not in caplog.text
 
 
 @pytest.mark.slow

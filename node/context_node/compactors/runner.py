@@ -1,14 +1,16 @@
 """Runs the compactors for the shards that this node leads.
 
-A context has at most one run at a time, and the node at most `compactions_max` in all. A failed run
-changes nothing in the window; the next one begins after a pause that grows with each failure. The
-runs of a configuration that keeps failing stop, and are tried again one at a time (`Circuits`).
+A context has at most one run at a time, and the node at most `compactions_max` in all. A free slot
+goes to the tenant with the fewest runs. A failed run changes nothing in the window; the next one
+begins after a pause that grows with each failure. If a configuration keeps failing for a tenant,
+that tenant's runs of it stop, and are tried again one at a time (`Circuits`).
 """
 
 import asyncio
 import logging
 import traceback
-from collections.abc import Awaitable, Callable
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Hashable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -45,9 +47,9 @@ LOOK_S = 0.25
 
 BACKOFF_MAX_S = 600.0
 
-FULL_MS, PAUSED_MS = 1_000, 5_000
+PAUSED_MS = 5_000
 """Time until a context is looked at again whose endpoint has all its slots in use, or keeps
-failing. A slot that becomes free ends the first one early."""
+failing. A slot that becomes free ends the first kind of wait early."""
 
 WRITE_TRIES, WRITE_PAUSE_S = 5, 0.5
 """Attempts to write a result while the shard has no leader or too much work."""
@@ -77,7 +79,7 @@ class CompactorCounters:
 
 class Compactors:
     """The compactors of one node. `run` works until it is cancelled. `jitter` returns numbers in
-    [0, 1)."""
+    [0, 1). `tenant_of` returns the tenant of a context id; without it there is only one."""
 
     def __init__(
         self,
@@ -88,6 +90,7 @@ class Compactors:
         *,
         now_ms: Callable[[], int],
         jitter: Callable[[], float],
+        tenant_of: Callable[[str], str] = lambda _: "",
     ) -> None:
         self.counters = CompactorCounters()
         self.circuits = Circuits()
@@ -97,32 +100,57 @@ class Compactors:
         self._options = options
         self._now_ms = now_ms
         self._jitter = jitter
+        self._tenant_of = tenant_of
         self._loop = asyncio.get_running_loop()
         self._busy: dict[Key, str] = {}
         """The contexts in work, with the address that each uses; empty until that is known."""
+        self._served_s: dict[str, float] = {}
+        """By tenant, when it last got a slot."""
         self._works_until_s: dict[str, float] = {}
         """By policy; see `WORKING_S`."""
         self._calls = HttpCalls(options.compactor_keys_dir)
 
     def paused_count(self) -> int:
-        """Number of configurations that are paused because they keep failing."""
+        """Number of configurations that are paused because they keep failing, for each tenant."""
         return self.circuits.open_count(self._loop.time())
 
     async def run(self) -> None:
         """Begin runs until cancelled."""
-        due = self._runs.due
         try:
             async with asyncio.TaskGroup() as group:
                 while True:
-                    for key in due.ready(self._now_ms(), is_for_worker=False):
-                        if len(self._busy) >= self._options.compactions_max:
+                    keys = self._candidates()
+                    for key in keys:
+                        self._busy[key] = ""
+                        group.create_task(self._work(key), name="compaction")
+                        await asyncio.sleep(0)  # The task ends at once unless it takes the slot.
+                        if key in self._busy:
                             break
-                        if key not in self._busy:
-                            self._busy[key] = ""
-                            group.create_task(self._work(key), name="compaction")
-                    await due.changed(LOOK_S)
+                    if not keys:
+                        await self._runs.due.changed(LOOK_S)
         finally:
             await self._calls.close()
+
+    def _candidates(self) -> list[Key]:
+        """The contexts that may get a free slot, in order: by their tenant's number of runs, then
+        by its last turn, then by their own wait."""
+        if len(self._busy) >= self._options.compactions_max:
+            return []
+        waiting: defaultdict[str, list[Key]] = defaultdict(list)
+        full = self._full_addresses()
+        for key, due in self._runs.due.ready(self._now_ms(), is_for_worker=False, full=full):
+            if due.tenant is None:
+                due.tenant = self._tenant_of(key[1])
+            if key not in self._busy:
+                waiting[due.tenant].append(key)
+        runs = Counter(self._tenant_of(context_id) for _, context_id in self._busy)
+        tenants = sorted(waiting, key=lambda one: (runs[one], self._served_s.get(one, 0)))
+        return [key for tenant in tenants for key in waiting[tenant]]
+
+    def _full_addresses(self) -> set[str]:
+        """One address never gets all slots: if it is slow, the others go on."""
+        most = max(1, self._options.compactions_max - 1)
+        return {address for address, runs in Counter(self._busy.values()).items() if runs >= most}
 
     async def _work(self, key: Key) -> None:
         """Shorten one context. Never raises."""
@@ -146,26 +174,24 @@ class Compactors:
         except Exception as error:
             _log_unexpected(error)
         finally:
-            if address := self._busy.pop(key):
-                self._runs.due.next_for(address)
+            del self._busy[key]
             self._runs.due.wake()
 
     def _pause_ms(self, key: Key, compactor: Compactor) -> int:
-        """The time until a context may use its compactor. One address never gets all slots: if it
-        is slow, the others go on."""
-        address = compactor.address()
-        users = sum(used == address for used in self._busy.values())
-        if users >= max(1, self._options.compactions_max - 1):
+        """The time until a context may use its compactor. With 0 it has taken a slot."""
+        address, tenant = compactor.address(), self._tenant_of(key[1])
+        if address in self._full_addresses():
             if (due := self._runs.due.get(key)) is not None:
                 due.address = address
-            return FULL_MS
-        if not self.circuits.allows(repr(compactor), self._loop.time()):
             return PAUSED_MS
-        self._busy[key] = address
+        if not self.circuits.allows((tenant, repr(compactor)), self._loop.time()):
+            return PAUSED_MS
+        self._busy[key], self._served_s[tenant] = address, self._loop.time()
         return 0
 
     async def _finish(self, run: CompactorRun) -> None:
-        config, limit_s = repr(run.compactor), run.compactor.timeout_s
+        config = self._tenant_of(run.context_id), repr(run.compactor)
+        limit_s = run.compactor.timeout_s
         late = f"There was no response within {limit_s:g} s (`timeout_s`)."
         try:
             async with time_limit(limit_s, late):
@@ -285,13 +311,14 @@ class _Circuit:
 
 
 class Circuits:
-    """The failing configurations. Not addresses: others may call the same one with the right key.
-    Times are monotonic."""
+    """The failing configurations, each with its tenant. Not addresses: others may call the same one
+    with the right key. Not for all tenants: the messages of one may cause timeouts, or answers that
+    are too long. Times are monotonic."""
 
     def __init__(self) -> None:
-        self._failing: dict[str, _Circuit] = {}
+        self._failing: dict[Hashable, _Circuit] = {}
 
-    def allows(self, config: str, now_s: float) -> bool:
+    def allows(self, config: Hashable, now_s: float) -> bool:
         """Whether a call may be made now. The first call after a pause makes others wait for its
         result."""
         circuit = self._failing.get(config)
@@ -302,7 +329,7 @@ class Circuits:
         circuit.until_s = now_s + CIRCUIT_BACKOFF.pause_s(circuit.failures - FAILURES_MAX)
         return True
 
-    def note(self, config: str, now_s: float, *, has_failed: bool) -> bool:
+    def note(self, config: Hashable, now_s: float, *, has_failed: bool) -> bool:
         """Note the result of a call. Returns whether it opened the circuit."""
         if not has_failed:
             self._failing.pop(config, None)

@@ -14,7 +14,7 @@ A user's own worker takes a range for a limited time and responds with a rewrite
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -61,6 +61,8 @@ class Due:
     """The version at which it had nothing to replace."""
     address: str = ""
     """The endpoint that it waits for, because others use all its slots."""
+    tenant: str | None = None
+    """Whose share of the slots it uses; None until the runner has asked."""
 
 
 def find_compactor(replica: Replica, context: Context, plan: Plan) -> Compactor | None:
@@ -121,18 +123,15 @@ class DueContexts:
     def get(self, key: Key) -> Due | None:
         return self._due.get(key)
 
-    def ready(self, now_ms: int, *, is_for_worker: bool) -> Iterator[Key]:
-        """The contexts to look at now, the longest waiting ones first."""
-        for key, due in list(self._due.items()):
-            if due.is_for_worker == is_for_worker and due.at_ms <= now_ms:
-                yield key
-
-    def next_for(self, address: str) -> None:
-        """A slot at an endpoint is free: look at the context that has waited for it longest."""
-        for due in self._due.values():
-            if due.address == address:
-                due.address, due.at_ms = "", 0
-                break
+    def ready(
+        self, now_ms: int, *, is_for_worker: bool, full: Container[str] = ()
+    ) -> Iterator[tuple[Key, Due]]:
+        """The contexts to look at now, the longest waiting ones first. Those that wait for a slot
+        are among them as soon as their endpoint is not `full`."""
+        for key, due in self._due.copy().items():
+            is_ready = due.at_ms <= now_ms or (due.address and due.address not in full)
+            if is_ready and due.is_for_worker == is_for_worker:
+                yield key, due
 
     def wake(self) -> None:
         """End every `changed`."""
@@ -271,7 +270,7 @@ class Scheduler:
     async def take(self, request: TakeRanges) -> list[TakenRange]:
         """Reserve the ranges that are ready for a worker now, at most `request.limit`."""
         taken: list[TakenRange] = []
-        for key in self.due.ready(self._now_ms(), is_for_worker=True):
+        for key, _ in self.due.ready(self._now_ms(), is_for_worker=True):
             if is_full(taken, request.limit):
                 break
             if self._is_wanted(key, request) and (run := await self.begin(key)) is not None:

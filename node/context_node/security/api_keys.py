@@ -251,6 +251,7 @@ class KeyRing:
         self._derived = derived
         self._filed: Mapping[str, StoredKey] = {}
         self._keys: Mapping[str, StoredKey] = {}
+        self._prefixes: set[str] = set()
         self._cache: dict[str, Identity] = {}
         self._seen: tuple[int, int, int] | None = None
         self._callbacks: list[Callable[[], None]] = []
@@ -298,6 +299,11 @@ class KeyRing:
         """Those of the active keys without the derived ones."""
         return [key.identity for key in {**self._filed, **self._given}.values() if key.active]
 
+    def tenant_of(self, context_id: str) -> str:
+        """The longest prefix of an active key with which the id begins; empty if there is none."""
+        beginnings = (context_id[:end] for end in range(len(context_id), 0, -1))
+        return next((one for one in beginnings if one in self._prefixes), "")
+
     def on_change(self, callback: Callable[[], None]) -> None:
         """Call `callback` after each reload of the file. It must not raise."""
         self._callbacks.append(callback)
@@ -323,6 +329,7 @@ class KeyRing:
         """Use the present derived keys."""
         derived = {key.id: key for key in self._derived()}
         self._keys = {**derived, **self._filed, **self._given}
+        self._prefixes = {key.prefix for key in self._keys.values() if key.active}
         self._cache.clear()
         for callback in self._callbacks:
             callback()

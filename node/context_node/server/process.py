@@ -175,6 +175,7 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
         settings.compactors,
         now_ms=now_ms,
         jitter=random.random,
+        tenant_of=(lambda _: "") if keyring is None else keyring.tenant_of,
     )
     http_api = build_http_api(node, keyring, secrets, archive_metrics, compactors)
     # Listen before the node is ready, so that probes find a live process and clients get the reason

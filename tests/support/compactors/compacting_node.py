@@ -3,7 +3,7 @@
 import asyncio
 import os
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -48,11 +48,11 @@ class CompactingNode:
         response = await self.api.call("PUT", f"/v1/contexts/{context_id}", body)
         assert response.status == 201, response.body
 
-    async def talk(self, context_id: str, turns: int, words: int = 20) -> None:
+    async def talk(self, context_id: str, turns: int, words: int = 20, word: str = "word") -> None:
         """Append turns of a question and its answer, each of about `words` tokens."""
         for _ in range(turns):
             for role in ("user", "assistant"):
-                text = " word" * words
+                text = f" {word}" * words
                 message = {"role": role, "parts": [{"type": "text", "text": text}]}
                 response = await self.api.call(
                     "POST", f"/v1/contexts/{context_id}/messages", {"message": message}
@@ -89,7 +89,11 @@ class CompactingNode:
 
 @asynccontextmanager
 async def compacting_node(
-    data_dir: Path, keys_dir: Path | None = None, *, backoff_s: float = 0.02
+    data_dir: Path,
+    keys_dir: Path | None = None,
+    *,
+    backoff_s: float = 0.02,
+    tenant_of: Callable[[str], str] = lambda _: "",
 ) -> AsyncIterator[CompactingNode]:
     """Run a node until the test ends. A fatal error of the node fails the test."""
     failures: list[BaseException] = []
@@ -108,6 +112,7 @@ async def compacting_node(
         options,
         now_ms=now_ms,
         jitter=lambda: 0.5,
+        tenant_of=tenant_of,
     )
     task = asyncio.create_task(compactors.run())
     try:

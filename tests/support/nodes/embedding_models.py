@@ -30,6 +30,8 @@ class TopicModel:
     """Rotates all vectors, as another model under the same name would."""
     status: int = 200
     chars_max: int = 10_000
+    refused: str = ""
+    """A call with this text gets status 400."""
     held: str = ""
     """A call with this text waits for `release`."""
     release: asyncio.Event = field(default_factory=asyncio.Event)
@@ -58,6 +60,8 @@ class TopicModel:
             await self.release.wait()
         if self.status != 200:
             return web.json_response({"error": {"type": "unavailable_error"}}, status=self.status)
+        if self.refused in texts:
+            return web.json_response({"error": {"type": "invalid_request_error"}}, status=400)
         if any(len(text) > self.chars_max for text in texts):
             error = {
                 "code": 500,
