@@ -44,6 +44,8 @@ from context_node.contexts.shard.commands import (
     RebuildWindow,
     Recount,
     ReportUsage,
+    ResetClock,
+    ResetTimes,
     RestorePolicies,
     RewriteWindow,
     Rules,
@@ -141,7 +143,7 @@ GOLDEN: list[tuple[Command, str]] = [
     (Purge("c", 1, RULES), ("98a770757267652f31a16301940102030495a0a0a0a0a772657175657374c0c2c2")),
     (
         NoteCall(1, AuditEvent(2, "a", Actor("i", "n", "p", "r"), "s", "t", "o", 3, 4, 5, 6)),
-        "93a761756469742f31019a02a16195a169a16ea170a172a772657175657374a173a174a16f03040506",
+        "93a761756469742f31019b02a16195a169a16ea170a172a772657175657374a173a174a16f0304050600",
     ),
     (WatchRetention(1, "2d", True), "94ab726574656e74696f6e2f3101a23264c3"),
     (ForgetKeys(1, 2, 3, 4), "95ad666f726765742d6b6579732f3101020304"),
@@ -234,6 +236,8 @@ GOLDEN: list[tuple[Command, str]] = [
         "9aaf65726173652d6d6573736167652f31a1630194010203040703919502c4027b7dc4016990c095a0a0"
         "a0a0a772657175657374c090",
     ),
+    (ResetClock(1), "92ad72657365742d636c6f636b2f3101"),
+    (ResetTimes("c", 1, RULES), "94ad72657365742d74696d65732f31a163019401020304"),
     (Compare(1, "m"), "93a9636f6d706172652f3101a16d"),
     (MarkNode(1, 2, 3, True, False, True), "97ab6e6f64652d6d61726b2f31010203c3c2c3"),
     (SetReplication(1, 2, 3), "94b17265706c69636174696f6e2d7365742f31010203"),

@@ -63,6 +63,7 @@ CONDITIONS: dict[str, tuple[Values, tuple[str, ...]]] = {
     "DiskSlow": ({}, (NodeCondition.DISK_SLOW,)),
     "NodeOverloaded": ({}, (NodeCondition.OVERLOADED,)),
     "MachineMajority": ({}, (NodeCondition.MACHINE_MAJORITY,)),
+    "FutureTimestamps": ({}, (NodeCondition.FUTURE_TIMESTAMPS,)),
     "ClockSkew": ({}, (NodeCondition.CLOCK_SKEW,)),
     "CertificateExpiring": ({}, (NodeCondition.CERTIFICATE_EXPIRING,)),
     "ShardsLeaderless": ({"shards_leaderless": 32, **UNREACHABLE}, (NodeCondition.UNREACHABLE,)),

@@ -25,6 +25,8 @@ from simulation.validator import Validator
 from simulation.world import FIRST, DiskPace, Life, World
 from support.disks.damage import KINDS, damaged
 
+JUMPS_MS = (0, 20 * 60_000, 3_600_000, 365 * 86_400_000)
+
 
 class Faults:
     """`run` injects one fault after the other, and `mend` repairs the damage."""
@@ -57,7 +59,7 @@ class Faults:
             "failing sync": (1, self._failing_sync),
             "full disk": (0.7, self._full_disk),
             "slow disk": (1, self._slow_disk),
-            "clock jump": (0.5, self._clock_jump),
+            "clock jump": (3, self._clock_jump),
             "transfer": (2, self.administrator.transfer),
             "move": (4, self.administrator.move),
             "there and back": (2, self._there_and_back),
@@ -130,6 +132,7 @@ class Faults:
                     life.lose_process()
             life.disk.space_bytes, life.disk.failing_syncs, life.disk.cut_at = None, 0, None
             life.disk_pace.set(DiskPace(slow_share=0.0))
+            life.clock_jump_ms, life.clock_rate = 0, 1.0
             if life.process is not None and life.process.is_paused:
                 life.process.resume()
 
@@ -306,9 +309,11 @@ class Faults:
             life.disk_pace.set(self._pace)
 
     async def _clock_jump(self) -> None:
-        if (life := self._someone()) is not None:
-            life.clock_jump_ms += self._random.choice((-3_600_000, -5, 5, 3_600_000))
-            life.clock_rate = self._random.choice((0.8, 1.0, 1.2))
+        """Any clock may be off by a little. That of the first machine is wrong by up to a year."""
+        self._random.choice(self.world.lives).clock_jump_ms += self._random.choice((-5, 5))
+        life = self.world.lives[0]
+        life.clock_jump_ms = self._random.choice((-1, 1)) * self._random.choice(JUMPS_MS)
+        life.clock_rate = self._random.choice((0.8, 1.0, 1.2))
 
     async def _checkpoint(self) -> None:
         """Truncate logs, so that a replica that is behind needs a snapshot."""

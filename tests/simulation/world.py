@@ -256,7 +256,7 @@ class Life:
             SimulatedArchive(archive, process),
             self.world.archiving,
             cluster_id=cluster_id,
-            now_ms=self.now_ms,
+            now_ms=node.clock.now_ms,
             jitter=seeded.random,
         )
         node.use_archive(

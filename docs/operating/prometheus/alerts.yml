@@ -136,6 +136,14 @@ groups:
     annotations:
       summary: The clock of {{ $labels.node }} is skewed.
       runbook_url: http://127.0.0.1:4000/runbook#a-clock-is-skewed
+  - alert: ContextStoreFutureTimestamps
+    expr: max by (namespace, job, node) (contextstore_node_condition{condition="future_timestamps"}) > 0
+    for: 2m
+    labels:
+      severity: warning
+    annotations:
+      summary: Timestamps on {{ $labels.node }} are in the future.
+      runbook_url: http://127.0.0.1:4000/runbook#timestamps-are-in-the-future
   - alert: ContextStoreCertificateExpiring
     expr: max by (namespace, job, node) (contextstore_node_condition{condition="certificate_expiring"}) > 0
     for: 5m

@@ -188,6 +188,11 @@ class AdminClient:
             ShardComparison, await self._request("POST", f"/cluster/shards/{shard}/compare")
         )
 
+    async def reset_clock(self, shard: int, now_ms: int) -> int:
+        """See `POST /v1/cluster/shards/{shard}/clock`. Returns its `contexts`."""
+        found = await self._request("POST", f"/cluster/shards/{shard}/clock", {"now_ms": now_ms})
+        return self._parse(dict[str, int], found).get("contexts", 0)
+
     def _parse(self, kind: type[T], value: Any) -> T:
         try:
             return msgspec.convert(value, kind)

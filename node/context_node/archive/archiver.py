@@ -117,7 +117,7 @@ class Archiver:
             led.forget(event.context_id)
         elif event.kind == "restored":
             led.is_outdated = True
-        else:
+        elif event.context_id:
             led.add(event.context_id, event.bodies, event.grown)
 
     @property

@@ -48,7 +48,8 @@ class KnownErasures:
 
     def add(self, cluster_id: str, events: Iterable[AuditEvent]) -> None:
         for one in events:
-            record = cluster_id, one.incarnation, one.created_at_ms, one.at_ms, one.seq
+            at_ms = max(one.at_ms, one.reached_ms + 1)
+            record = cluster_id, one.incarnation, one.created_at_ms, at_ms, one.seq
             self._by_subject.setdefault(one.subject, set()).add(record)
 
     def of(

@@ -17,12 +17,14 @@ from functools import partial
 from typing import Any
 
 from context_node.cluster import rpc
+from context_node.cluster.clock import ClusterClock
 from context_node.cluster.connections import MemberConnections
 from context_node.cluster.endpoint import Endpoint
 from context_node.cluster.members import Members
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import ReportedShard
 from context_node.contexts.api.errors import Unavailable, Unprocessable
+from context_node.health.conditions import NodeCondition
 from context_node.raft import ChangeKind, ConfChangeRefused, NotLeader, ProposalDropped
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
@@ -54,8 +56,8 @@ writes."""
 HAND_OVER_AGAIN_S = 0.05
 """Interval between attempts to transfer leaderships that no follower has taken over."""
 
-DISK_LOOK_S = 0.5
-"""Interval between checks for a slow disk."""
+FITNESS_LOOK_S = 0.5
+"""Interval between checks whether this node is fit to lead."""
 
 
 @dataclass(eq=False)
@@ -234,6 +236,7 @@ class LeaderTransfers:
     connections: MemberConnections
     reports: Reports
     endpoint: Endpoint
+    clock: ClusterClock
 
     def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -302,30 +305,34 @@ class LeaderTransfers:
             # The heartbeat normally logs this, but it has ended.
             self.store.engine.leaderships.tell(logger)
 
-    async def run_disk_watch(self) -> None:
-        """While this node's disk is slow or full, transfer its leaderships to nodes whose disks are
-        not. If all are, no leadership moves."""
-        was_poor = False
+    async def run_fitness_watch(self) -> None:
+        """While this node's disk is full or slow, or its clock is skewed, transfer its leaderships
+        to nodes that are better off. Without such a node, no leadership moves."""
+        before = ""
         while True:
-            await asyncio.sleep(DISK_LOOK_S)
-            is_full = self.store.space.is_full
-            is_poor = is_full or self.store.has_slow_disk
-            if is_poor != was_poor:
+            await asyncio.sleep(FITNESS_LOOK_S)
+            why, spared = self._unfitness()
+            if why != before:
                 self.reports.changed.set()
-            was_poor = is_poor
-            if not is_poor:
-                continue
-            full = self.reports.full_nodes()
-            # A slow disk is better than a full one.
-            if given := self._transfer_all(
-                full if is_full else [*self.reports.slow_nodes(), *full]
-            ):
+            before = why
+            if why and (given := self._transfer_all(spared)):
                 logger.warning(
-                    "transferring %d leaderships to other nodes, because the disk is %s",
+                    "transferring %d leaderships to other nodes, because %s",
                     given,
-                    "full" if is_full else "slow",
+                    why,
                     extra={"event": "leaderships_moving"},
                 )
+
+    def _unfitness(self) -> tuple[str, list[int]]:
+        """Why this node should not lead (empty if it may), and the nodes that are no better."""
+        spared = self.reports.nodes_with(NodeCondition.DISK_FULL)
+        if self.store.space.is_full:
+            return "the disk is full", spared
+        spared += self.reports.slow_nodes()
+        if self.store.has_slow_disk:
+            return "the disk is slow", spared
+        spared += self.reports.nodes_with(NodeCondition.CLOCK_SKEW)
+        return "the clock is skewed" if self.clock.skew_ms() else "", spared
 
     def _transfer_all(self, spared: Collection[int]) -> int:
         """Begin to transfer each leadership to the most up-to-date follower that is not on a

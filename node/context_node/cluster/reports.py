@@ -1,4 +1,4 @@
-"""The reports of nodes: the shards that each leads, its conditions, and the use of API keys.
+"""The reports of nodes: the shards that each leads, its conditions, its clock, and the use of keys.
 
 The periodic reports are how a node finds the leader of a shard of which it has no replica.
 
@@ -15,6 +15,7 @@ from dataclasses import dataclass
 import msgspec
 
 from context_node.admission.rates import KeyRates, KeyReport
+from context_node.cluster.clock import ClusterClock
 from context_node.cluster.connections import MemberConnections
 from context_node.cluster.members import MappedNode, Members, ShardMap, public_id
 from context_node.cluster.rpc import KEYS, REPORT, Report, ReportedShard
@@ -40,8 +41,6 @@ class ReceivedReport:
     report: Report
     at_s: float
     """When it arrived, in the event loop's time."""
-    ahead_s: float = 0.0
-    """How far the node's clock was ahead of this one's."""
     reason: str = ""
     """Why the node does not serve, in its own words."""
 
@@ -59,7 +58,7 @@ class Reports:
         store: ReplicaStore,
         members: Members,
         connections: MemberConnections,
-        now_ms: Callable[[], int],
+        clock: ClusterClock,
     ) -> None:
         self.changed = asyncio.Event()
         """Set when replicas or leaders may need to move. The waiter clears it."""
@@ -70,7 +69,7 @@ class Reports:
         self._store = store
         self._members = members
         self._connections = connections
-        self._now_ms = now_ms
+        self._clock = clock
         self._led_listeners: list[Callable[[int, ReportedShard], None]] = []
         self._sent_report = b""
         self._reported: dict[int, tuple[int, int]] = {}
@@ -103,7 +102,7 @@ class Reports:
         content = _encode(msgspec.structs.replace(report, led=shards))
         if content != self._sent_report or is_due:
             self._sent_report = content
-            body = _encode(msgspec.structs.replace(report, clock_ms=self._now_ms()))
+            body = _encode(msgspec.structs.replace(report, clock_ms=self._clock.own_ms()))
             for member in others:
                 self._connections.send(member.number, REPORT, body)
 
@@ -136,13 +135,9 @@ class Reports:
         )
         return ShardMap(count, tuple(nodes))
 
-    def full_nodes(self) -> list[int]:
-        """The numbers of the other nodes that reported a full disk."""
-        return [
-            node
-            for node, received in self.received.items()
-            if NodeCondition.DISK_FULL in received.conditions
-        ]
+    def nodes_with(self, condition: NodeCondition) -> list[int]:
+        """The numbers of the other nodes that reported a condition."""
+        return [node for node, one in self.received.items() if condition in one.conditions]
 
     def slow_nodes(self) -> list[int]:
         """The numbers of the other nodes that reported a slow disk."""
@@ -170,9 +165,9 @@ class Reports:
             or NodeCondition.DATA_CORRUPT in report.conditions
         ):
             self.changed.set()
-        ahead_ms = 0 if report.clock_ms is None else report.clock_ms - self._now_ms()
-        now = asyncio.get_running_loop().time()
-        self.received[peer.node] = ReceivedReport(report, now, ahead_ms / 1000)
+        if report.clock_ms is not None:
+            self._clock.hear(peer.node, report.clock_ms)
+        self.received[peer.node] = ReceivedReport(report, asyncio.get_running_loop().time())
         for led in report.led:
             known = self._reported.get(led.shard, (0, 0))
             if led.term > known[0]:

@@ -93,9 +93,13 @@ class DueContexts:
             self.drop((replica.shard, event.context_id))
             if event.kind == "restored":
                 self._terms.pop(replica.shard, None)  # examine the shard again
+            elif event.kind == "clock_reset":
+                for waiting in self._due.values():
+                    waiting.at_ms = 0
             return
-        if event.compacted and (due := self._due.get((replica.shard, context.id))) is not None:
-            due.at_ms = 0  # a run may have ended
+        may_have_ended = event.compacted or event.kind == "configured"
+        if may_have_ended and (due := self._due.get((replica.shard, context.id))) is not None:
+            due.at_ms = 0  # its run, or its wait for the next
         # After a change of the configuration there is no plan yet.
         has_compactor = context.plan is not None and context.plan.strategy.compactor is not None
         is_new = event.kind == "configured" and context.meta.config.policy.ref is not None
@@ -327,7 +331,7 @@ class Scheduler:
             now_ms = self._time(replica)
         until_ms = now_ms + round(compactor.timeout_s * 1000) + WRITE_MS
         command = BeginRun(
-            key[1], now_ms, self._rules, choice[:2], until_ms, compactor.runs_per_hour
+            key[1], self._now_ms(), self._rules, choice[:2], until_ms, compactor.runs_per_hour
         )
         try:
             begun = cast(Begun, accepted(await replica.propose(command)))
@@ -404,7 +408,7 @@ class Scheduler:
         if (due := self.due.get(run.key)) is not None:
             due.at_ms = now_ms + retry_in_ms
         command = FailRun(
-            run.context_id, now_ms, self._rules, run.number, error, now_ms + retry_in_ms
+            run.context_id, self._now_ms(), self._rules, run.number, error, now_ms + retry_in_ms
         )
         with suppress(ApiError):
             accepted(await replica.propose(command))

@@ -195,14 +195,16 @@ class ShardComparison(msgspec.Struct, frozen=True):
 
 
 def cluster_info(view: ClusterView) -> ClusterInfo:
-    """The planner's input. A node with a slow or full disk counts as cordoned."""
+    """The planner's input. A node with a slow or full disk, or a skewed clock, counts as
+    cordoned."""
+    unfit = {NodeCondition.DISK_FULL, NodeCondition.CLOCK_SKEW}
     return ClusterInfo(
         nodes=tuple(
             NodeInfo(
                 node.number,
                 node.zone,
                 node.is_alive,
-                node.cordoned or node.has_slow_disk or NodeCondition.DISK_FULL in node.conditions,
+                node.cordoned or node.has_slow_disk or not unfit.isdisjoint(node.conditions),
                 node.draining,
                 node.name,
                 node.machine,

@@ -44,6 +44,8 @@ class NodeCondition(StrEnum):
     """An endpoint of its policies keeps failing and is not called."""
     CLOCK_SKEW = "clock_skew"
     """Its clock differs from those of most nodes."""
+    FUTURE_TIMESTAMPS = "future_timestamps"
+    """A shard has a time that its clock has not reached yet."""
     CERTIFICATE_EXPIRING = "certificate_expiring"
     """Its certificate expires soon or has expired."""
     MACHINE_MAJORITY = "machine_majority"
@@ -92,6 +94,7 @@ RUNBOOK = {
     NodeCondition.OVERLOADED: "a-node-is-overloaded",
     NodeCondition.COMPACTOR_PAUSED: "summaries-or-webhooks-fail",
     NodeCondition.CLOCK_SKEW: "a-clock-is-skewed",
+    NodeCondition.FUTURE_TIMESTAMPS: "timestamps-are-in-the-future",
     NodeCondition.CERTIFICATE_EXPIRING: "a-certificate-expires-soon",
     NodeCondition.MACHINE_MAJORITY: "one-machine-holds-a-majority",
 }

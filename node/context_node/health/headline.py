@@ -36,6 +36,7 @@ _PHRASES: Mapping[NodeCondition, tuple[str, str]] = {
         "summaries or webhooks fail on {}",
     ),
     NodeCondition.CLOCK_SKEW: ("the clock of {} is skewed", "the clocks of {} are skewed"),
+    NodeCondition.FUTURE_TIMESTAMPS: ("timestamps on {} are in the future",) * 2,
     NodeCondition.CERTIFICATE_EXPIRING: ("the certificate of {} {}", "the certificates of {} {}"),
     NodeCondition.MACHINE_MAJORITY: (
         "machine {} holds a majority of some shards, with {}",

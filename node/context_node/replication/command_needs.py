@@ -25,6 +25,8 @@ from context_node.contexts.shard.commands import (
     PolicyCommand,
     Purge,
     RebuildWindow,
+    ResetClock,
+    ResetTimes,
     RewriteWindow,
     StoredMessage,
     SwitchBranch,
@@ -52,6 +54,8 @@ MakesRoom = (
     | NoteCall
     | WatchRetention
     | ForgetKeys
+    | ResetClock
+    | ResetTimes
     | CountCuts
     | EndUpload
     | MoveFile
@@ -68,10 +72,11 @@ WithoutContext = (
     | NoteCall
     | WatchRetention
     | ForgetKeys
+    | ResetClock
 )
 """Commands that name no context."""
 
-WithoutKey = Tombstone | Purge | EraseMessage | PinMessage | BeginRun | FailRun
+WithoutKey = Tombstone | Purge | EraseMessage | PinMessage | BeginRun | FailRun | ResetTimes
 """Commands for a context that have no idempotency key."""
 
 
@@ -107,7 +112,8 @@ def load_context(
 def needs_stored_rows(command: Command, state: ShardState) -> bool:
     """Whether the database must have all changes before the command is applied. It may then change
     old rows, which readers take from the database, so another flush must follow."""
-    if isinstance(command, EraseMessage | FinishLoad):
+    # After a reset, a pending deletion of old keys would take new ones.
+    if isinstance(command, EraseMessage | FinishLoad | ResetClock):
         return True
     # The contexts of a backup are only in the database.
     is_closed = state.restore.is_running

@@ -83,6 +83,10 @@ class ReplicaStore:
 
     # --- life ---------------------------------------------------------------------------------
 
+    def logged_ms(self) -> int:
+        """The newest time that a replica has applied, in Unix milliseconds; 0 without any."""
+        return max((replica.machine.clock_ms for replica in self.shards.all()), default=0)
+
     def open_log(self, now_ms: int) -> LogStore:
         """Open the log, or create one with a new identity."""
         identity = LogIdentity(self._random_bytes(16).hex(), self._random_bytes(16).hex(), now_ms)

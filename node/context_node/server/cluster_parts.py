@@ -4,6 +4,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from context_node.cluster.admin import ClusterAdmin
+from context_node.cluster.clock import ClusterClock
 from context_node.cluster.connections import MemberConnections
 from context_node.cluster.consistency_check import ConsistencyChecks
 from context_node.cluster.endpoint import Endpoint
@@ -33,7 +34,7 @@ class ClusterParts:
         options: NodeOptions,
         store: ReplicaStore,
         *,
-        now_ms: Callable[[], int],
+        clock: ClusterClock,
         random_bytes: Callable[[int], bytes],
         worker: Worker,
         make_transport: Callable[..., Transport],
@@ -45,12 +46,12 @@ class ClusterParts:
     ) -> None:
         """A task of `spawn` that fails ends the process; the failure of a task of `spawn_harmless`
         is only logged."""
-        self.options = options.cluster
+        self.options, now_ms = options.cluster, clock.now_ms
         self.members = Members(store, options.node_name, options.revision)
         self.connections = MemberConnections(
             self.members, options.cluster, options.peer_tls, random_bytes, make_transport
         )
-        self.reports = Reports(store, self.members, self.connections, now_ms)
+        self.reports = Reports(store, self.members, self.connections, clock)
         self.raft_messages = RaftMessages(store, self.connections)
         self.endpoint = Endpoint(
             store.shards,
@@ -66,11 +67,13 @@ class ClusterParts:
             store, self.members, self.reports, self.endpoint, random_bytes, spawn_harmless
         )
         self.leader_transfers = LeaderTransfers(
-            store, self.connections, self.reports, self.endpoint
+            store, self.connections, self.reports, self.endpoint, clock
         )
         self.snapshot_transfers = SnapshotTransfers(store, self.endpoint, spawn_harmless)
         self.consistency_checks = ConsistencyChecks(store, self.endpoint, worker, now_ms, spawn)
-        self.watch = MembersWatch(store, self.members, self.connections, self.reports, conditions)
+        self.watch = MembersWatch(
+            store, self.members, self.connections, self.reports, clock, conditions
+        )
         self.heartbeat = Heartbeat(
             store,
             self.members,
@@ -114,4 +117,4 @@ class ClusterParts:
         self._spawn(self.heartbeat.run_reports(), "reports")
         self._spawn(self.membership.run_registration(), "registration")
         self._spawn(self.snapshot_transfers.run_snapshots(), "snapshots")
-        self._spawn(self.leader_transfers.run_disk_watch(), "disk watch")
+        self._spawn(self.leader_transfers.run_fitness_watch(), "fitness watch")

@@ -10,7 +10,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
+from context_node.cluster.clock import ClusterClock
 from context_node.cluster.rpc import NodeHealth
+from context_node.contexts.shard.clock_resets import SKEW_MS
 from context_node.health.conditions import NodeCondition
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
@@ -69,7 +71,7 @@ class HealthWatch:
     store: ReplicaStore
     disk: DiskAccess
     data_dir: str
-    now_ms: Callable[[], int]
+    clock: ClusterClock
     pauses: Callable[[], int]
     """Returns the number of stalls of this process since its start."""
     full_nodes: Callable[[], Iterable[int]]
@@ -117,6 +119,7 @@ class HealthWatch:
             NodeCondition.OVERLOADED: self._recent_rejections.growth >= REJECTIONS_MIN,
             NodeCondition.COMPACTOR_PAUSED: self._paused() > 0,
             NodeCondition.CLOCK_SKEW: NodeCondition.CLOCK_SKEW in compared,
+            NodeCondition.FUTURE_TIMESTAMPS: self._has_future_times(),
             NodeCondition.MACHINE_MAJORITY: NodeCondition.MACHINE_MAJORITY in compared,
             NodeCondition.CERTIFICATE_EXPIRING: self._is_certificate_expiring(),
         }
@@ -136,7 +139,13 @@ class HealthWatch:
     def crashes(self) -> int:
         """The number of recent runs of this node that did not end with a stop."""
         log = self.store.log
-        return 0 if log is None else log.notes.crashes_since(self.now_ms() - CRASHES_MS)
+        return 0 if log is None else log.notes.crashes_since(self.clock.own_ms() - CRASHES_MS)
+
+    def _has_future_times(self) -> bool:
+        """Whether a shard's time stands still. In a cluster, a majority must see it so."""
+        passed_ms = self.clock.passed_ms()
+        latest_ms = max(passed_ms, self.clock.now_ms()) + 2 * SKEW_MS
+        return passed_ms > 0 and self.store.logged_ms() > latest_ms
 
     def _has_stopped_replica(self) -> bool:
         since = self._failed_since.values()
@@ -153,7 +162,8 @@ class HealthWatch:
 
     def _is_certificate_expiring(self) -> bool:
         return any(
-            one.ends - self.now_ms() / 1000 < min(ENDING_S, ENDING_SHARE * (one.ends - one.begins))
+            one.ends - self.clock.own_ms() / 1000
+            < min(ENDING_S, ENDING_SHARE * (one.ends - one.begins))
             for one in self._validities()
         )
 

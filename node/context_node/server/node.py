@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from context_node.admission.scheduler import Admission
+from context_node.cluster.clock import ClusterClock
 from context_node.cluster.consistency_check import note_comparison
 from context_node.cluster.membership import StoreRemoved
 from context_node.cluster.reports import share_rates
@@ -21,6 +22,7 @@ from context_node.contexts.shard.commands import NEWEST
 from context_node.contexts.shard.shard_state import Event
 from context_node.embeddings.store import remove_vectors
 from context_node.health.cluster_view import ArchiveView
+from context_node.health.conditions import NodeCondition
 from context_node.replication.engine import Engine
 from context_node.replication.maintenance.loop import Maintenance
 from context_node.replication.maintenance.scrub import Scrub
@@ -87,7 +89,13 @@ class Node:
         self._harmless_tasks = Tasks(self._harmless_task_failed)
         self._lasting_tasks = Tasks(self._harmless_task_failed)
         """They go on while the node recovers from a fault of its disk."""
-        self._now_ms = now_ms
+        self.clock = ClusterClock(
+            now_ms,
+            self._loop.time,
+            logged_ms=lambda: self.store.logged_ms(),
+            count_members=lambda: 1 if self.cluster is None else len(self.cluster.members.all()),
+        )
+        """Every command takes its time from here."""
         self._random_bytes = random_bytes
         self._on_fatal = on_fatal
         self._make_worker = make_worker
@@ -111,21 +119,25 @@ class Node:
             options.rules,
             options.retention or "",
             has_archive=options.archive.is_on,
-            now_ms=now_ms,
+            clock=self.clock,
         )
-        self.runs = Scheduler(self.store, options.rules, now_ms)
+        self.runs = Scheduler(self.store, options.rules, self.clock.now_ms)
         """For the compactors, which the caller runs."""
         self.admission = Admission(options.limits.admission)
         if self.cluster is not None:
             members, connections = self.cluster.members, self.cluster.connections
             share_rates(self.admission.rates, members, connections, self.admission.clock)
         self.service = self._make_service()
-        self.idle_uploads = IdleUploads(self.shards, now_ms)
+        self.idle_uploads = IdleUploads(self.shards, self.clock.now_ms)
         self.file_scrub = FileScrub(self.shards, self.service.files, options.scrub, random_bytes)
         self.file_mover = None
         if options.bucket is not None:
             self.file_mover = FileMover(
-                self.shards, options.bucket, lambda: self.store.cluster_id, now_ms, random_bytes
+                self.shards,
+                options.bucket,
+                lambda: self.store.cluster_id,
+                self.clock.now_ms,
+                random_bytes,
             )
         self._recovery = Recovery(self.store, self.cluster, self.health, options, now_ms)
 
@@ -169,9 +181,13 @@ class Node:
             self.store,
             self.options.disk,
             str(self.options.data_dir),
-            self._now_ms,
+            self.clock,
             pauses=lambda: 0 if self.cluster is None else self.cluster.heartbeat.pauses.count,
-            full_nodes=lambda: () if self.cluster is None else self.cluster.reports.full_nodes(),
+            full_nodes=lambda: (
+                ()
+                if self.cluster is None
+                else self.cluster.reports.nodes_with(NodeCondition.DISK_FULL)
+            ),
             compare=lambda: {} if self.cluster is None else self.cluster.watch.compare(),
             has_corrupt_files=lambda: bool(self.service.files.corrupt),
         )
@@ -204,7 +220,7 @@ class Node:
         return ClusterParts(
             self.options,
             self.store,
-            now_ms=self._now_ms,
+            clock=self.clock,
             random_bytes=self._random_bytes,
             worker=self._maintenance_worker,
             make_transport=make_transport,
@@ -244,7 +260,7 @@ class Node:
             embeddings=self.embeddings,
             worker=self._maintenance_worker,
             cluster_id=lambda: self.store.cluster_id,
-            now_ms=self._now_ms,
+            now_ms=self.clock.now_ms,
             random_bytes=self._random_bytes,
         )
         return Service(parts, self.state)

@@ -167,13 +167,13 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
     if settings.archive.is_on:
         from context_node.server.archive import connect_archive  # It loads asyncpg.
 
-        archiver, archive_metrics = connect_archive(node, now_ms)
+        archiver, archive_metrics = connect_archive(node, node.clock.now_ms)
     compactors = Compactors(
         node.runs,
         node.service.compactions.compact,
         node.service.files.with_files,
         settings.compactors,
-        now_ms=now_ms,
+        now_ms=node.clock.now_ms,
         jitter=random.random,
         tenant_of=(lambda _: "") if keyring is None else keyring.tenant_of,
     )

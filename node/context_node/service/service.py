@@ -12,6 +12,7 @@ from context_node.health.conditions import Readiness
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.appends.appends import Appends
 from context_node.service.appends.deltas import Deltas, OpenRevisions
+from context_node.service.contexts.clock_resets import ClockResets
 from context_node.service.contexts.compactions import Compactions
 from context_node.service.contexts.writes import Writes
 from context_node.service.files.files import Files
@@ -194,6 +195,7 @@ class Service:
             writes=self.writes, files=self.files, shards=shards, router=router
         )
         self.audit = Audit(shards=shards, router=router, now_ms=now_ms)
+        self.clock_resets = ClockResets(shards=shards, router=router, rules=rules, now_ms=now_ms)
         self.loads = Loads(shards=shards, router=router, rules=rules, now_ms=now_ms)
         self.backups = Backups(
             loads=self.loads,

@@ -102,6 +102,10 @@ CONDITION_ALERTS = {
     NodeCondition.DISK_SLOW: ("DiskSlow", "10m", "warning", "The disk of {} is slow."),
     NodeCondition.OVERLOADED: ("NodeOverloaded", "5m", "warning", "{} refuses requests."),
     NodeCondition.CLOCK_SKEW: ("ClockSkew", "2m", "warning", "The clock of {} is skewed."),
+    NodeCondition.FUTURE_TIMESTAMPS: (
+        *("FutureTimestamps", "2m", "warning"),
+        "Timestamps on {} are in the future.",
+    ),
     NodeCondition.CERTIFICATE_EXPIRING: (
         *("CertificateExpiring", "5m", "warning"),
         "The certificate of {} expires soon or has expired.",

@@ -51,7 +51,8 @@ async def served(
     node.clock = clock = clock or Clock()
     await node.start()
     try:
-        async with http_api(node.service, **({"keyring": keyring} if keyring else {})) as api:
+        keys = {"keyring": keyring} if keyring else {}
+        async with http_api(node.service, overview=node.node.overview, **keys) as api:
             yield Served(node, api, clock)
     finally:
         await node.stop()

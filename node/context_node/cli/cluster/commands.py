@@ -13,6 +13,7 @@ import json
 import os
 import secrets
 import sys
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import wraps
@@ -543,6 +544,30 @@ async def compare(admin: AdminClient, shards: tuple[int, ...], as_json: bool) ->
         click.echo(comparison_text(found, view))
     if not all(one.is_equal and all(replica.digest for replica in one.replicas) for one in found):
         sys.exit(WORK_FAILED)
+
+
+@cluster.command("reset-clock")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@with_admin
+async def reset_clock(admin: AdminClient, yes: bool) -> None:
+    """Bring timestamps back from the future, where a wrong clock has left them.
+
+    Correct the clock first. Contexts with a later time then count as written now, and their
+    retention begins now. Messages keep their times. It also works on a standalone node.
+
+    Example:
+
+    \b
+        contextstore cluster reset-clock
+    """
+    view = await admin.get_cluster()
+    if not yes:
+        click.confirm(f"Is it {time.strftime('%Y-%m-%d %H:%M %Z')} now?", abort=True, err=True)
+    total = 0
+    for shard in tqdm(view.shards, unit="shard", desc="resetting", disable=None, leave=False):
+        while count := await admin.reset_clock(shard.shard, time.time_ns() // 1_000_000):
+            total += count
+    click.echo(f"All shards have the present time. Contexts that had a later one: {total:,}.")
 
 
 @cluster.command("transfer")

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import NamedTuple
 
+from context_node.cluster.clock import ClusterClock
 from context_node.cluster.connections import MemberConnections
 from context_node.cluster.members import Members
 from context_node.cluster.moves import CAUGHT_UP_ENTRIES
@@ -34,9 +35,6 @@ returned is not connected to all nodes at once."""
 
 LOOK_S_MAX = 5.0
 """Maximum time that one look adds to `unreachable_s`. A node that stood still has seen nothing."""
-
-CLOCK_S = 30.0
-"""Difference between two clocks that is no delay of a message."""
 
 
 class MemberCondition(NamedTuple):
@@ -63,6 +61,7 @@ class MembersWatch:
     members: Members
     connections: MemberConnections
     reports: Reports
+    clock: ClusterClock
     own: Callable[[], tuple[NodeCondition, ...]]
 
     def __post_init__(self) -> None:
@@ -151,16 +150,9 @@ class MembersWatch:
                 for node in cut
             )
             found[NodeCondition.PARTITIONED] = "; ".join(reasons)
-        # Only nodes that are there: a clock may have been corrected while its node was unreachable.
-        clocks = sorted(
-            received.ahead_s
-            for node, received in self.reports.received.items()
-            if received.report.clock_ms is not None and self.connections.is_connected(node)
-        )
-        if 2 * sum(abs(ahead_s) > CLOCK_S for ahead_s in clocks) > len(clocks):
-            ahead_s = clocks[len(clocks) // 2]
-            way = "behind" if ahead_s > 0 else "ahead of"
-            length = timedelta(seconds=round(abs(ahead_s)))
+        if skew_ms := self.clock.skew_ms():
+            way = "ahead of" if skew_ms > 0 else "behind"
+            length = timedelta(seconds=round(abs(skew_ms) / 1000))
             found[NodeCondition.CLOCK_SKEW] = f"its clock is {length} {way} the others"
         if reason := self._machine_majority():
             found[NodeCondition.MACHINE_MAJORITY] = reason

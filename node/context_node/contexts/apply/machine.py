@@ -35,6 +35,7 @@ from context_node.contexts.apply.rewrites import begin_run, fail_run, rebuild, r
 from context_node.contexts.apply.switches import switch_branch
 from context_node.contexts.shard.audit import NoteCall
 from context_node.contexts.shard.changes import NOTHING_FOUND, Found
+from context_node.contexts.shard.clock_resets import reset_times
 from context_node.contexts.shard.cluster_state import (
     AdvanceEpoch,
     MarkNode,
@@ -68,6 +69,8 @@ from context_node.contexts.shard.commands import (
     RebuildWindow,
     Recount,
     ReportUsage,
+    ResetClock,
+    ResetTimes,
     RestorePolicies,
     RewriteWindow,
     SwitchBranch,
@@ -211,6 +214,15 @@ class Machine(ShardState):
                 self.keys_since_ms = max(self.keys_since_ms, command.before_ms)
                 self.changes.expired_keys.append((command.first, command.last, command.before_ms))
                 return Done(), None
+            case ResetClock():
+                self.reached_ms = max(self.reached_ms, self.clock_ms)
+                self.clock_ms, self.keys_since_ms = command.at_ms, 0
+                return Done(), Event("clock_reset", "")
+            case ResetTimes():
+                context = self.existing(command)
+                reset_times(context.meta, self.clock_ms)
+                self.changes.touch(context)
+                return Done(), Event("configured", context.id)
             case NoteCall():
                 self.changes.audit.append((replace(command.event, at_ms=self.clock_ms), ""))
                 return Done(), None

@@ -55,6 +55,8 @@ class AuditEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
     incarnation: int = 0
     created_at_ms: int = 0
     """Both of the context. A restore changes only its incarnation."""
+    reached_ms: int = 0
+    """The erasure also came after this time, which a wrong clock had given to its shard."""
 
 
 class AuditFilter(msgspec.Struct, frozen=True):

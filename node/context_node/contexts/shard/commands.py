@@ -293,6 +293,10 @@ class Purge(ContextWrite, frozen=True, tag="purge/1"):
     `NoteArchived` reports its erasure there."""
 
 
+class ResetTimes(ContextWrite, frozen=True, tag="reset-times/1"):
+    """Replace the future times of a context by that of its shard; see `clock_resets`."""
+
+
 class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
     """Make a message a tombstone, in this context only. `archived` are trimmed messages that may
     return to the window in place of a summary."""
@@ -455,6 +459,12 @@ class Compare(msgspec.Struct, frozen=True, array_like=True, tag="compare/1"):
     mark: str
 
 
+class ResetClock(msgspec.Struct, frozen=True, array_like=True, tag="reset-clock/1"):
+    """Set the shard's time to `at_ms`. No other command makes it go back."""
+
+    at_ms: int
+
+
 ContextCommand = (
     AppendMessages
     | SwitchBranch
@@ -466,6 +476,7 @@ ContextCommand = (
     | ReportUsage
     | Tombstone
     | Purge
+    | ResetTimes
     | EraseMessage
     | RewriteWindow
     | RebuildWindow
@@ -495,6 +506,7 @@ Command = (
     | LoadCommand
     | FileCommand
     | Compare
+    | ResetClock
     | NoteCall
     | WatchRetention
     | ForgetKeys

@@ -43,9 +43,9 @@ KEYS_PER_SWEEP = 32
 
 class Event(msgspec.Struct, frozen=True, gc=False):
     """A notice for the subscribers of a context. `kind` is `message`, `compaction`, `configured`,
-    `tombstoned`, `purged` or `message_erased`. Three kinds have no id: `erased` when the archive
-    has erased contexts, `restored` when the shard has the contexts of a backup, and `discarded`
-    when an upload ends without its message."""
+    `tombstoned`, `purged` or `message_erased`. Four kinds have no id: `erased` when the archive
+    has erased contexts, `restored` when the shard has the contexts of a backup, `discarded` when an
+    upload ends without its message, and `clock_reset` when the shard's time has gone back."""
 
     kind: str
     context_id: str
@@ -80,6 +80,8 @@ class ShardState:
         self.contexts: dict[str, Context] = {}
         self.policies: dict[str, Policy] = {}
         self.clock_ms = clock_ms
+        self.reached_ms = 0
+        """The latest `clock_ms` before a `ResetClock`; 0 without one."""
         self.next_ordinal = next_ordinal
         self.cluster = ClusterState()
         """Used in the system group only."""
@@ -340,6 +342,7 @@ class ShardState:
             seq=seq,
             incarnation=meta.incarnation,
             created_at_ms=meta.created_at_ms,
+            reached_ms=self.reached_ms,
         )
         self.changes.audit.append((event, context.id))
 

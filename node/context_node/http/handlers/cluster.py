@@ -17,6 +17,7 @@ from context_node.http.environment import Environment
 from context_node.http.routing import ADMIN, HANDLER, READ, SHARED, Routes
 from context_node.http.schema.bodies import (
     BeginBody,
+    ClockBody,
     ClusterBody,
     LeaderBody,
     LearnerBody,
@@ -24,6 +25,7 @@ from context_node.http.schema.bodies import (
     NodeBody,
 )
 from context_node.http.schema.responses import (
+    ClockResetResponse,
     KeyErrors,
     KeyResponse,
     KeysResponse,
@@ -134,6 +136,16 @@ async def compare_replicas(call: Call, shard: int) -> ShardComparison:
 
     Each replica hashes its whole state directly after the same log entry. Writes continue."""
     return await _admin(call).compare(shard)
+
+
+@routes.add("POST", SHARD + "/clock", ADMIN)
+async def reset_clock(call: Call, shard: int, body: ClockBody) -> ClockResetResponse:
+    """Bring the timestamps of a shard back from the future.
+
+    For the condition `future_timestamps`, after the clock is corrected. Repeat it until `contexts`
+    is 0. It also works on a standalone node."""
+    call.service.clock_resets.check_shard(shard)
+    return ClockResetResponse(await call.service.clock_resets.reset_clock(shard, body.now_ms))
 
 
 @key_routes.add("GET", "/v1/key", READ, HANDLER)

@@ -322,6 +322,12 @@ class MembersBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     epoch: Epoch = 0
 
 
+class ClockBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """`now_ms` is the caller's time, in Unix milliseconds. The node refuses unless it agrees."""
+
+    now_ms: Annotated[int, msgspec.Meta(ge=0, le=2**47)]
+
+
 class LeaderBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     node: NodeNumber
     epoch: Epoch = 0

@@ -363,6 +363,12 @@ class NodePoliciesResponse(msgspec.Struct, frozen=True):
     nodes: list[NodePolicies]
 
 
+class ClockResetResponse(msgspec.Struct, frozen=True):
+    """The number of contexts whose times this call has reset."""
+
+    contexts: int
+
+
 class HealthResponse(msgspec.Struct, frozen=True):
     status: Literal["live", "ready", "not_ready"]
     version: str | UnsetType = UNSET

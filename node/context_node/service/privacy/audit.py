@@ -85,4 +85,5 @@ class Audit(Operations):
         await replica.read_barrier()
         if replica.machine.changes.audit:
             await replica.stored()
-        return read_events(replica.store.query(*newest_first(wanted, before, limit)))
+        query = newest_first(wanted, before, limit, is_in_order=not replica.machine.reached_ms)
+        return read_events(replica.store.query(*query))

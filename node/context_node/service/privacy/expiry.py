@@ -1,7 +1,8 @@
 """Purges idle contexts and deletes expired idempotency keys, in the shards that this node leads.
 
 The leader only finds candidates, in its own database, which wakes no quiesced shard. The state
-machine decides, so a write that is earlier in the log keeps its context.
+machine decides, so a write that is earlier in the log keeps its context. Nothing is deleted before
+its time has passed on the clocks of a majority.
 
 Contexts with their own retention have an index. For the retention of the cluster or of a policy,
 the leader follows the index by last write with a cursor. So it reads a context once, when it has
@@ -9,10 +10,11 @@ been idle for that long.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from context_node.cluster.clock import ClusterClock
 from context_node.contexts.api.errors import ApiError, accepted
 from context_node.contexts.shard.audit import Actor
 from context_node.contexts.shard.commands import Purge, Rules
@@ -53,7 +55,7 @@ class _Progress:
     key_ordinal: int = 0
     """Where that scan continues."""
     settings: object = None
-    """The retentions and the hold for which `cursors` are valid."""
+    """The retentions, the hold and the clock's last reset for which `cursors` are valid."""
     cursors: dict[int, expiry.UpdatePosition] = field(default_factory=dict)
     """By duration: the last context that was read."""
 
@@ -66,7 +68,7 @@ class Expiry:
     rules: Rules
     default: str
     has_archive: bool
-    now_ms: Callable[[], int]
+    clock: ClusterClock
 
     def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -114,8 +116,9 @@ class Expiry:
             await self._watch(replica, is_used)
         if not is_used:
             return False
-        state, now_ms = machine.retention, self.now_ms()
-        if progress.settings != (settings := (named, state.default, state.held_at_ms)):
+        state, now_ms = machine.retention, self._passed_ms()
+        settings = named, state.default, state.held_at_ms, machine.reached_ms
+        if progress.settings != settings:
             progress.settings, progress.cursors = settings, {}
 
         rows = expiry.expired_by_own(replica.store, now_ms, state.held_at_ms, CONTEXTS_PER_STEP)
@@ -133,9 +136,12 @@ class Expiry:
                 has_more |= len(rows) == CONTEXTS_PER_STEP
         return has_more
 
+    def _passed_ms(self) -> int:
+        return min(self.clock.now_ms(), self.clock.passed_ms())
+
     async def _watch(self, replica: Replica, is_used: bool) -> None:
         """Log this node's time and the cluster's retention, if that is due."""
-        state, now_ms = replica.machine.retention, self.now_ms()
+        state, now_ms = replica.machine.retention, self.clock.now_ms()
         is_due = not is_used or abs(now_ms - state.watched_at_ms) >= WATCH_MS
         if is_due or state.default != self.default:
             accepted(await replica.propose(WatchRetention(now_ms, self.default, is_used)))
@@ -170,7 +176,7 @@ class Expiry:
         if keys is None:
             progress.key_scan_at_s, progress.key_ordinal = self._loop.time() + self._key_scan_s, 0
             return False
-        now_ms = self.now_ms()
+        now_ms = self._passed_ms()
         before_ms = now_ms - self.rules.keys_ttl_ms + 1
         if keys.oldest_at_ms < before_ms:
             command = ForgetKeys(now_ms, before_ms, progress.key_ordinal, keys.last)

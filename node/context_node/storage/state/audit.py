@@ -43,8 +43,11 @@ def oldest_first(first: int, limit: int) -> Statement:
     return "SELECT number, event FROM audit WHERE number>=? ORDER BY number LIMIT ?", (first, limit)
 
 
-def newest_first(wanted: AuditFilter, before: tuple[int, int], limit: int) -> Statement:
-    """The query for the selected events whose (time, number) is below `before`."""
+def newest_first(
+    wanted: AuditFilter, before: tuple[int, int], limit: int, *, is_in_order: bool = True
+) -> Statement:
+    """The query for the selected events whose (time, number) is below `before`. `is_in_order`:
+    whether their times rise with their numbers, which saves sorting them."""
     where = ["(at, number)<(?, ?)", "at>=?", "substr(prefix, 1, ?)=?"]
     values: list[Any] = [*before, wanted.since_ms, len(wanted.prefix), wanted.prefix]
     for column, value in (
@@ -57,7 +60,8 @@ def newest_first(wanted: AuditFilter, before: tuple[int, int], limit: int) -> St
             where.append(f"{column}=?")
             values.append(value)
     selected = f"SELECT number, event FROM audit WHERE {' AND '.join(where)}"
-    return f"{selected} ORDER BY number DESC LIMIT ?", (*values, limit)
+    order = "number DESC" if is_in_order else "at DESC, number DESC"
+    return f"{selected} ORDER BY {order} LIMIT ?", (*values, limit)
 
 
 def read_events(rows: Iterable[Sequence[Any]]) -> list[NumberedEvent]:

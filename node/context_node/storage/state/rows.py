@@ -156,6 +156,7 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
     retention: RetentionState = RetentionState()
     keys_since_ms: int = 0
     erased_messages: int = 0
+    reached_ms: int = 0
 
 
 _machines = msgspec.msgpack.Decoder(MachineRecord)
@@ -180,6 +181,7 @@ def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Ap
         retention=machine.retention,
         keys_since_ms=machine.keys_since_ms,
         erased_messages=machine.erased_messages,
+        reached_ms=machine.reached_ms,
     )
     return Applied(index, term, conf_state, machine.clock_ms, _encode(record))
 
@@ -254,7 +256,7 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
     machine.has_trimmed, machine.restore = kept.has_trimmed, kept.restore
     machine.uploads = kept.uploads
     machine.retention, machine.keys_since_ms = kept.retention, kept.keys_since_ms
-    machine.erased_messages = kept.erased_messages
+    machine.erased_messages, machine.reached_ms = kept.erased_messages, kept.reached_ms
     for row in policies:
         stored = policy_decoder.decode(row.record)
         machine.policies[row.name] = parse_policy(stored.record, stored.users, stored.sizes)

@@ -1,0 +1,63 @@
+"""Repairs the times that a wrong clock has left in a shard."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from context_node.admission.scheduler import gather_all
+from context_node.contexts.api.errors import ContextNotFound, Unprocessable, accepted
+from context_node.contexts.shard.clock_resets import SKEW_MS, is_ahead
+from context_node.contexts.shard.commands import ResetClock, ResetTimes, Rules
+from context_node.contexts.shard.context import Context, read_meta
+from context_node.contexts.window.items import timestamp
+from context_node.replication.shards import SYSTEM_SHARD
+from context_node.service.lookups import stored_replica
+from context_node.service.routing import On, Operations, write
+
+CONTEXTS_PER_CALL = 2_000
+CONTEXTS_AT_ONCE = 50
+
+
+@dataclass(kw_only=True, eq=False)
+class ClockResets(Operations):
+    """See `contexts.shard.clock_resets`."""
+
+    rules: Rules
+    now_ms: Callable[[], int]
+
+    def check_shard(self, shard: int) -> None:
+        """Raises `Unprocessable` unless the cluster has this shard."""
+        if shard >= self.shards.count and shard != SYSTEM_SHARD:
+            raise Unprocessable(f"There is no shard {shard}.", shard=shard)
+
+    @write(On.SHARD_LEADER)
+    async def reset_clock(self, shard: int, confirmed_ms: int) -> int:
+        """Set the time of a shard to the present, and that of up to `CONTEXTS_PER_CALL` of its
+        contexts. Returns their number: call it until that is 0. Raises `Unprocessable` unless
+        `confirmed_ms`, the caller's own time, is the present one."""
+        replica = await stored_replica(self.shards, shard)
+        replica.machine.check_serves()
+        now_ms = self.now_ms()
+        if abs(confirmed_ms - now_ms) > SKEW_MS:
+            raise Unprocessable(
+                f"The caller's clock says {timestamp(confirmed_ms)}, and the node's"
+                f" {timestamp(now_ms)}. Correct the wrong one first."
+            )
+        if replica.machine.clock_ms > now_ms + SKEW_MS:
+            accepted(await replica.propose(ResetClock(now_ms)))
+        ahead: dict[str, None] = {}
+        async for stored in replica.scan():
+            meta = stored.meta if isinstance(stored, Context) else read_meta(stored.record)
+            if is_ahead(meta, self.now_ms()):
+                ahead[stored.id] = None
+                if len(ahead) == CONTEXTS_PER_CALL:
+                    break
+
+        async def reset(context_id: str) -> None:
+            with suppress(ContextNotFound):
+                accepted(await replica.propose(ResetTimes(context_id, self.now_ms(), self.rules)))
+
+        ids = list(ahead)
+        for first in range(0, len(ids), CONTEXTS_AT_ONCE):
+            await gather_all(map(reset, ids[first : first + CONTEXTS_AT_ONCE]))
+        return len(ids)
