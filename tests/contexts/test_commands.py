@@ -30,9 +30,11 @@ from context_node.contexts.shard.commands import (
     FailRun,
     FinishLoad,
     GrowMessage,
+    HideCopies,
     KeyUse,
     NewHead,
     NoteArchived,
+    Original,
     PatchMessageMetadata,
     PatchMetadataCommand,
     PinMessage,
@@ -233,11 +235,15 @@ GOLDEN: list[tuple[Command, str]] = [
     (MoveFile(1, b"d", "n"), "94ab66696c652d6d6f76652f3101c40164a16e"),
     (
         EraseMessage("c", 1, RULES, 7, 3, (StoredMessage(2, b"{}", b"i"),)),
-        "9aaf65726173652d6d6573736167652f31a1630194010203040703919502c4027b7dc4016990c095a0a0"
-        "a0a0a772657175657374c090",
+        "9caf65726173652d6d6573736167652f31a1630194010203040703919502c4027b7dc4016990c095a0a0"
+        "a0a0a772657175657374c09000c0",
     ),
     (ResetClock(1), "92ad72657365742d636c6f636b2f3101"),
     (ResetTimes("c", 1, RULES), "94ad72657365742d74696d65732f31a163019401020304"),
+    (
+        HideCopies(1, Original("c", b"a", 2), None),
+        "94ad686964652d636f706965732f310193a163c4016102c0",
+    ),
     (Compare(1, "m"), "93a9636f6d706172652f3101a16d"),
     (MarkNode(1, 2, 3, True, False, True), "97ab6e6f64652d6d61726b2f31010203c3c2c3"),
     (SetReplication(1, 2, 3), "94b17265706c69636174696f6e2d7365742f31010203"),

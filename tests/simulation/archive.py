@@ -6,10 +6,9 @@ has a gap, archived messages never change, and erased contexts never return.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from random import Random
-from typing import Any, NoReturn
 
 import msgspec
 
@@ -54,6 +53,9 @@ class SimulatedPostgres:
         self.messages: dict[Key, dict[int, ArchivedMessage]] = {}
         self.contexts: dict[Key, ArchivedContext] = {}
         self.policies: dict[str, bytes] = {}
+        self.files: dict[Key, set[bytes]] = {}
+        self.contents: set[bytes] = set()
+        """The digests of the files that were ever written. Each has one chunk."""
         self.confirmed: dict[Key, int] = {}
         """The greatest seq up to which each context was ever completely archived. Erased contexts
         stay here."""
@@ -246,10 +248,24 @@ class SimulatedArchive(Postgres):
         async with self._fenced_transaction(shard, term):
             self._server.policies.update({name: data for name, _, data in policies})
 
-    async def add_files(self, *_: Any, **__: Any) -> NoReturn:
-        raise AssertionError("simulated messages have no files")
+    async def add_files(
+        self, shard: int, term: int, context: Key, sizes: Mapping[bytes, int]
+    ) -> list[bytes]:
+        async with self._fenced_transaction(shard, term):
+            self._server.files.setdefault(context, set()).update(sizes)
+        return [digest for digest in sizes if digest not in self._server.contents]
 
-    put_chunks = keep_files = add_files
+    async def put_chunks(
+        self, shard: int, term: int, chunks: Sequence[tuple[bytes, int, bytes]]
+    ) -> None:
+        async with self._fenced_transaction(shard, term):
+            self._server.contents.update(digest for digest, _, _ in chunks)
+
+    async def keep_files(
+        self, shard: int, term: int, context: Key, digests: Sequence[bytes]
+    ) -> None:
+        async with self._fenced_transaction(shard, term):
+            self._server.files.setdefault(context, set()).intersection_update(digests)
 
     async def last_erasure(self, shard: int) -> int:
         return 0

@@ -83,7 +83,9 @@ def _behind(world: World) -> list[str]:
         ]
         for context in contexts:
             assert context is not None
-            meta = context.meta
+            meta, files = context.meta, world.archive.files if world.archive else {}
+            if files.get((context.id, meta.incarnation), set()) != context.files.keys():
+                found.append(f"the files of {context.id}")
             if limits.is_behind(meta, replica.machine.archive_epoch):
                 found.append(
                     f"{context.id} {meta.archive.seq} of {meta.last_seq}, trimmed to"

@@ -28,6 +28,7 @@ from context_node.replication.pending import OUTLIVE_ELECTIONS
 from context_node.replication.shards import shard_for
 from context_node.service.service import Service
 from simulation.growing import GrowingMessages
+from simulation.private_chats import PrivateChats
 from simulation.validator import Validator
 from simulation.world import ELECTION_TICKS, Life, World, settle
 from support.fault_runs.histories import (
@@ -100,6 +101,7 @@ class Clients:
         self._questions: list[Question] = []
         self._count = count
         self.growing = GrowingMessages(self)
+        self.private = PrivateChats(self)
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
@@ -120,8 +122,10 @@ class Clients:
                 await self._append(number, chosen)
             elif dice < 0.5:
                 await self._burst(number, chosen)
-            elif dice < 0.85:
+            elif dice < 0.8:
                 await self._look(number, chosen)
+            elif dice < 0.85:
+                await self.private.act(chosen)
             else:
                 await self._random_write(chosen)
 
@@ -410,6 +414,7 @@ class Clients:
         """After recovery: all nodes have the same histories, and these explain every response (H1,
         H2, H4, H5)."""
         await self.growing.validate_all()
+        await self.private.validate_all()
         for context, operations in sorted(by_context(self.operations).items()):
             for life in self.world.lives:
                 found = await self._history(life, context)

@@ -478,7 +478,7 @@ class Validator:
         self.mark("a joint configuration committed entries", bool(members.voters_outgoing))
 
     def applying(self, replica: Replica, committed: Sequence[tuple[int, int, int, bytes]]) -> None:
-        expected = replica.applied_index + 1
+        expected = replica.applied_index + len(replica.deferred) + 1
         for index, term, kind, data in committed:
             self.check(
                 index == expected,

@@ -369,6 +369,8 @@ class Scheduler:
         next_ms = next_run_ms(context.meta.window.run, now_ms, compactor.runs_per_hour)
         if next_ms > now_ms:
             due.at_ms = next_ms
+        elif replica.machine.is_hidden(context.id, context.meta):
+            due.at_ms = now_ms + AGAIN_MS
         elif compactor.is_worker != due.is_for_worker:
             due.is_for_worker, due.at_ms = compactor.is_worker, 0
         elif pause := pause_ms(compactor):

@@ -6,7 +6,7 @@ from typing import Any
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.shard.audit import NoteCall
-from context_node.contexts.shard.changes import NOTHING_FOUND, Changes, Found, rowid
+from context_node.contexts.shard.changes import NOTHING_FOUND, REWRITES_MAX, Changes, Found, rowid
 from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.commands import (
     AppendMessages,
@@ -18,6 +18,7 @@ from context_node.contexts.shard.commands import (
     FailRun,
     FinishLoad,
     GrowMessage,
+    HideCopies,
     KeyUse,
     NoteArchived,
     PatchMessageMetadata,
@@ -55,6 +56,7 @@ MakesRoom = (
     | WatchRetention
     | ForgetKeys
     | ResetClock
+    | HideCopies
     | ResetTimes
     | CountCuts
     | EndUpload
@@ -73,6 +75,7 @@ WithoutContext = (
     | WatchRetention
     | ForgetKeys
     | ResetClock
+    | HideCopies
 )
 """Commands that name no context."""
 
@@ -245,10 +248,15 @@ class AppliedRows:
             for seq, body, info in self._store.messages(ordinal, ranges)
         ]
 
-    def rewrites(self, ordinal: int) -> list[tuple[int, bytes]]:
-        rows = self._store.query("SELECT version, record FROM rewrites WHERE ordinal=?", (ordinal,))
+    def rewrites(self, ordinal: int, first: int, last: int) -> list[tuple[int, bytes]]:
+        rows = self._store.query(
+            "SELECT version, record FROM rewrites WHERE ordinal=? AND version BETWEEN ? AND ?"
+            " ORDER BY version DESC LIMIT ?",
+            (ordinal, first, last, REWRITES_MAX),
+        )
         changed = [row[1:] for row in self._changes.rewrites if row[0] == ordinal]
-        return sorted(dict(rows + changed).items())
+        changed = [row for row in changed if first <= row[0] <= last]
+        return sorted(dict(rows + changed).items())[-REWRITES_MAX:]
 
     def keys(self, ordinal: int) -> list[tuple[bytes, CommandResult]]:
         statement = "SELECT key, result FROM keys WHERE ordinal=? ORDER BY key"

@@ -19,7 +19,7 @@ Invariant: every future is completed, that of a write if necessary with `outcome
 """
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from context_node.contexts.api.errors import OutcomeUnknown, Unavailable
@@ -297,3 +297,27 @@ def _is_in_time(reader: Reader, tick: int) -> bool:
             Unavailable("This shard has no leader now; try again shortly.", retry_after_s=1)
         )
     return False
+
+
+class ApplyPace:
+    """Makes a node pause after each entry that has read a whole window, so that many of them take
+    neither the event loop nor the memory (S1). Only the appends of other shards go on then."""
+
+    PAUSE_S = 0.001
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.pauses_after: int | None = None
+        """The shard of that entry, during a pause."""
+        self.on_pause: Callable[[], None] = lambda: None
+        """Is called in each pause, to free memory."""
+        self._loop = loop
+
+    def pause(self, shard: int) -> None:
+        """Such an entry of this shard was applied."""
+        if self.pauses_after is None:
+            self._loop.call_later(self.PAUSE_S, self._end)
+        self.pauses_after = shard
+
+    def _end(self) -> None:
+        self.pauses_after = None
+        self.on_pause()

@@ -23,6 +23,7 @@ from context_node.contexts.api.views import Totals
 from context_node.contexts.apply.machine import Machine
 from context_node.contexts.shard.commands import (
     NEWEST,
+    AppendMessages,
     Command,
     Compare,
     NewerRevision,
@@ -55,6 +56,7 @@ from context_node.replication.command_needs import (
     needs_stored_rows,
 )
 from context_node.replication.pending import (
+    ApplyPace,
     HeldMessages,
     PendingReads,
     Proposal,
@@ -73,8 +75,11 @@ TOO_MANY_WRITES = "Too many writes are pending in this shard; try again shortly.
 FULL_RETRY_S = 5
 """Delay before the retry of a write that a full disk refused. Space comes back only slowly."""
 
-DEFER_S = 0.01
-"""Delay before a replica tries again to apply an entry that needs a flush."""
+DEFER_S = 0.002
+"""Delay before a replica tries again to apply an entry that had to wait."""
+
+LOADED_BYTES_MAX = 1 << 20
+"""Size of the messages that entries may load in a row before other work has its turn."""
 
 SCANNED_AT_ONCE = 200
 """Number of contexts that a scan yields before other tasks run."""
@@ -104,6 +109,7 @@ class Replica:
     - `on_compared`: a `Compare` entry with this mark was applied, and it is the entry at
       `applied_index`.
     - `level`: the feature level. Commands of a later revision may not be proposed.
+    - `pace`: shared by the replicas of a node. Without it there are no pauses.
     """
 
     def __init__(
@@ -121,6 +127,7 @@ class Replica:
         on_compared: Callable[["Replica", str], None] = lambda _replica, _mark: None,
         options: ReplicaOptions = ReplicaOptions(),
         level: Callable[[], int] = lambda: NEWEST,
+        pace: ApplyPace | None = None,
     ) -> None:
         self.shard = shard
         self.group = group
@@ -167,6 +174,9 @@ class Replica:
         self.used: dict[str, None] = {}
         """The ids that `context` was asked for since `ContextCache` took them."""
         self._loop = loop
+        self._pace = pace
+        self._loaded_bytes = 0
+        """Size of the messages that were read for windows since `apply` began."""
         self._on_work = on_work
         self._on_event = on_event
         self._on_storage_error = on_storage_error
@@ -177,7 +187,7 @@ class Replica:
         """The mark of the `Compare` that was just applied."""
         self.deferred: Sequence[CommittedEntry] = ()
         """Committed entries that wait, because the first needs a flush and a worker uses the
-        database."""
+        database, or for the end of a pause (`ApplyPace`)."""
         self.ticks = 0
         """Ticks that this replica has received."""
         self.announced = SnapshotAnnouncements(group)
@@ -321,6 +331,7 @@ class Replica:
         """Apply committed entries in order and complete the writes that this replica proposed."""
         if self.deferred:
             committed, self.deferred = [*self.deferred, *committed], ()
+        self._loaded_bytes = 0
         for position, (index, term, kind, data) in enumerate(committed):
             proposal = self._proposals.at(index)
             if kind != EntryKind.NORMAL:
@@ -346,6 +357,9 @@ class Replica:
         """Returns False, with nothing changed, if the command must wait."""
         is_own = proposal is not None and proposal.term == term
         command = proposal.command if proposal is not None and is_own else self._decode(data)
+        after = None if self._pace is None else self._pace.pauses_after
+        if after is not None and (after == self.shard or type(command) is not AppendMessages):
+            return False
         reads_rows = needs_stored_rows(command, self.machine)
         if reads_rows:
             if self.storing.locked():
@@ -366,10 +380,14 @@ class Replica:
             self._on_event(self, Event("configured", command.context_id))
         elif type(command) is Compare:
             self._compared = command.mark
-        if reads_rows:
-            # Readers take earlier messages and windows from the database.
-            self.applied_index, self.applied_term = index, term
-            self.flush()
+        if reads_rows or self._loaded_bytes > LOADED_BYTES_MAX:
+            if self._pace is not None:
+                self._pace.pause(self.shard)
+            # Readers take earlier messages and windows from the database. And only a window that
+            # is stored can leave memory.
+            if not self.storing.locked():
+                self.applied_index, self.applied_term = index, term
+                self.flush()
         if proposal is not None and is_own and not proposal.result.done():
             proposal.result.set_result(result)
         return True
@@ -534,7 +552,9 @@ class Replica:
     def _read_rows(self, ordinal: int, ranges: list[Range]) -> list[BodyInfoRow]:
         if self.failure is not None and ranges:
             raise RowsGone(self.failure, retry_after_s=1)
-        return self.store.messages(ordinal, ranges)
+        rows = self.store.messages(ordinal, ranges)
+        self._loaded_bytes += sum([len(body) for _, body, _ in rows])
+        return rows
 
     # --- storing ------------------------------------------------------------------------------
 

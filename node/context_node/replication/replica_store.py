@@ -16,6 +16,7 @@ from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.shard.shard_state import Event
 from context_node.raft import ConfState, Group, HardState
 from context_node.replication.engine import Engine
+from context_node.replication.pending import ApplyPace
 from context_node.replication.replica import Replica, ReplicaOptions
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD, replica_id_on
@@ -73,6 +74,7 @@ class ReplicaStore:
         """By shard: the paths of its databases in quarantine."""
         self._releasing = asyncio.Lock()
         self._options = options
+        self.pace = ApplyPace(loop)
         self._loop = loop
         self._random_bytes = random_bytes
         self._worker = worker
@@ -290,6 +292,7 @@ class ReplicaStore:
             on_compared=self._on_compared,
             level=self._level,
             options=self._options,
+            pace=self.pace,
         )
 
     async def create_replica(self, shard: int, replica_id: int) -> None:

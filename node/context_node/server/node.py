@@ -342,6 +342,7 @@ class Node:
             self.store.fail,
             phase,
         )
+        self.store.pace.on_pause = self.maintenance.cache.shrink
         if not notes.was_clean:
             # The last process may have ended between a purge and its vacuum.
             self.maintenance.vacuum.note_purge()
@@ -363,6 +364,7 @@ class Node:
         if self.file_mover is not None:
             self.tasks.spawn(self.file_mover.run(), "file mover")
         self.tasks.spawn(self.expiry.run(), "expiry")
+        self.tasks.spawn(self.service.erasures.keep_finishing(), "erasures")
         if self.cluster is None:
             await self.service.policies.reconcile()
         else:

@@ -44,13 +44,14 @@ interval between its checks."""
 
 
 async def find_context(
-    shards: ShardDirectory, context_id: str, local: int | None = None
+    shards: ShardDirectory, context_id: str, local: int | None = None, *, erases: bool = False
 ) -> tuple[Replica, Context]:
     """The context with every acknowledged write (H5), and its replica on this node.
 
     `local` makes the read local instead of linearizable: it is the minimum version that this
     replica must have (0: any), regardless of other replicas. Raises `ContextNotFound`, and
-    `Unavailable` after `LOCAL_WAIT_S` without that version.
+    `Unavailable` after `LOCAL_WAIT_S` without that version. Unless the caller `erases`, it waits
+    as `until_visible` does.
     """
     replica = shards.replica_for(context_id)
     if local is None:
@@ -71,9 +72,29 @@ async def find_context(
                 )
             await asyncio.sleep(LOCAL_LOOK_S)
             context = replica.context(context_id)
+    if replica.machine.erasing and not erases:
+        context = await until_visible(replica, context_id)
     if context is None:
         raise not_found(context_id)
     return replica, context
+
+
+async def until_visible(replica: Replica, context_id: str) -> Context | None:
+    """The context, once it has lost the messages whose erasure has begun; None if it does not
+    exist. Raises `Unavailable` after `LOCAL_WAIT_S`."""
+    loop = asyncio.get_running_loop()
+    until = loop.time() + LOCAL_WAIT_S
+    while context := replica.context(context_id):
+        if not replica.machine.is_hidden(context_id, context.meta):
+            break
+        if loop.time() >= until or replica.failure is not None:
+            raise Unavailable(
+                "A message of this context is being erased; try again shortly.",
+                retry_after_s=1,
+                why="erasing",
+            )
+        await asyncio.sleep(LOCAL_LOOK_S)
+    return context
 
 
 def require_context(replica: Replica, context_id: str) -> Context:
@@ -155,7 +176,7 @@ def context_view(
         tombstoned_at=None if meta.tombstoned_at_ms is None else timestamp(meta.tombstoned_at_ms),
         usage={each.model: UsageSum(*each.counts) for each in meta.history.usage},
         last_message_at=timestamp(meta.last_message_at_ms) if meta.last_seq else None,
-        preview=meta.history.preview.text or None,
+        preview=None if state.is_hidden(context_id, meta) else meta.history.preview.text or None,
         forked_from=None if lineage is None else ForkedFrom(lineage.source_id, lineage.seq),
         model=config.alias or config.model or UNSET,
         model_family=config.model if config.alias else UNSET,

@@ -2,6 +2,7 @@
 
 from simulation.mutants import (
     archive,
+    clocks,
     corruption,
     growing,
     members,
@@ -21,6 +22,7 @@ MUTANTS: tuple[Mutant, ...] = (
     *archive.MUTANTS,
     *growing.MUTANTS,
     *corruption.MUTANTS,
+    *clocks.MUTANTS,
 )
 
 __all__ = ["MUTANTS", "Mutant", "plant"]

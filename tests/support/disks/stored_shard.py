@@ -353,7 +353,9 @@ class StoredShard:
         context = self.context(context_id)
         assert context is not None
         ordinal = context.ordinal
-        records = {at: read_rewrite(record) for at, record in _Rows(self).rewrites(ordinal)}
+        records = {
+            at: read_rewrite(record) for at, record in _Rows(self).rewrites(ordinal, 0, 1 << 62)
+        }
         at = max((each for each in records if each <= version), default=None)
         rewrite = None if at is None else records[at]
         extents = []
@@ -407,10 +409,9 @@ class _Rows:
     ) -> list[tuple[int, bytes, bytes]]:
         return self._shard.rows(ordinal, ranges)
 
-    def rewrites(self, ordinal: int) -> list[tuple[int, bytes]]:
-        return sorted(
-            (at, row) for (owner, at), row in self._shard.rewrites.items() if owner == ordinal
-        )
+    def rewrites(self, ordinal: int, first: int, last: int) -> list[tuple[int, bytes]]:
+        rows = self._shard.rewrites.items()
+        return sorted((at, row) for (of, at), row in rows if of == ordinal and first <= at <= last)
 
     def keys(self, ordinal: int) -> list[tuple[bytes, CommandResult]]:
         rows = self._shard.keys.items()

@@ -14,6 +14,7 @@ from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
+from context_node.contexts.api.errors import Stale
 from context_node.contexts.api.results import Appended, CommandResult, Done, Rewritten
 from context_node.contexts.apply.archive_positions import bring_back
 from context_node.contexts.apply.checks import check_seq
@@ -24,7 +25,7 @@ from context_node.contexts.apply.rewrites import restored_item
 from context_node.contexts.compaction.identifier_lists import without_lists
 from context_node.contexts.compaction.plan import Plan, compact
 from context_node.contexts.shard.branches import Branch
-from context_node.contexts.shard.changes import Found, StoredRows, rowid
+from context_node.contexts.shard.changes import REWRITES_MAX, Found, StoredRows, rowid
 from context_node.contexts.shard.commands import EraseMessage, Recount, StoredMessage
 from context_node.contexts.shard.context import Context, ContextMeta, Preview
 from context_node.contexts.shard.erasures import Erasure, all_redacted, erased_seqs, redacted
@@ -215,10 +216,13 @@ def uncounted(context: Context, items: Sequence[Item]) -> list[Item]:
     ]
 
 
-def past_records(context: Context, rows: StoredRows) -> Iterator[tuple[int, int, RewriteRecord]]:
-    """(version, head, record) of a context's past windows, the newest first."""
-    head = 0
-    for version, encoded in reversed(rows.rewrites(context.ordinal)):
+def past_records(
+    context: Context, rows: StoredRows, first: int = 0, last: int | None = None
+) -> Iterator[tuple[int, int, RewriteRecord]]:
+    """(version, head, record) of a context's past windows in [first, last], the newest first, and
+    at most `REWRITES_MAX`."""
+    head, last = 0, context.meta.version if last is None else last
+    for version, encoded in reversed(rows.rewrites(context.ordinal, first, last)):
         record = read_rewrite(encoded)
         if record.last_seq >= 0:  # The record of a restore is for the same branch as the next.
             head = record.head_seq
@@ -333,16 +337,17 @@ def erase(
         return Rewritten(meta.version), None
     assert rows is not None
     scope = ErasureScope.of(context, command.seq)
+    if command.last_version is not None:
+        _erase_past(state, context, command, scope, rows)
+        return Done(), None
+    if len(rows.rewrites(context.ordinal, command.first_version, meta.version)) == REWRITES_MAX:
+        raise Stale("The context has more past windows than one command reads.")
     _note(meta, scope)
     _erase_messages(state, context, scope, rows)
     drop_files(state, context, scope.seq)
-    versions = _erase_past_windows(state, context, scope, rows)
-    patched = rows.patched(context.ordinal, scope.seq)
-    for key, result in rows.keys(context.ordinal):
-        if _had_text(result, scope, versions, was_patched=patched is not None):
-            state.changes.erased_keys.append((context.ordinal, key))
+    _erase_past(state, context, command, scope, rows)
     _rewrite_window(state, context, command, scope, rows)
-    if patched is not None:
+    if (patched := rows.patched(context.ordinal, scope.seq)) is not None:
         clear_row(state, context, patched)
     state.record_erasure(context, command.actor, scope.seq)
     state.erased_messages += 1
@@ -381,12 +386,17 @@ def _erase_messages(
             changes.messages.append((rowid(ordinal, seq), new.body, new.info))
 
 
-def _erase_past_windows(
-    state: ShardState, context: Context, scope: ErasureScope, rows: StoredRows
-) -> set[int]:
-    """Returns the versions of the rewrites that gave an erased summary."""
-    versions: set[int] = set()
-    for version, head, old in past_records(context, rows):
+def _erase_past(
+    state: ShardState,
+    context: Context,
+    command: EraseMessage,
+    scope: ErasureScope,
+    rows: StoredRows,
+) -> None:
+    """Take the message from the command's past windows, and from the digests of keys."""
+    versions: set[int] = set()  # of the rewrites that gave an erased summary
+    records = past_records(context, rows, command.first_version, command.last_version)
+    for version, head, old in records:
         if (lost := scope.on(context.meta.tree.branch(head))) is None:
             continue
         versions.update(each.origin[0] for each in own_summaries(old) if lost.reaches(each))
@@ -395,7 +405,10 @@ def _erase_past_windows(
             ranges = merged([*old.uncovered, *uncovered(old.extents, lost)])
             new = replace(old, extents=extents, uncovered=tuple(ranges))
             state.changes.rewrites.append((context.ordinal, version, encode_rewrite(new)))
-    return versions
+    was_patched = rows.patched(context.ordinal, scope.seq) is not None
+    for key, result in rows.keys(context.ordinal):
+        if _had_text(result, scope, versions, was_patched=was_patched):
+            state.changes.erased_keys.append((context.ordinal, key))
 
 
 def _had_text(

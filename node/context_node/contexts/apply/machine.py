@@ -33,7 +33,7 @@ from context_node.contexts.apply.pins import pin
 from context_node.contexts.apply.recounts import recounted_items
 from context_node.contexts.apply.rewrites import begin_run, fail_run, rebuild, replace_messages
 from context_node.contexts.apply.switches import switch_branch
-from context_node.contexts.shard.audit import NoteCall
+from context_node.contexts.shard.audit import Actor, NoteCall
 from context_node.contexts.shard.changes import NOTHING_FOUND, Found
 from context_node.contexts.shard.clock_resets import reset_times
 from context_node.contexts.shard.cluster_state import (
@@ -57,6 +57,7 @@ from context_node.contexts.shard.commands import (
     FailRun,
     FinishLoad,
     GrowMessage,
+    HideCopies,
     KeyedWrite,
     NoteArchived,
     PatchMessageMetadata,
@@ -165,6 +166,12 @@ class Machine(ShardState):
                 return self._purge(command)
             case EraseMessage():
                 return erase(self, command, found)
+            case HideCopies(actor=None):
+                self.erasing.pop(command.original, None)
+                return Done(), None
+            case HideCopies(actor=Actor() as actor):
+                self.erasing.setdefault(command.original, actor)
+                return Done(), None
             case UseArchive():
                 return use_archive(self, command), None
             case NoteArchived():

@@ -6,7 +6,7 @@ that moment neither loses nor repeats any.
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.api.results import CommandResult
@@ -36,6 +36,10 @@ def rowid(ordinal: int, seq: int) -> int:
     return ordinal << SEQ_BITS | seq
 
 
+REWRITES_MAX: Final = 1_000
+"""Number of past windows that one command reads."""
+
+
 class StoredRows(Protocol):
     """A database that has all applied changes, so that every replica reads the same."""
 
@@ -43,8 +47,9 @@ class StoredRows(Protocol):
         """The messages in these ranges of seq (inclusive), without trimmed ones."""
         ...
 
-    def rewrites(self, ordinal: int) -> Sequence[tuple[int, bytes]]:
-        """(version, record) of the context's rewrites, ascending."""
+    def rewrites(self, ordinal: int, first: int, last: int) -> Sequence[tuple[int, bytes]]:
+        """(version, record) of the context's newest `REWRITES_MAX` rewrites in [first, last],
+        ascending."""
         ...
 
     def keys(self, ordinal: int) -> Sequence[tuple[bytes, CommandResult]]:

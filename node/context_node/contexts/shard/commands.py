@@ -308,6 +308,10 @@ class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
     basis: Basis | None = None
     recounts: tuple[Recount, ...] = ()
     """The counts for what returns, if the context has changed its model."""
+    first_version: int = 0
+    """The past windows before this version have lost the message already."""
+    last_version: int | None = None
+    """If given, only the past windows up to this version lose it, and a later command goes on."""
 
 
 class Archived(msgspec.Struct, frozen=True, array_like=True):
@@ -459,6 +463,24 @@ class Compare(msgspec.Struct, frozen=True, array_like=True, tag="compare/1"):
     mark: str
 
 
+class Original(msgspec.Struct, frozen=True, array_like=True):
+    """Names one message in all forks of a family."""
+
+    root_id: str
+    appender_id: bytes
+    """See `appender_id`."""
+    seq: int
+
+
+class HideCopies(msgspec.Struct, frozen=True, array_like=True, tag="hide-copies/1"):
+    """Hide each context with a copy of a message until its own `EraseMessage`, which `actor` has
+    asked for. Without `actor`: no copy is left."""
+
+    at_ms: int
+    original: Original
+    actor: Actor | None
+
+
 class ResetClock(msgspec.Struct, frozen=True, array_like=True, tag="reset-clock/1"):
     """Set the shard's time to `at_ms`. No other command makes it go back."""
 
@@ -507,6 +529,7 @@ Command = (
     | FileCommand
     | Compare
     | ResetClock
+    | HideCopies
     | NoteCall
     | WatchRetention
     | ForgetKeys

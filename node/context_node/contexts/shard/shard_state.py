@@ -14,9 +14,10 @@ from context_node.contexts.api.results import CommandResult
 from context_node.contexts.compaction.explanations import UNCHANGED, Why, diff_extents
 from context_node.contexts.compaction.plan import NOTHING, Outcome, Plan, compact, resolve_ratios
 from context_node.contexts.shard.audit import ERASE_MESSAGE, PURGE, Actor, AuditEvent, subject_hash
+from context_node.contexts.shard.branches import appender_id
 from context_node.contexts.shard.changes import Changes, Found
 from context_node.contexts.shard.cluster_state import ClusterState
-from context_node.contexts.shard.commands import ContextCommand, KeyUse, Rules
+from context_node.contexts.shard.commands import ContextCommand, KeyUse, Original, Rules
 from context_node.contexts.shard.context import (
     ArchivePosition,
     Config,
@@ -26,7 +27,7 @@ from context_node.contexts.shard.context import (
     adopt_preamble,
     messages_budget,
 )
-from context_node.contexts.shard.erasures import ERASED_DIGEST
+from context_node.contexts.shard.erasures import ERASED_DIGEST, erased_seqs
 from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.loads import RestoreProgress
 from context_node.contexts.shard.past_windows import rewrite_record
@@ -88,6 +89,8 @@ class ShardState:
         self.erasures: dict[tuple[str, int], None] = {}
         """Purged contexts, as (id, incarnation), that the archive may still hold; oldest purge
         first."""
+        self.erasing: dict[Original, Actor] = {}
+        """The messages whose copies are being erased, and for whom; see `is_hidden`."""
         self.erased_messages = 0
         """The number of commands that have erased a message. A backup notices them by it."""
         self.archive_id = ""
@@ -120,6 +123,15 @@ class ShardState:
                 retry_after_s=5,
                 why="restoring",
             )
+
+    def is_hidden(self, context_id: str, meta: ContextMeta) -> bool:
+        """Whether a context still has a message whose erasure has begun. Nothing of its text may be
+        read then, because summaries and previews may have that message too."""
+        return bool(self.erasing) and any(
+            has_copy(context_id, meta, original)
+            and original.seq not in erased_seqs(meta.history.erasures)
+            for original in self.erasing
+        )
 
     def known_key(
         self, context: Context, use: KeyUse | None, rules: Rules, found: Found
@@ -351,6 +363,16 @@ class ShardState:
         context.meta.revision += 1
         context.meta.updated_at_ms = self.clock_ms
         self.changes.touch(context)
+
+
+def has_copy(context_id: str, meta: ContextMeta, original: Original) -> bool:
+    """Whether a context has a message, or its tombstone."""
+    seq = original.seq
+    return (
+        seq <= meta.last_seq
+        and not meta.omits(seq)
+        and original.appender_id == appender_id(context_id, meta.created_at_ms, meta.lineage, seq)
+    )
 
 
 def compaction_event(context: Context) -> Event:

@@ -53,7 +53,7 @@ from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.service.appends.eviction_orders import eviction_order, may_overflow
 from context_node.service.history import HistoryReader
-from context_node.service.lookups import find_seq, require_context
+from context_node.service.lookups import find_seq, require_context, until_visible
 from context_node.service.preparation import (
     MessagePreparer,
     count_open_cuts,
@@ -200,6 +200,8 @@ class Appends(Operations):
             if request.create
             else None
         )
+        if replica.machine.erasing:  # The response may have the window.
+            await until_visible(replica, context_id)
         config = await self._find_config(replica, context_id, create)
         messages = await self.preparer.make(
             request.messages,

@@ -1,12 +1,14 @@
 """Erases one message of a context, and all copies of it.
 
 Forks have copies of the message, in any shard. Their lineage finds them, and each gets a command of
-its own. A fork that is still being copied begins again.
+its own. Their shards hide them before the first of these commands, and finish the erasure if its
+caller does not. A fork that is still being copied begins again.
 """
 
+import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import cast
 
@@ -15,9 +17,11 @@ from msgspec.structs import replace
 
 from context_node.admission.scheduler import gather_all, next_slice
 from context_node.contexts.api.errors import (
+    ApiError,
     ArchiveUnavailable,
     ContextNotFound,
     Stale,
+    Unavailable,
     Unprocessable,
     accepted,
 )
@@ -32,33 +36,41 @@ from context_node.contexts.apply.erasures import (
 )
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
 from context_node.contexts.shard.branches import Branch, Lineage, ancestor_id, appender_id
-from context_node.contexts.shard.commands import EraseMessage, Recount, Rules, StoredMessage
+from context_node.contexts.shard.changes import REWRITES_MAX
+from context_node.contexts.shard.commands import (
+    EraseMessage,
+    HideCopies,
+    Original,
+    Recount,
+    Rules,
+    StoredMessage,
+)
 from context_node.contexts.shard.context import Context, ContextMeta
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.list_filter import Family, ListFilter, family_of
-from context_node.contexts.shard.shard_state import not_found
+from context_node.contexts.shard.shard_state import has_copy, not_found
 from context_node.replication.command_needs import AppliedRows
 from context_node.replication.replica import Replica
+from context_node.replication.shards import shard_for
 from context_node.service.files.files import Files
-from context_node.service.lookups import find_context
+from context_node.service.lookups import find_context, require_context
 from context_node.service.reads.lists import find_positions, stored_meta
 from context_node.service.routing import On, Operations, Proposer, read, write
 from context_node.service.windows.loader import WindowLoader
+from context_node.storage.errors import StorageError
 
 FORKS_PER_SLICE = 100
 """Number of forks that are examined before other requests may run."""
 
 ERASURES_AT_ONCE = 8
+"""Number of calls that one erasure has under way. Each leader takes one at a time."""
 
+LONG_VERSIONS = REWRITES_MAX // 2
+"""Number of past windows from which their erasure takes commands of its own."""
 
-class Original(msgspec.Struct, frozen=True, array_like=True):
-    """Names one message in all forks of a family."""
-
-    root_id: str
-    appender_id: bytes
-    """See `appender_id`."""
-    seq: int
+FINISH_S = 5.0
+"""Time after which a shard's leader takes over an erasure that has begun."""
 
 
 class Holder(msgspec.Struct, frozen=True, array_like=True):
@@ -69,6 +81,8 @@ class Holder(msgspec.Struct, frozen=True, array_like=True):
     is_appender: bool
     """Whether the message was appended to it."""
     is_erased: bool
+    is_long: bool
+    """Whether its erasure may take several commands."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -80,6 +94,8 @@ class MessageErasures(Operations):
     proposer: Proposer
     rules: Rules
     now_ms: Callable[[], int]
+    _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """An erasure holds a whole window in memory, so a node makes one at a time."""
 
     async def erase_message(
         self,
@@ -98,23 +114,74 @@ class MessageErasures(Operations):
         original, own = await self.find_original(context_id, seq)
         if actor.prefix and not own.is_appender:
             _check_prefix(await self._holders(original), actor.prefix, seq)
+        left = [own]
+        with suppress(Unavailable):  # This context can lose its copy all the same.
+            left = await self._unerased(original)
+        is_one_command = all(each.id == context_id and not each.is_long for each in left)
+        hiding = (
+            []
+            if is_one_command
+            else sorted({shard_for(each.id, self.shards.count) for each in left})
+        )
+        with suppress(Unavailable):
+            await gather_all(self.hide_copies(shard, original, actor) for shard in hiding)
         result = await self.erase_copy(context_id, own.incarnation, seq, actor)
+        # Clients may fork a holder until it is hidden.
+        while left := await self._unerased(original):
+            await self._erase_all(left, seq, actor, on_progress)
+        await gather_all(self.hide_copies(shard, original, None) for shard in hiding)
+        return result
 
+    async def keep_finishing(self) -> None:
+        """Finish the erasures whose callers have not, in the shards that this node leads. Runs
+        until cancelled."""
+        seen: list[tuple[int, Original, Actor]] = []
+        while True:
+            await asyncio.sleep(FINISH_S)
+            for shard, original, actor in seen:
+                with suppress(ApiError, StorageError):  # The next round or leader repeats it.
+                    await self._finish(shard, original, actor)
+            led = [one for one in self.shards.all() if one.leads]
+            seen = [(one.shard, *each) for one in led for each in one.machine.erasing.items()]
+
+    async def _finish(self, shard: int, original: Original, actor: Actor) -> None:
+        if original not in self.shards.replica(shard).machine.erasing:
+            return
+        # Its own contexts come first, so that they do not stay hidden while another shard is down.
+        own = [each for each in await self.find_holders(shard, original) if not each.is_erased]
+        await self._erase_all(own, original.seq, actor)
+        while left := await self._unerased(original):
+            await self._erase_all(left, original.seq, actor)
+        await self.hide_copies(shard, original, None)
+
+    async def _erase_all(
+        self,
+        holders: list[Holder],
+        seq: int,
+        actor: Actor,
+        on_progress: Callable[[], None] = lambda: None,
+    ) -> None:
         async def erase(holder: Holder) -> None:
             with suppress(ContextNotFound):
                 await self.erase_copy(holder.id, holder.incarnation, seq, actor)
 
-        # Clients may fork a holder until its turn comes.
-        while left := [each for each in await self._holders(original) if not each.is_erased]:
-            for first in range(0, len(left), ERASURES_AT_ONCE):
-                await gather_all(map(erase, left[first : first + ERASURES_AT_ONCE]))
-                on_progress()
-        return result
+        for first in range(0, len(holders), ERASURES_AT_ONCE):
+            await gather_all(map(erase, holders[first : first + ERASURES_AT_ONCE]))
+            on_progress()
+
+    async def _unerased(self, original: Original) -> list[Holder]:
+        return [each for each in await self._holders(original) if not each.is_erased]
+
+    @write(On.SHARD_LEADER)
+    async def hide_copies(self, shard: int, original: Original, actor: Actor | None) -> None:
+        """See `HideCopies`."""
+        command = HideCopies(self.now_ms(), original, actor)
+        accepted(await self.shards.replica(shard).propose(command))
 
     @read(On.SHARD_REPLICA)
     async def find_original(self, context_id: str, seq: int) -> tuple[Original, Holder]:
         """Message `seq` of a context. Raises `MessageNotFound`."""
-        _, context = await find_context(self.shards, context_id)
+        _, context = await find_context(self.shards, context_id, erases=True)
         meta = context.meta
         check_seq(meta, seq)
         appender = appender_id(context_id, meta.created_at_ms, meta.lineage, seq)
@@ -150,9 +217,10 @@ class MessageErasures(Operations):
         self, context_id: str, incarnation: int, seq: int, actor: Actor
     ) -> Rewritten:
         """Erase a message in one context."""
-        replica, _ = await find_context(self.shards, context_id)
+        replica, _ = await find_context(self.shards, context_id, erases=True)
         attempt = partial(self._erase_message, replica, context_id, incarnation, seq, actor)
-        return await self.proposer.repeat(context_id, attempt)
+        async with self._turn:
+            return await self.proposer.repeat(context_id, attempt)
 
     async def erase_restored(
         self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor
@@ -170,21 +238,17 @@ class MessageErasures(Operations):
         if context is None or context.meta.incarnation != incarnation:
             raise not_found(context_id)
         check_seq(context.meta, seq)
+        command = EraseMessage(context_id, self.now_ms(), self.rules, incarnation, seq, actor=actor)
+        if first_version := await _erase_past_windows(replica, context, command):
+            context = require_context(replica, context_id)
         # Messages that are trimmed from now on would not return.
         basis = replace(
             model_basis(context.meta.config), trimmed_seq=context.meta.archive.trimmed_seq
         )
         archived = await self._archived_copies(replica, context, ErasureScope.of(context, seq))
-        command = EraseMessage(
-            context_id=context_id,
-            at_ms=self.now_ms(),
-            rules=self.rules,
-            incarnation=incarnation,
-            seq=seq,
-            archived=archived,
-            actor=actor,
-            basis=basis,
-            recounts=await self._recounts(replica, context, seq, archived),
+        recounts = await self._recounts(replica, context, seq, archived)
+        command = replace(
+            command, archived=archived, basis=basis, recounts=recounts, first_version=first_version
         )
         return cast(Rewritten, accepted(await replica.propose(command)))
 
@@ -226,6 +290,26 @@ class MessageErasures(Operations):
         return await self.loader.recounts(context, sealed)
 
 
+async def _erase_past_windows(replica: Replica, context: Context, command: EraseMessage) -> int:
+    """Erase a message in the past windows of a context that has too many for one command. Returns
+    `EraseMessage.first_version`.
+
+    The newest come first, because they name the summaries of earlier ones. Two steps have one
+    window in common: the record of a restore has the branch of the next."""
+    newest = last = context.meta.version
+    while last >= LONG_VERSIONS or last < newest:
+        rows = AppliedRows(replica.store, replica.machine.changes).rewrites(
+            context.ordinal, 0, last
+        )
+        if last == newest and len(rows) < LONG_VERSIONS:
+            break
+        accepted(await replica.propose(replace(command, last_version=last)))
+        if len(rows) < REWRITES_MAX:
+            return newest
+        last = rows[0][0]
+    return 0
+
+
 def _is_copy(fork: Lineage, original: Original) -> bool:
     """Whether a fork has the message from one of its ancestors."""
     seq = original.seq
@@ -241,13 +325,7 @@ def _holders_among(replica: Replica, ids: list[str], original: Original) -> list
     for context_id in ids:
         context = replica.machine.contexts.get(context_id)
         meta = stored_meta(replica, context_id) if context is None else context.meta
-        if (
-            meta is not None
-            and original.seq <= meta.last_seq
-            and not meta.omits(original.seq)
-            and original.appender_id
-            == appender_id(context_id, meta.created_at_ms, meta.lineage, original.seq)
-        ):
+        if meta is not None and has_copy(context_id, meta, original):
             holders.append(_holder(context_id, meta, original))
     return holders
 
@@ -255,7 +333,9 @@ def _holders_among(replica: Replica, ids: list[str], original: Original) -> list
 def _holder(context_id: str, meta: ContextMeta, original: Original) -> Holder:
     is_appender = ancestor_id(context_id, meta.created_at_ms) == original.appender_id
     is_erased = original.seq in erased_seqs(meta.history.erasures)
-    return Holder(context_id, meta.incarnation, is_appender, is_erased)
+    return Holder(
+        context_id, meta.incarnation, is_appender, is_erased, meta.version >= LONG_VERSIONS
+    )
 
 
 def _check_prefix(holders: list[Holder], prefix: str, seq: int) -> None:

@@ -345,7 +345,8 @@ def _holder(replica: Replica, context: Context, seq: int) -> Context | None:
     """The context as it is now; None if it was purged, or the message erased."""
     if (present := same_context(replica, context)) is None:
         return None
-    return None if seq in erased_seqs(present.meta.history.erasures) else present
+    is_erased = seq in erased_seqs(present.meta.history.erasures)
+    return None if is_erased or replica.machine.is_hidden(present.id, present.meta) else present
 
 
 def _with_snippet(hit: Hit, body: bytes, weights: Mapping[str, float]) -> Hit:

@@ -14,8 +14,10 @@ import msgspec
 
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.apply.machine import Machine
+from context_node.contexts.shard.audit import Actor
 from context_node.contexts.shard.changes import Changes, LoadedBatch
 from context_node.contexts.shard.cluster_state import ClusterState
+from context_node.contexts.shard.commands import Original
 from context_node.contexts.shard.context import (
     ContextMeta,
     context_size_bytes,
@@ -157,6 +159,7 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
     keys_since_ms: int = 0
     erased_messages: int = 0
     reached_ms: int = 0
+    erasing: tuple[tuple[Original, Actor], ...] = ()
 
 
 _machines = msgspec.msgpack.Decoder(MachineRecord)
@@ -182,6 +185,7 @@ def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Ap
         keys_since_ms=machine.keys_since_ms,
         erased_messages=machine.erased_messages,
         reached_ms=machine.reached_ms,
+        erasing=tuple(machine.erasing.items()),
     )
     return Applied(index, term, conf_state, machine.clock_ms, _encode(record))
 
@@ -254,7 +258,7 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
     machine.erasures = dict.fromkeys(kept.erasures)
     machine.archive_id, machine.archive_epoch = kept.archive_id, kept.archive_epoch
     machine.has_trimmed, machine.restore = kept.has_trimmed, kept.restore
-    machine.uploads = kept.uploads
+    machine.uploads, machine.erasing = kept.uploads, dict(kept.erasing)
     machine.retention, machine.keys_since_ms = kept.retention, kept.keys_since_ms
     machine.erased_messages, machine.reached_ms = kept.erased_messages, kept.reached_ms
     for row in policies:

@@ -1,0 +1,143 @@
+"""Clients whose chats have a file, forks and a retention, and who erase their first message.
+
+With one wrong clock, no chat expires early and none gets a wrong time. An erasure that was
+acknowledged holds in every fork, and one that was interrupted in all or in none (H8).
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import datetime
+from random import Random
+from typing import TYPE_CHECKING, Any
+
+from context_node.contexts.api.errors import ApiError, ContextNotFound, accepted
+from context_node.contexts.api.requests import Fork, PutContext
+from context_node.contexts.shard.clock_resets import SKEW_MS
+from context_node.service.service import Service
+from simulation.world import START_MS
+from support.nodes.running_nodes import append, history
+from support.nodes.stored_files import command, digest, readable
+
+if TYPE_CHECKING:
+    from simulation.clients import Clients
+
+RETENTION = "15m"
+"""Longer than a run, and shorter than the jumps of a clock."""
+
+CHATS_MAX = 4
+FORKS_MAX = 2
+
+
+@dataclass
+class Chat:
+    """A context whose creation was acknowledged, and whose first message has `file`."""
+
+    id: str
+    file: bytes
+    forks: list[str] = field(default_factory=list)
+    is_asked: bool = False
+    """Whether its erasure was sent."""
+    is_erased: bool = False
+
+
+class PrivateChats:
+    """The chats of all clients."""
+
+    def __init__(self, clients: "Clients") -> None:
+        self._clients = clients
+        self._validator = clients.validator
+        self._chats: list[Chat] = []
+        self._names = 0
+
+    async def act(self, chosen: Random) -> None:
+        """Take the next step in the life of a chat."""
+        self._names += 1
+        name, life = f"private-{self._names}", chosen.choice(self._clients.world.lives)
+        ask = self._clients.ask
+        with suppress(ApiError, *self._clients.failures):
+            if len(self._chats) < CHATS_MAX and (not self._chats or chosen.random() < 0.2):
+                chat = Chat(name, chosen.randbytes(2_000))
+                await ask(life, lambda service: _create(service, chat))
+                self._chats.append(chat)
+                return
+            chat = chosen.choice(self._chats)
+            if chat.is_erased:
+                await self._check(chat, chosen.choice((chat.id, *chat.forks)), life, is_erased=True)
+            elif len(chat.forks) < FORKS_MAX:
+                await ask(life, lambda service: service.forks.fork_context(chat.id, Fork(), name))
+                chat.forks.append(name)
+            elif not chat.is_asked:  # only once, so that the cluster must finish it alone
+                chat.is_asked = True
+                await ask(life, lambda service: service.erasures.erase_message(chat.id, 1))
+                chat.is_erased = True
+                self._validator.mark("a message with a file was erased in its forks")
+
+    async def _check(self, chat: Chat, context_id: str, life: Any, is_erased: bool | None) -> bool:
+        """Check a context on one node. Returns whether it has lost its first message."""
+
+        async def read(service: Service) -> tuple[bool, bool, str]:
+            has_lost = "erased" in (await history(service, context_id))[0]
+            has_file = bool(await readable(service, context_id, chat.file))
+            return has_lost, has_file, (await service.reads.get_context(context_id)).updated_at
+
+        check = self._validator.check
+        try:
+            has_lost, has_file, updated_at = await self._clients.ask(life, read)
+        except ContextNotFound:
+            check(False, "CLOCK", f"{context_id} has expired early")
+            return False
+        check(is_erased in (None, has_lost), "H8", f"{context_id} has lost its message: {has_lost}")
+        check(has_file != has_lost, "H8", f"{context_id} has its file: {has_file}")
+        check(self._ahead_ms(updated_at) <= SKEW_MS, "CLOCK", f"{context_id} is of {updated_at}")
+        return bool(has_lost)
+
+    def _ahead_ms(self, time: str) -> float:
+        true_ms = START_MS + self._clients.world.loop.time() * 1000
+        return datetime.fromisoformat(time).timestamp() * 1000 - true_ms
+
+    async def validate_all(self) -> None:
+        """After recovery: every erasure that began has ended, and writes get the right time."""
+        world = self._clients.world
+        await world.until(
+            lambda: not any(one.machine.erasing for life in world.lives for one in life.replicas),
+            60,
+            "H8",
+            lambda: "an erasure was not finished",
+        )
+        for chat in self._chats:
+            expected = None if chat.is_asked and not chat.is_erased else chat.is_erased
+            for context_id in (chat.id, *chat.forks):
+                lost = await _patiently(self._check, chat, context_id, world.lives[0], expected)
+                self._validator.mark("an interrupted erasure was finished", lost and not expected)
+                # The source loses its copy also if the shard of a fork is down.
+                expected = True if lost and context_id != chat.id else chat.is_erased or None
+        for number, life in enumerate(world.lives):
+            time = await _patiently(self._clients.ask, life, _time_of(f"last-{number}"))
+            self._validator.check(abs(self._ahead_ms(time)) <= SKEW_MS, "CLOCK", f"it is {time}")
+
+
+async def _create(service: Service, chat: Chat) -> None:
+    """Raises `Unavailable` on a node that does not lead the chat's shard."""
+    await service.writes.put_context(chat.id, PutContext(retention=RETENTION))
+    async with service.files.upload(chat.id, {digest(chat.file): chat.file}):
+        replica = service.files.shards.replica_for(chat.id)
+        accepted(await replica.propose(command(chat.id, chat.file)))
+
+
+def _time_of(context_id: str) -> Callable[[Service], Awaitable[str]]:
+    async def write(service: Service) -> str:
+        await append(service, context_id)
+        return (await service.reads.get_context(context_id)).updated_at
+
+    return write
+
+
+async def _patiently(work: Callable[..., Awaitable[Any]], *arguments: Any) -> Any:
+    """A few responses are lost even without faults."""
+    for _ in range(40):
+        with suppress(Exception):
+            return await work(*arguments)
+        await asyncio.sleep(0.1)
+    return await work(*arguments)
