@@ -6,7 +6,15 @@ import pytest
 
 from context_node.config.settings import MIB, Settings
 from context_node.server import options
-from context_node.server.options import UNLIMITED_BYTES, cache_shares, memory_limit
+from context_node.server.options import (
+    UNLIMITED_BYTES,
+    VOCABULARY_BYTES,
+    cache_shares,
+    memory_limit,
+    vocabulary_bytes_max,
+)
+from context_node.tokens.cache import BUILD_PERCENT
+from context_node.tokens.vocabularies import VOCABULARIES
 
 V1 = "5:cpu,cpuacct:/other\n4:memory:/pod/box\n0::/\n"
 V1_UNLIMITED = 9223372036854771712
@@ -47,3 +55,15 @@ def test_the_setting_sizes_the_caches_and_they_leave_room(limit: int) -> None:
     assert node.maintenance.hot_bytes_max == shares.contexts
     assert node.state_cache_bytes == shares.pages
     assert limit // 10 < sum(shares) < limit - 200 * MIB
+
+
+@pytest.mark.parametrize("limit", [256 * MIB, 512 * MIB, 8192 * MIB])
+def test_each_vocabulary_fits_and_windows_keep_a_share(limit: int) -> None:
+    sizes, bytes_max = (
+        [each.size_bytes for each in VOCABULARIES.values()],
+        vocabulary_bytes_max(limit),
+    )
+
+    assert max(sizes) <= VOCABULARY_BYTES and max(sizes) * BUILD_PERCENT // 100 <= bytes_max
+    loaded_max = bytes_max - min(sizes) * (BUILD_PERCENT - 100) // 100
+    assert loaded_max - VOCABULARY_BYTES < cache_shares(limit).windows

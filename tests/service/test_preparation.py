@@ -41,7 +41,7 @@ def test_a_long_batch_is_counted_in_turns_of_the_event_loop() -> None:
 def test_a_long_message_in_a_batch_is_counted_in_a_thread() -> None:
     tokens.preload()
     messages = [text_message(text) for text in ("a", "long " * tokens.THREAD_CHARS_MIN, "b")]
-    assert are_long(messages, tokens.DEFAULT_TOKENIZER)
+    assert are_long(messages)
     prepared_messages = asyncio.run(MessagePreparer(1).make(messages, tokens.DEFAULT_TOKENIZER))
     assert prepared_messages == prepare_all(messages, tokens.DEFAULT_TOKENIZER, True)
 

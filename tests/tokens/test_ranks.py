@@ -4,12 +4,14 @@ import hashlib
 import socket
 import subprocess
 import sys
+from dataclasses import replace
 
 import pytest
 
 from context_node.tokens import UnknownTokenizer, counting, preload
+from context_node.tokens.cache import VocabularyCache
 from context_node.tokens.counting import encoding, packed_ranks
-from context_node.tokens.vocabularies import VOCABULARIES, Vocabulary
+from context_node.tokens.vocabularies import VOCABULARIES
 from support.machine.project_tools import tool
 
 make_ranks = tool("make_ranks")
@@ -50,10 +52,9 @@ def test_loading_and_counting_open_no_socket(monkeypatch: pytest.MonkeyPatch) ->
         raise AssertionError("a socket was opened")
 
     monkeypatch.setattr(socket, "socket", refuse)
-    monkeypatch.setattr(counting, "_loaded", {})
-    monkeypatch.setattr(counting, "_counters", {})
+    monkeypatch.setattr(counting, "CACHE", VocabularyCache(counting._build))
     preload("cl100k_base")  # tiktoken would download this one.
-    assert set(counting._loaded) == {"cl100k_base"}
+    assert counting.CACHE.loads == 1
 
 
 def test_an_encoding_is_built_once() -> None:
@@ -66,7 +67,7 @@ def test_an_unknown_tokenizer_is_refused_with_the_known_ones() -> None:
 
 
 def test_altered_ranks_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    altered = Vocabulary(VOCABULARIES["cl100k_base"].pattern, packed_sha256="0" * 64)
+    altered = replace(VOCABULARIES["cl100k_base"], packed_sha256="0" * 64)
     monkeypatch.setitem(VOCABULARIES, "cl100k_base", altered)
     with pytest.raises(ValueError, match="damaged"):
         packed_ranks("cl100k_base")
@@ -85,5 +86,5 @@ def test_ranks_with_holes_are_not_packed() -> None:
 
 
 def test_importing_the_package_does_not_load_ranks() -> None:
-    check = "from context_node.tokens import counting; raise SystemExit(len(counting._loaded))"
+    check = "from context_node.tokens import counting; raise SystemExit(counting.CACHE.loads)"
     assert subprocess.run([sys.executable, "-c", check], check=False).returncode == 0

@@ -35,6 +35,7 @@ from context_node.compactors.calls import (
     time_limit,
 )
 from context_node.compactors.scheduler import CompactorRun, in_thread_if
+from context_node.contexts.api.errors import Overloaded
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.compaction.compactors import Plugin, Summarize, Webhook
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, timestamp
@@ -341,9 +342,12 @@ def read_replacement(given: Any, field: str = "replacement") -> list[NewMessage]
 async def check_size(run: CompactorRun, messages: Sequence[NewMessage]) -> None:
     """Raises `RunError` if the messages are much longer than they may be, or shorten nothing."""
     parts = [part for message in messages for part in message.parts]
-    is_slow = not tokens.is_loaded(run.tokenizer) or tokens.needs_thread(parts)
     counts = (count_message(run.tokenizer, message.parts) for message in messages)
-    size = await in_thread_if(is_slow, lambda: sum(counts))
+    try:
+        await tokens.load(run.tokenizer)
+        size = await in_thread_if(tokens.needs_thread(parts), lambda: sum(counts))
+    except Overloaded as error:
+        raise RunError("write", error.message, blames_endpoint=False) from None
     most = min(round(run.max_tokens * TOLERANCE), run.used_tokens - 1)
     if size > most:
         raise RunError("too_long", f"The response has {size} tokens, and may have {most}.")

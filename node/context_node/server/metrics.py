@@ -25,6 +25,7 @@ from context_node.replication.shards import SYSTEM_SHARD
 from context_node.security.api_keys import KeyRing
 from context_node.server.node import Node
 from context_node.storage.errors import StorageError
+from context_node.tokens.counting import CACHE
 
 if TYPE_CHECKING:
     from context_node.archive.archiver import Archiver
@@ -174,6 +175,8 @@ def node_metrics(node: Node) -> Iterator[Metric]:
         "Contexts removed from memory; the next use reads them from disk.",
         maintenance.cache.evicted,
     )
+    yield gauge("vocabulary_bytes", "Memory of the loaded vocabularies.", CACHE.size_bytes)
+    yield counter("vocabulary_loads", "Vocabularies loaded, also again after a drop.", CACHE.loads)
     windows = node.windows.counts
     yield gauge("window_cache_bytes", "Memory of the rendered windows.", node.windows.size_bytes)
     yield counter("window_hits", "Reads that wrote only new messages, or none.", windows.hits)

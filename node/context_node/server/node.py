@@ -17,7 +17,7 @@ from context_node.cluster.membership import StoreRemoved
 from context_node.cluster.reports import share_rates
 from context_node.cluster.status.reporter import LocalStatus
 from context_node.compactors.scheduler import Scheduler
-from context_node.contexts.api.errors import ApiError
+from context_node.contexts.api.errors import ApiError, Overloaded
 from context_node.contexts.shard.commands import NEWEST
 from context_node.contexts.shard.shard_state import Event
 from context_node.embeddings.store import remove_vectors
@@ -366,7 +366,8 @@ class Node:
         self.tasks.spawn(self.expiry.run(), "expiry")
         self.tasks.spawn(self.service.erasures.keep_finishing(), "erasures")
         if self.cluster is None:
-            await self.service.policies.reconcile()
+            with suppress(Overloaded):  # A vocabulary that is too large must not prevent a start.
+                await self.service.policies.reconcile()
         else:
             self.cluster.take_part()
             self.tasks.spawn(self.service.policies.keep_copying(), "policies")

@@ -38,7 +38,7 @@ from context_node.cluster.members import address
 from context_node.compactors.runner import STOP_S as COMPACTORS_STOP_S
 from context_node.compactors.runner import Compactors
 from context_node.config.settings import Settings
-from context_node.contexts.api.errors import Unavailable
+from context_node.contexts.api.errors import Overloaded, Unavailable
 from context_node.contexts.api.requests import ListContexts
 from context_node.http.app import build_app
 from context_node.http.server import HttpServer, serve
@@ -49,11 +49,11 @@ from context_node.security.tls import Credentials, TlsError, TlsFiles
 from context_node.server.exits import WORK_FAILED, CannotStart, stopped_by
 from context_node.server.metrics import Metrics, node_registry
 from context_node.server.node import Node, Tasks
-from context_node.server.options import node_options
+from context_node.server.options import VOCABULARY_BYTES, node_options, vocabulary_bytes_max
 from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError
 from context_node.telemetry.logs import configure_logging
 from context_node.telemetry.tracing import TracingError, create_tracer
-from context_node.tokens import preload
+from context_node.tokens.counting import CACHE, load
 
 logger = logging.getLogger("contextstore.process")
 
@@ -149,6 +149,7 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
         node = Node(options, now_ms=now_ms, random_bytes=os.urandom, on_fatal=shutdown.failed)
     except SecretError as error:
         raise CannotStart(f"{error}.") from error
+    limit_vocabularies(node)
     secrets = None if node.cluster is None else node.cluster.connections.secrets
     keyring = key_ring(settings, secrets)
     # `is not None`, as an empty key ring is false but its file must be watched too.
@@ -195,7 +196,8 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
             if node.cluster is not None:
                 # At the first write, loading the vocabulary would slow all other requests, just
                 # when the node has received leaderships. A single node can wait until it is used.
-                await asyncio.to_thread(preload, options.defaults.tokenizer)
+                with suppress(Overloaded):  # The requests that need it will say so.
+                    await load(options.defaults.tokenizer)
             await start_or_stop(node, shutdown)
         if not shutdown.requested.is_set():
             if node.admin is not None and settings.cluster.rebalance == "auto":
@@ -219,6 +221,18 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
 
 def now_ms() -> int:
     return time.time_ns() // 1_000_000
+
+
+def limit_vocabularies(node: Node) -> None:
+    """Give the vocabularies of this process their memory, and take it from the window cache."""
+    loop, options = asyncio.get_running_loop(), node.options
+
+    def resize_windows() -> None:
+        borrowed = max(0, CACHE.size_bytes - VOCABULARY_BYTES)
+        node.windows.resize(options.window_cache_bytes - borrowed)
+
+    bytes_max = vocabulary_bytes_max(options.memory_bytes)
+    CACHE.limit(bytes_max, lambda: loop.call_soon_threadsafe(resize_windows))
 
 
 def build_http_api(

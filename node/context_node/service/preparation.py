@@ -85,10 +85,12 @@ class MessagePreparer:
         strategy: Strategy = DEFAULT_STRATEGY,
     ) -> tuple[PreparedMessage, ...]:
         """The messages as prepared messages. `has_key`: whether the request has an idempotency
-        key. `strategy` may ask for compressed results, and for the costs of identifiers."""
-        if len(messages) <= STEP_MESSAGES_MAX and not are_long(messages, tokenizer):
+        key. `strategy` may ask for compressed results, and for the costs of identifiers. Raises
+        `Overloaded` if the tokenizer does not fit into the memory."""
+        await tokens.load(tokenizer)
+        if len(messages) <= STEP_MESSAGES_MAX and not are_long(messages):
             return prepare_all(messages, tokenizer, has_key, model, strategy)
-        if len(messages) > 1 and tokens.is_loaded(tokenizer):
+        if len(messages) > 1:
             # A thread would wait for the interpreter's lock after each new word.
             half = len(messages) // 2
             first = await self.make(messages[:half], tokenizer, has_key, model, strategy)
@@ -112,7 +114,8 @@ class MessagePreparer:
         for item in tuple(items):
             message = msgspec.json.decode(item.original)
             work = partial(_recount, item, message, tokenizer, model, keeps_given)
-            if tokens.is_loaded(tokenizer) and not tokens.needs_thread(message["parts"]):
+            await tokens.load(tokenizer)
+            if not tokens.needs_thread(message["parts"]):
                 recounts.append(work())
                 await next_slice()
             else:
@@ -150,7 +153,8 @@ async def count_preamble(preamble: Preamble, tokenizer: str) -> Sizes:
     if not preamble:
         return Sizes()
     size = len(preamble.instructions) + len(preamble.tools)
-    if size > tokens.THREAD_CHARS_MIN or not tokens.is_loaded(tokenizer):
+    await tokens.load(tokenizer)
+    if size > tokens.THREAD_CHARS_MIN:
         return await in_thread(preamble_sizes, preamble, tokenizer)
     return preamble_sizes(preamble, tokenizer)
 
@@ -240,11 +244,8 @@ async def count_open_cuts(
         accepted(await replica.propose(command))
 
 
-def are_long(messages: Sequence[NewMessage], tokenizer: str) -> bool:
-    """Whether the messages take so long to count that a thread must do it. The first use of a
-    tokenizer loads it, which takes up to 0.5 s."""
-    if not tokens.is_loaded(tokenizer):
-        return True
+def are_long(messages: Sequence[NewMessage]) -> bool:
+    """Whether the messages take so long to count that a thread must do it."""
     characters = 0
     for message in messages:
         for part in message.parts:

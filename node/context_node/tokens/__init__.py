@@ -3,8 +3,8 @@ the rates of the model.
 
     costs = count_parts("o200k_base", [{"type": "text", "text": "Hello, world"}])  # [3]
 
-Call `needs_thread` first, and count in a worker thread if it returns True. A vocabulary is loaded
-at its first use or by `preload`, which takes up to 0.5 s and 50 MiB.
+On an event loop, await `load` first, and count in a worker thread if `needs_thread` returns True.
+Elsewhere a count loads its vocabulary itself, which takes up to a second and 70 MiB.
 """
 
 from context_node.tokens.counting import (
@@ -18,8 +18,8 @@ from context_node.tokens.counting import (
     count_parts,
     count_text,
     distribute,
-    is_loaded,
     is_plain_text,
+    load,
     needs_thread,
     preload,
     with_markup,
@@ -40,8 +40,8 @@ __all__ = [
     "count_tools",
     "distribute",
     "find_rates",
-    "is_loaded",
     "is_plain_text",
+    "load",
     "needs_thread",
     "preload",
     "with_markup",

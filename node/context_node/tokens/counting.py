@@ -8,21 +8,20 @@ inside them is no text (see `messages.binary`). The overhead per message is not 
 
 Invariants: counts depend only on the arguments, unless a file is too slow to read; text is never
 read as a special token, so `<|endoftext|>` from a user is ordinary text; no text, however hostile,
-takes more than about 0.4 s per 2²⁰ characters or makes the tokenizer fail; an encoding is built at
-most once per process, at its first use, under a lock; the SHA-256 of the ranks is checked at each
-load.
+takes more than about 0.4 s per 2²⁰ characters or makes the tokenizer fail; the SHA-256 of the
+ranks is checked at each load.
+
+A count loads its vocabulary if necessary, and raises `Overloaded` if that does not fit (`cache`).
 """
 
 import codecs
-import ctypes
 import hashlib
 import re
-import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from importlib import resources
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, NoReturn, cast
 
 import msgspec
 import tiktoken
@@ -51,6 +50,7 @@ from context_node.messages.parts import (
     without_output,
 )
 from context_node.messages.shapes import Part
+from context_node.tokens.cache import VocabularyCache
 from context_node.tokens.media import MEDIA_TOKENS_MAX, media_tokens, stub_tokens
 from context_node.tokens.rates import Markup, Rates, find_rates
 from context_node.tokens.vocabularies import ESTIMATES, VOCABULARIES
@@ -75,8 +75,9 @@ releases the GIL while it counts."""
 TALLY_CHARS_MIN: Final = 256
 """Shorter texts are always counted whole."""
 
+FILE_TOKENIZER: Final = "o200k_base"
 SAMPLES, SAMPLE_BYTES = 16, 4096
-"""The tokens of a long file of text are estimated from these samples, in o200k_base."""
+"""The tokens of a long file of text are estimated from these samples, by that tokenizer."""
 
 SUMMARY_FRAME_TOKENS: Final = 80
 """What Anthropic bills for its own words around a `compaction` block."""
@@ -121,7 +122,7 @@ def count_text_file(content: bytes) -> int:
         return 0
     starts = range(0, len(content), max(SAMPLE_BYTES, len(content) // SAMPLES))
     samples = [content[start : start + SAMPLE_BYTES] for start in starts]
-    count = token_counter("o200k_base")
+    count = token_counter(FILE_TOKENIZER)
     tokens = sum(count(sample.decode(errors="ignore")) for sample in samples)
     return round(1.1 * tokens * len(content) / sum(map(len, samples)))
 
@@ -471,46 +472,63 @@ TOKENIZERS: tuple[str, ...] = (
 
 DEFAULT_TOKENIZER = TOKENIZERS[0]
 
-_loaded: dict[str, tiktoken.Encoding] = {}
-_counters: dict[str, Callable[[str], int]] = {}
-_loading = threading.Lock()
+
+class _Tokenizer(NamedTuple):
+    encoding: tiktoken.Encoding
+    count_short: Callable[[str], int]
+
+
+def _build(name: str) -> _Tokenizer:
+    ranks, vocabulary = unpack(packed_ranks(name)), VOCABULARIES[name]
+    # Unlike `tiktoken.get_encoding`, this leaves no reference in tiktoken's registry.
+    built = tiktoken.Encoding(
+        name, pat_str=vocabulary.pattern, mergeable_ranks=ranks, special_tokens={}
+    )
+    # The encoding has copied the ranks into Rust and keeps this dictionary only for pickling, which
+    # is not used here. Emptying it frees 20 to 40 MiB.
+    ranks.clear()
+
+    def count(text: str) -> int:
+        return len(built.encode_ordinary(text))
+
+    return _Tokenizer(built, word_counter(count) if vocabulary.begins_at_blanks else count)
+
+
+CACHE: Final = VocabularyCache(_build)
+"""The loaded vocabularies of this process."""
+
+_VOCABULARY_OF: Final = {name: name for name in VOCABULARIES} | {
+    name: estimate.vocabulary for name, estimate in ESTIMATES.items()
+}
+
+
+async def load(tokenizer: str) -> None:
+    """Load a tokenizer without blocking the event loop; call this before counting there. Does not
+    pause if it is loaded. Raises UnknownTokenizer and `Overloaded`."""
+    await CACHE.load(_VOCABULARY_OF.get(tokenizer) or _unknown(tokenizer))
 
 
 def preload(tokenizer: str = DEFAULT_TOKENIZER) -> None:
-    """Load a tokenizer now instead of at its first use. Raises UnknownTokenizer."""
+    """Load a tokenizer in this thread, which takes up to a second. Raises as `load`."""
     short_counter(tokenizer)
 
 
 def encoding(name: str) -> tiktoken.Encoding:
-    """The encoding `name`, built at its first use (about 0.3 s). Safe from any thread. Raises
-    UnknownTokenizer."""
-    found = _loaded.get(name)
-    if found is not None:
-        return found
-    with _loading:
-        if name not in _loaded:
-            _loaded[name] = _build(name)
-            _release_free_memory()
-        return _loaded[name]
+    """The encoding of a vocabulary. Safe from any thread. Raises as `load`."""
+    return CACHE.get(name if name in VOCABULARIES else _unknown(name)).encoding
 
 
 def short_counter(name: str) -> Callable[[str], int]:
-    """The function that counts short texts for a tokenizer or an estimate. Loads the encoding at
-    its first use. Safe from any thread. Raises UnknownTokenizer."""
-    found = _counters.get(name)
-    if found is None:
-        # Two threads may both make one. The first is kept, so that there is one table.
-        found = _counters.setdefault(name, _short_counter(name))
-    return found
+    """The function that counts short texts for a tokenizer or an estimate. It keeps the vocabulary
+    in memory. Safe from any thread. Raises as `load`."""
+    count = CACHE.get(_VOCABULARY_OF.get(name) or _unknown(name)).count_short
+    if (estimate := ESTIMATES.get(name)) is None:
+        return count
+    return lambda text: estimate.of(text, count(text))
 
 
-def _short_counter(name: str) -> Callable[[str], int]:
-    if name in ESTIMATES:
-        estimate = ESTIMATES[name]
-        count = short_counter(estimate.vocabulary)
-        return lambda text: estimate.of(text, count(text))
-    count_tokens = token_counter(name)
-    return word_counter(count_tokens) if VOCABULARIES[name].begins_at_blanks else count_tokens
+def _unknown(name: str) -> NoReturn:
+    raise UnknownTokenizer(name)
 
 
 def word_counter(count_tokens: Callable[[str], int]) -> Callable[[str], int]:
@@ -537,14 +555,9 @@ def word_counter(count_tokens: Callable[[str], int]) -> Callable[[str], int]:
 
 
 def token_counter(name: str) -> Callable[[str], int]:
-    """tiktoken's own count of a text. Raises UnknownTokenizer."""
-    encode = encoding(name).encode_ordinary
-    return lambda text: len(encode(text))
-
-
-def is_loaded(name: str) -> bool:
-    """Whether counting with this tokenizer starts at once. Loading it takes up to 0.5 s."""
-    return name in _counters
+    """tiktoken's own count of a text. Each call is a use of the vocabulary, so that it is not
+    dropped during a long count, and raises as `load`."""
+    return lambda text: len(encoding(name).encode_ordinary(text))
 
 
 def packed_ranks(name: str) -> bytes:
@@ -579,21 +592,3 @@ def unpack(packed: bytes) -> dict[bytes, int]:
     if start != len(packed) or len(ranks) != count:
         raise ValueError("packed ranks are cut short or repeat a token")
     return ranks
-
-
-def _build(name: str) -> tiktoken.Encoding:
-    ranks = unpack(packed_ranks(name))
-    pattern = VOCABULARIES[name].pattern
-    built = tiktoken.Encoding(name, pat_str=pattern, mergeable_ranks=ranks, special_tokens={})
-    # The encoding has copied the ranks into Rust and keeps this dictionary only for pickling, which
-    # is not used here. Emptying it frees 20 to 40 MiB.
-    ranks.clear()
-    return built
-
-
-def _release_free_memory() -> None:
-    """Building an encoding leaves about 15 MiB of freed blocks, which glibc would keep. Other C
-    libraries have no `malloc_trim`."""
-    library = ctypes.CDLL(None)
-    if hasattr(library, "malloc_trim"):
-        library.malloc_trim(0)

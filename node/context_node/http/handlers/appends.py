@@ -24,6 +24,7 @@ from context_node.contexts.api.errors import (
     ApiError,
     FileNotFound,
     InvalidRequest,
+    Overloaded,
     TooLarge,
     Unprocessable,
 )
@@ -54,7 +55,7 @@ from context_node.messages.inline_files import MEDIA_CHARS_MIN, find_files
 from context_node.messages.shapes import FormatError
 from context_node.security.key_format import Scope
 from context_node.service.service import Service
-from context_node.tokens.counting import count_text_file
+from context_node.tokens.counting import FILE_TOKENIZER, count_text_file, load
 from context_node.tokens.media import measure_content
 
 routes = Routes("Messages", is_frequent=True, statuses=(201,), errors=WRITE_ERRORS)
@@ -265,7 +266,7 @@ class Upload:
         for file in find_files(self.json, limits.batch_bytes_max):
             if file is not None:
                 _check_file(sum(map(len, file.content)), limits)
-                stub = await in_thread(self._add, file.content, file.beginning, file.spelling)
+                stub = await self._add(file.content, file.beginning, file.spelling)
                 pieces += [data[end : file.start], stub.text.encode()]
                 end = file.end
             await next_slice()
@@ -300,7 +301,7 @@ class Upload:
             except FileNotFound:
                 raise _unknown_file(digest) from None
             beginning = next(written(content, Spelling()))[:BEGINNING_CHARS].decode()
-            stubs[digest] = await in_thread(self._add, content, beginning, Spelling())
+            stubs[digest] = await self._add(content, beginning, Spelling())
         for member, digest in references:
             put_stub(member, stubs[digest], held[digest].media_type)
         self.json = msgspec.json.encode(body)
@@ -309,7 +310,14 @@ class Upload:
         """JSON with messages of this upload as a client gets it, although nothing was stored."""
         return self._with_contents(without_keys(json, {self._key}), set(self._found))
 
-    def _add(self, pieces: list[bytes], beginning: str, spelling: Spelling) -> Stub:
+    async def _add(self, pieces: list[bytes], beginning: str, spelling: Spelling) -> Stub:
+        try:
+            return await in_thread(self._stub, pieces, beginning, spelling)
+        except Overloaded:  # It is a file of text, and other vocabularies must become idle first.
+            await load(FILE_TOKENIZER)
+            return await in_thread(self._stub, pieces, beginning, spelling)
+
+    def _stub(self, pieces: list[bytes], beginning: str, spelling: Spelling) -> Stub:
         content = b"".join(pieces)
         digest = sha256(content).digest()
         self._found[digest] = content

@@ -140,7 +140,7 @@ class OpenRevision:
     def needs_thread(self, message: NewMessage, delta: Delta) -> bool:
         """Whether `prepare` may block the event loop for too long."""
         if not self._costs:
-            return not tokens.is_loaded(self._tokenizer) or tokens.needs_thread(message.parts)
+            return tokens.needs_thread(message.parts)
         if _new_chars(delta) > tokens.THREAD_CHARS_MIN:
             return True
         new = [part for at, part in enumerate(message.parts) if self._known(at, part) is None]
@@ -289,6 +289,7 @@ class Deltas(Operations):
         message = revision.grow(delta)
         # A window that exceeds its budget may cut the message, so it needs the true costs.
         room = messages_budget(context.meta) - context.window.tokens + _cost_now(context, row)
+        await tokens.load(config.tokenizer)
         prepared = await self._with_bounds(revision, message, delta) if delta.open else None
         has_cut_bounds = prepared is not None and prepared.tokens <= room
         if prepared is None or not has_cut_bounds:

@@ -252,7 +252,8 @@ class Recaller:
             ranges = merged((seq, seq) for seq in ranked[start : start + MESSAGES_PER_READ])
             rows = await self.histories.read(replica, context, ranges, bytes_max=bytes_left)
             size = sum(len(body) for _, body in rows)
-            if size > INLINE_BYTES_MAX or not tokens.is_loaded(context.meta.config.tokenizer):
+            await tokens.load(context.meta.config.tokenizer)
+            if size > INLINE_BYTES_MAX:
                 made = await self.preparer.in_thread(partial(quoter.quotes, rows, scores))
             else:
                 made = quoter.quotes(rows, scores)

@@ -233,6 +233,14 @@ class WindowCache:
                 pair = self._random.choices(self._entries, k=2)
                 self._evict(min(pair, key=lambda each: each.used_at))
 
+    def resize(self, bytes_max: int) -> None:
+        """Change the limit. Drops the least recently used windows: compressing so many would
+        block the event loop."""
+        self._bytes_max = bytes_max
+        oldest_last = sorted(self._entries, key=lambda each: -each.used_at)
+        while self.size_bytes > bytes_max:
+            self._evict(oldest_last.pop())
+
     def forget(self, context_id: str) -> None:
         """Drop the entries of a context."""
         for entry in list(self._by_context.get(context_id, {}).values()):
