@@ -238,7 +238,7 @@ async def test_streams_above_the_limit_get_503_with_retry_after() -> None:
 
 async def test_the_stream_of_a_slow_client_is_closed_without_slowing_others() -> None:
     service = ControlledService()
-    limits = HttpLimits(stream_write_timeout_s=0.2, stream_buffer_bytes=4096)
+    limits = HttpLimits(stream_write_timeout_s=0.2)
     async with http_api(service, limits=limits) as api:
         await prepared(api, 1)
         reader, writer = await asyncio.open_connection(api.server.host, api.server.port, limit=1024)

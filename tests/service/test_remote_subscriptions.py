@@ -140,6 +140,32 @@ def test_a_stream_ends_when_its_node_dies_and_continues_from_the_cursor(tmp_path
     run(check())
 
 
+def test_waiting_fetches_nothing_and_the_leader_counts_an_open_message(tmp_path: Path) -> None:
+    async def check() -> None:
+        cluster, empty = await with_an_empty_node(tmp_path)
+        await append(empty.service, "c", "first")
+        leader = await cluster.leader(shard_for("c", SHARDS))
+        remote = await empty.service.streams.subscribe("c", 0)
+        await take_frames(remote, 2)
+        assert not await remote.wait(0.01) and leader.service.streams.budget.kept_bytes == 0
+
+        opened = message("word " * 10_000, id="m", open=True)
+        await empty.service.appends.append("c", Append([opened]))
+        assert await remote.wait(10.0) and remote.held_bytes == 0
+        await take_frames(remote, 1)
+        assert leader.service.streams.budget.kept_bytes > 50_000
+
+        remote.close()
+
+        async def is_released() -> bool:
+            return leader.service.streams.budget.kept_bytes == 0
+
+        await until(is_released)
+        await cluster.stop()
+
+    run(check())
+
+
 def test_an_abandoned_stream_is_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def check() -> None:
         cluster, empty = await with_an_empty_node(tmp_path)

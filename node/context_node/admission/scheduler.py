@@ -66,6 +66,8 @@ class Lane(IntEnum):
     WRITES = 1
     UPLOADS = 2
     """Requests with large bodies."""
+    STREAMS = 3
+    """Only the memory of open streams."""
 
 
 FlowId = tuple[str, Lane]
@@ -93,6 +95,8 @@ class Flow:
     held_bytes: int = 0
     unsent_bytes: int = 0
     """The part of `held_bytes` that is responses."""
+    waiting_streams: int = 0
+    """Number of its streams that wait for memory to read their next messages."""
     late_since_s: float = 0.0
     """The beginning of the period in which its queue has been too long."""
     late_at_s: float = -math.inf
@@ -149,9 +153,13 @@ class FairQueue:
         self._light: Ticket | None = None
         """The newest request in progress that overtook others as the only one of its flow."""
 
+    def flow(self, id: FlowId) -> Flow:
+        """The flow with this id. It may be forgotten while it has no requests and no memory."""
+        return self._flows.get(id) or self._add_flow(id)
+
     def arrive(self, id: FlowId, body_bytes: int, now_s: float, is_new: bool = True) -> Ticket:
         """Register a request. Unless it `is_new`, it holds no memory and is never refused."""
-        flow = self._flows.get(id) or self._add_flow(id)
+        flow = self.flow(id)
         flow.tickets += 1
         return Ticket(flow, body_bytes, now_s, is_new)
 

@@ -224,14 +224,19 @@ class HttpLimits:
         2048, group=STREAMS, unit="streams", low=0, high=100_000,
         reason="maximum number of open streams; each uses a socket and a buffer",
     )
+    key_streams_max: int | None = setting(
+        None, group=STREAMS, unit="streams", low=1, high=100_000,
+        reason="maximum number of open streams of one API key on a node, with those of its "
+        "tickets; if not set, three quarters of `streams_max`",
+    )
+    ticket_streams_max: int = setting(
+        8, group=STREAMS, unit="streams", low=1, high=100_000,
+        reason="maximum number of open streams of one stream ticket on a node",
+    )
     heartbeat_s: float = setting(
         15.0, group=STREAMS, unit="s", low=0.1, high=300,
         reason="time without an event after which a stream sends a heartbeat; proxies close silent "
         "connections after 30 to 60 s",
-    )
-    stream_buffer_bytes: int = setting(
-        256 * KIB, group=STREAMS, unit="bytes", low=4 * KIB, high=64 * MIB,
-        reason="amount of unread data in a stream's socket buffer at which the node stops sending",
     )
     compression: bool = setting(
         True, group=PROCESS,

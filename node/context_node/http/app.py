@@ -89,7 +89,7 @@ def build_app(
     routes = all_routes()
     admission = admission if admission is not None else Admission()
     metrics = HttpCounts()
-    streams = OpenStreams(limits.streams_max, metrics)
+    streams = OpenStreams(limits, admission, metrics)
     if keyring is not None:
         keyring.on_change(lambda: streams.stop_revoked(access.still_allows))
     deadlines = Deadlines(limits.request_timeout_s)

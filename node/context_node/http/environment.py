@@ -1,6 +1,7 @@
 """The objects that all handlers share: service, limits, metrics, open streams."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -10,13 +11,14 @@ from prometheus_client import CollectorRegistry
 
 from context_node.admission.scheduler import Admission
 from context_node.admission.storage_limits import StorageLimits
+from context_node.admission.streams import StreamBudget, StreamMemory
 from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.status.reporter import LocalStatus
 from context_node.config.settings import HttpLimits
-from context_node.contexts.api.errors import Overloaded, Unavailable
-from context_node.http.auth import Access
+from context_node.contexts.api.errors import Overloaded, RateLimited, Unavailable
+from context_node.http.auth import ANYONE, Access
 from context_node.http.routing import Route
-from context_node.http.tickets import Tickets
+from context_node.http.tickets import Ticket, Tickets
 from context_node.security.key_format import Identity, Scope
 from context_node.service.service import Service
 
@@ -46,7 +48,8 @@ class HttpCounts:
 class Slot:
     """One open stream. Its client was admitted as `identity` with `scope`."""
 
-    def __init__(self, identity: Identity, scope: Scope | None) -> None:
+    def __init__(self, identity: Identity, scope: Scope | None, memory: StreamMemory) -> None:
+        self.memory = memory
         self.identity = identity
         self.scope = scope
         self.stop_reason = ""
@@ -67,11 +70,16 @@ class Slot:
 
 
 class OpenStreams:
-    """The open streams of a node, at most `streams_max`."""
+    """The open streams of a node, within the limits for the node, each key and each ticket."""
 
-    def __init__(self, streams_max: int, metrics: HttpCounts) -> None:
+    def __init__(self, limits: HttpLimits, admission: Admission, metrics: HttpCounts) -> None:
         self.is_closed = False
-        self._streams_max = streams_max
+        self._streams_max = limits.streams_max
+        self._key_streams_max = limits.key_streams_max or -(-limits.streams_max * 3 // 4)
+        self._ticket_streams_max = limits.ticket_streams_max
+        self._budget = StreamBudget(admission, limits.admission.in_flight_bytes_max)
+        self._counts: Counter[object] = Counter()
+        """Number of streams by key id and by `Ticket.origin`. Has no zeros."""
         self._metrics = metrics
         self._slots: set[Slot] = set()
 
@@ -79,14 +87,24 @@ class OpenStreams:
         return iter(tuple(self._slots))
 
     @contextmanager
-    def slot(self, identity: Identity, scope: Scope | None) -> Iterator[Slot]:
-        """Reserve a slot for one stream while the context manager is open. Raises `Overloaded` if
-        all are in use, `Unavailable` after `close`."""
+    def slot(
+        self, identity: Identity, scope: Scope | None, ticket: Ticket | None
+    ) -> Iterator[Slot]:
+        """Reserve a slot for one stream while the context manager is open. Raises `RateLimited` if
+        the key or the ticket has too many, `Overloaded` if all are in use, `Unavailable` after
+        `close`."""
         if self.is_closed:
             raise Unavailable(
                 "The node is stopping; reconnect to reach another node.",
                 retry_after_s=RETRY_S,
             )
+        owners: list[object] = []
+        if ticket is not None:
+            self._check(ticket.origin, "ticket", "ticket_streams_max", self._ticket_streams_max)
+            owners.append(ticket.origin)
+        if identity is not ANYONE and self._streams_max:
+            self._check(identity.key_id, "API key", "key_streams_max", self._key_streams_max)
+            owners.append(identity.key_id)
         if len(self._slots) >= self._streams_max:
             self._metrics.refused_streams += 1
             raise Overloaded(
@@ -94,7 +112,8 @@ class OpenStreams:
                 retry_after_s=RETRY_S,
                 streams_max=self._streams_max,
             )
-        slot = Slot(identity, scope)
+        slot = Slot(identity, scope, StreamMemory(self._budget, identity.key_id))
+        self._counts.update(owners)
         self._slots.add(slot)
         self._metrics.streams += 1
         try:
@@ -102,6 +121,11 @@ class OpenStreams:
         finally:
             self._slots.discard(slot)
             self._metrics.streams -= 1
+            slot.memory.close()
+            for owner in owners:
+                self._counts[owner] -= 1
+                if not self._counts[owner]:
+                    del self._counts[owner]
 
     def close(self, reason: str) -> None:
         """End all streams and reject new ones. Does not wait."""
@@ -114,6 +138,14 @@ class OpenStreams:
         for slot in self:
             if not is_allowed(slot.identity, slot.scope):
                 slot.stop(KEY_REVOKED, WSCloseCode.POLICY_VIOLATION)
+
+    def _check(self, owner: object, kind: str, setting: str, limit: int) -> None:
+        if self._counts[owner] >= limit:
+            raise RateLimited(
+                f"This {kind} may have {limit} open streams on a node ({setting}); close one.",
+                retry_after_s=RETRY_S,
+                **{setting: limit},
+            )
 
 
 @dataclass(slots=True, kw_only=True)

@@ -187,6 +187,10 @@ class Middlewares:
             if route.is_waiting:
                 admitted.end()
                 admitted = None
+                if route.is_stream and connection is not None:
+                    connection.flow = environment.admission.queue.flow(
+                        (identity.key_id, Lane.STREAMS)
+                    )
             elif connection is not None:
                 connection.flow = admitted.ticket.flow
         with admitted or nullcontext():

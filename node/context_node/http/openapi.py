@@ -58,7 +58,7 @@ STATUS_TEXT = {
     415: "The content type is not supported",
     416: "The range is outside the file",
     422: "The request is well-formed but impossible",
-    429: "The API key has reached its rate limit (see `Retry-After`) or its storage limit",
+    429: "The API key has reached a limit on requests or streams (see `Retry-After`) or storage",
     503: "The node is busy or stopping, or did not finish in time; see `Retry-After`",
 }
 TAG_TEXT = {

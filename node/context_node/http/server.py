@@ -54,7 +54,7 @@ DISCARD_S = 3.0
 """Maximum time spent on discarding the rest of a rejected request."""
 SLOW_READ_S, SLOW_READ_BYTES = 1.0, 64 * 1024
 """A client that takes fewer bytes of a response in this time is disconnected, but only if other
-requests wait for memory."""
+requests, or other streams of its key, wait for memory."""
 END_OF_HEADERS = b"\r\n\r\n"
 
 
@@ -427,7 +427,8 @@ class _Unsent:
 
     def _check(self) -> None:
         before, self._left_bytes = self._left_bytes, self._socket.get_write_buffer_size()
-        if before - self._left_bytes < SLOW_READ_BYTES and self._admission.queue.lacks_memory():
+        is_needed = self._flow.waiting_streams or self._admission.queue.lacks_memory()
+        if before - self._left_bytes < SLOW_READ_BYTES and is_needed:
             self._metrics.slow_readers += 1
             self._socket.abort()
         else:

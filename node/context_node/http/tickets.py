@@ -41,6 +41,11 @@ class Ticket:
     ends_at: float
     """Its open streams end then."""
 
+    @property
+    def origin(self) -> tuple[str, str, float]:
+        """What a ticket has in common with its renewals, and with no other ticket."""
+        return self.context_id, self.key_id, self.ends_at
+
 
 class Tickets:
     """Creates and verifies tickets. `now` returns seconds since the epoch.

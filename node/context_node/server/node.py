@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from context_node.admission.scheduler import Admission
+from context_node.admission.streams import StreamBudget
 from context_node.cluster.clock import ClusterClock
 from context_node.cluster.consistency_check import note_comparison
 from context_node.cluster.membership import StoreRemoved
@@ -254,6 +255,9 @@ class Node:
             rules=options.rules,
             defaults=options.defaults,
             stream_lag_max=options.stream_lag_messages_max,
+            stream_budget=StreamBudget(
+                self.admission, options.limits.admission.in_flight_bytes_max
+            ),
             upload_bytes_per_second=options.limits.upload_bytes_per_second,
             has_archive=options.archive.is_on,
             bucket=options.bucket,

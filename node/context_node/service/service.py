@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from context_node.admission.streams import StreamBudget
 from context_node.backup.destination import Destination
 from context_node.cluster.members import ShardMap
 from context_node.compactors.scheduler import Scheduler
@@ -78,6 +79,7 @@ class ServiceParts:
     rules: Rules
     defaults: Defaults
     stream_lag_max: int
+    stream_budget: StreamBudget
     upload_bytes_per_second: int
     has_archive: bool
     worker: Worker
@@ -141,6 +143,7 @@ class Service:
             router=router,
             histories=histories,
             stream_lag_max=parts.stream_lag_max,
+            budget=parts.stream_budget,
         )
         self.searches = Searches(
             lists=self.lists,

@@ -121,8 +121,8 @@ class Overloaded(ApiError):
 
 
 class RateLimited(ApiError):
-    """The API key has exceeded its rate; nothing was done. `details["retry_after_s"]` is the delay
-    before a retry."""
+    """The API key has exceeded its rate, or it or a ticket has too many streams; nothing was done.
+    `details["retry_after_s"]` is the delay before a retry."""
 
     code = "rate_limited"
 

@@ -22,7 +22,7 @@ from aiohttp import web
 from msgspec import UNSET
 
 from context_node import formats
-from context_node.admission.scheduler import in_thread
+from context_node.admission.scheduler import hold_body, in_thread
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.views import Page, TrialResult, WindowChange
 from context_node.contexts.window.items import FileRef
@@ -32,7 +32,7 @@ from context_node.http.routing import CONTEXT, PATH, READ, Routes
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import SIGN, file_keys, inline_bytes, may_have_files
 from context_node.security.key_format import Scope
-from context_node.service.files.files import file_not_found
+from context_node.service.files.files import AHEAD_FILES_MAX, PIECE_BYTES, file_not_found
 from context_node.service.service import Service
 from context_node.service.streams.subscriptions import shown
 
@@ -194,7 +194,7 @@ async def media_response(
 ) -> web.Response:
     """A response with this JSON."""
     if keys:
-        json = await _for_clients(json, keys, context_id, media)
+        json = await json_for_clients(json, keys, context_id, media)
         if inline_bytes(json, keys):
             return await inline_response(call, [(context_id, json)], keys)
     return call.respond(json)
@@ -221,7 +221,7 @@ async def with_media(
     service: Service, context_id: str, json: bytes, keys: Collection[str], media: str
 ) -> AsyncIterator[bytes]:
     """One JSON value as a client gets it, in pieces. Raises as `Service.inline_files`."""
-    json = await _for_clients(json, keys, context_id, media)
+    json = await json_for_clients(json, keys, context_id, media)
     return await service.files.inline_files([(context_id, json)], keys)
 
 
@@ -240,6 +240,8 @@ async def exported(
         if keys and media == "reference":
             lines = await in_thread(list, (for_clients(line, keys, context_id) for line in lines))
         chunk = b"".join([line + b"\n" for line in lines])
+        # An export can last long, so the files that it reads ahead count as its request's memory.
+        hold_body(min(inline_bytes(chunk, keys), AHEAD_FILES_MAX * PIECE_BYTES))
         async for piece in await with_media(service, context_id, chunk, keys, "inline"):
             yield piece
 
@@ -256,7 +258,10 @@ def _history_as(messages: Sequence[bytes], format: str) -> list[bytes]:
     return [msgspec.json.encode(message) for message in formats.write_history(stored, format)]
 
 
-async def _for_clients(json: bytes, keys: Collection[str], context_id: str, media: str) -> bytes:
+async def json_for_clients(
+    json: bytes, keys: Collection[str], context_id: str, media: str
+) -> bytes:
+    """The JSON without these keys. It has stubs for the files that `media` asks to inline."""
     references_to = context_id if media == "reference" else None
     if len(json) > THREAD_ABOVE_BYTES:
         return await in_thread(for_clients, json, keys, references_to)

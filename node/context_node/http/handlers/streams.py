@@ -1,27 +1,32 @@
 """Live streams of a context, as WebSocket or Server-Sent Events on one route.
 
-A stream pulls frames from its subscription and writes them. If the client does not read, the stream
+A stream pulls frames from its subscription when the memory budget has room, and writes them in
+pieces. The files of a frame are read while it is written. If the client does not read, the stream
 stops pulling, and is closed after `stream_write_timeout_s`.
 
 Invariants: a stream always releases its slot and its subscription. Only frames with a seq have an
-`id:`. A client that is still connected receives the reason when its stream ends.
+`id:`. A client that is still connected receives the reason when its stream ends, unless that is in
+the middle of a server-sent event.
 """
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+import struct
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
 
 import msgspec
 from aiohttp import WSMsgType, web
 
-from context_node.admission.scheduler import in_thread
+from context_node.admission.streams import StreamMemory
 from context_node.contexts.api.errors import (
     ApiError,
     ContextNotFound,
     InvalidRequest,
     Overloaded,
+    RateLimited,
     Unavailable,
 )
 from context_node.contexts.api.fields import SEQ_MAX
@@ -29,15 +34,16 @@ from context_node.contexts.api.views import Frame
 from context_node.http.auth import chosen_protocols
 from context_node.http.calls import TICKET, Call
 from context_node.http.environment import Slot
-from context_node.http.handlers.media import message_as, metadata_keys, with_media
+from context_node.http.handlers.media import json_for_clients, message_as, metadata_keys
 from context_node.http.routing import CONTEXT, PATH, READ, Routes
 from context_node.http.schema.queries import StreamQuery
 from context_node.http.schema.responses import TicketResponse
 from context_node.http.tickets import EventIds, seq_in
-from context_node.messages.file_stubs import file_keys
+from context_node.messages.file_stubs import file_keys, inline_bytes
 from context_node.security.key_format import Scope
 from context_node.service.service import Service
 from context_node.service.streams.streams import FrameSource
+from context_node.service.streams.subscriptions import BYTES_PER_PULL
 
 logger = logging.getLogger("contextstore.http")
 routes = Routes("Streams")
@@ -49,10 +55,15 @@ MISSING_POLL_S = 1.0
 EVENTS = "text/event-stream"
 CLIENT_MESSAGE_BYTES_MAX = 4096
 CLOSE_TIMEOUT_S = 2.0
+PIECE_BYTES = 64 << 10
+"""Size from which a frame is written in several pieces."""
+COPIES = 3
+"""Number of forms in which a message is in memory: as stored, in its format, and split at files."""
 
-Send = Callable[[bytes], Awaitable[None]]
-Encode = Callable[[Frame | None], bytes]
-"""Encodes a frame, or a heartbeat for None."""
+Send = Callable[[bytes, bool], Awaitable[None]]
+"""Writes a piece of a frame, and whether it is the last. Waits while the socket is full."""
+Envelope = Callable[[Frame | None], tuple[bytes, bytes]]
+"""What stands before and after the data of a frame, or of a heartbeat for None."""
 
 
 @routes.add(
@@ -75,7 +86,7 @@ async def stream_context(call: Call, context_id: str, query: StreamQuery) -> web
     `contextstore.v1` and `contextstore.bearer.KEY`, or with a ticket."""
     try:
         return await _stream(call, context_id, query)
-    except (Overloaded, Unavailable):
+    except (Overloaded, RateLimited, Unavailable):
         if "Last-Event-ID" not in call.request.headers:
             raise
         return reconnect_response()
@@ -109,8 +120,8 @@ async def _stream(call: Call, context_id: str, query: StreamQuery) -> web.Stream
             "Open a WebSocket, or request Server-Sent Events with `Accept: text/event-stream`.",
             field="Accept",
         )
-    with call.environment.streams.slot(call.identity, Scope.READ) as slot:
-        source = _Source(call, context_id, query)
+    with call.environment.streams.slot(call.identity, Scope.READ, request.get(TICKET)) as slot:
+        source = _Source(call, context_id, query, slot.memory)
         await source.open(cursor)
         try:
             if is_websocket:
@@ -129,7 +140,11 @@ class _Source:
     It waits for a context that does not exist yet: a page may open the stream of a new chat before
     the first message."""
 
-    def __init__(self, call: Call, context_id: str, query: StreamQuery) -> None:
+    def __init__(
+        self, call: Call, context_id: str, query: StreamQuery, memory: StreamMemory
+    ) -> None:
+        self._memory = memory
+        self._pull_bytes = BYTES_PER_PULL + call.limits.message_bytes_max
         self._service = call.service
         self._tickets = call.environment.tickets
         self._context_id = context_id
@@ -159,12 +174,31 @@ class _Source:
         if self._subscription is None:
             await asyncio.sleep(min(timeout_s, MISSING_POLL_S))
             await self.open(0)
-        frame = None if self._subscription is None else await self._subscription.next(timeout_s)
+        frame = None
+        if self._subscription is not None:
+            frame = await self._pull(self._subscription, timeout_s)
         if self._ticket is not None:
             self._tickets.check_not_ended(self._ticket)
-        if frame is None or frame.event not in ("message", "metadata"):
-            return frame
-        return await self._formatted(frame)
+        return frame
+
+    async def data(self, frame: Frame) -> AsyncGenerator[bytes, None]:
+        """The data of a frame as the client gets it, in pieces. Raises an `ApiError` if a file
+        cannot be read."""
+        data, keys = frame.data, set[str]()
+        if frame.event == "metadata":
+            keys = await metadata_keys(self._service, self._context_id, data)
+        elif frame.event == "message":
+            keys = file_keys([data])
+            if self._format != "parts":
+                data = await asyncio.to_thread(message_as, data, self._format)
+        if keys:
+            data = await json_for_clients(data, keys, self._context_id, self._media)
+        if not (keys and inline_bytes(data, keys)):
+            yield data
+            return
+        async with self._memory.sending_file():
+            async for piece in self._service.files.inline_in_chunks(self._context_id, data, keys):
+                yield piece
 
     def close(self) -> None:
         if self._subscription is not None:
@@ -174,18 +208,16 @@ class _Source:
         assert self._ticket is not None
         return self._tickets.renew(self._ticket)
 
-    async def _formatted(self, frame: Frame) -> Frame:
-        data = frame.data
-        if frame.event == "metadata":
-            keys = await metadata_keys(self._service, self._context_id, data)
-        else:
-            keys = file_keys([data])
-            if self._format != "parts":
-                data = await asyncio.to_thread(message_as, data, self._format)
-        if keys:
-            pieces = await with_media(self._service, self._context_id, data, keys, self._media)
-            data = await in_thread(b"".join, [piece async for piece in pieces])
-        return frame if data is frame.data else Frame(frame.event, frame.seq, data)
+    async def _pull(self, subscription: FrameSource, timeout_s: float) -> Frame | None:
+        if not subscription.has_frames:
+            subscription.release(self._memory)
+            if not await subscription.wait(timeout_s):
+                return None
+            await asyncio.sleep(0)  # A replay to a fast client would never pause.
+            await self._memory.reserve(self._pull_bytes)
+        frame = await subscription.next(0)
+        self._memory.hold(subscription.held_bytes + COPIES * len(frame.data if frame else b""))
+        return frame
 
     async def _check_incarnation(self) -> None:
         """Bind the ticket to the present context. Raises `ContextNotFound` if there is none, or if
@@ -221,17 +253,22 @@ async def _follow_by_websocket(call: Call, slot: Slot, source: _Source) -> web.S
         max_msg_size=CLIENT_MESSAGE_BYTES_MAX,
         compress=False,
         timeout=CLOSE_TIMEOUT_S,
-        writer_limit=call.limits.stream_buffer_bytes,
     )
     if not socket.can_prepare(request).ok:
         raise InvalidRequest("This is not a valid WebSocket handshake.", field="Upgrade")
-    await socket.prepare(request)
+    writer = await socket.prepare(request)
+    opcode = WSMsgType.TEXT
 
-    async def send(data: bytes) -> None:
-        await socket.send_frame(data, WSMsgType.TEXT)
+    async def send(piece: bytes, is_last: bool) -> None:
+        nonlocal opcode
+        if socket.closed:
+            raise ConnectionResetError
+        await writer.write(websocket_fragment(opcode, piece, is_last))
+        opcode = WSMsgType.TEXT if is_last else WSMsgType.CONTINUATION
+        await writer.drain()
 
     async def pump() -> None:
-        reason = await _pump(call, slot, source, send, websocket_frame)
+        reason = await _pump(call, slot, source, send, websocket_envelope)
         await socket.close(code=slot.close_code, message=reason.encode()[:120])
 
     async with asyncio.TaskGroup() as tasks:
@@ -251,28 +288,35 @@ async def _follow_by_events(
     response = web.StreamResponse(headers=headers)
     await response.prepare(call.request)
     await response.write(b": stream of contextstore\n\n")
+    is_between_events = True
+
+    async def send(piece: bytes, is_last: bool) -> None:
+        nonlocal is_between_events
+        is_between_events = is_last
+        await response.write(piece)
+        await call.request.writer.drain()
 
     async def pump() -> None:
-        try:
-            reason = await _pump(call, slot, source, response.write, partial(sse_frame, ids))
-            closing = Frame("closing", None, msgspec.json.encode({"reason": reason}))
-            await response.write(sse_frame(ids, closing))
+        reason = await _pump(call, slot, source, send, partial(sse_envelope, ids))
+        if not is_between_events:
+            return call.abort()  # Any further event would complete the truncated one.
+        closing = Frame("closing", None, msgspec.json.encode({"reason": reason}))
+        with suppress(ConnectionError):  # The client disconnected first.
+            await response.write(closing.data.join(sse_envelope(ids, closing)))
             await response.write_eof()
-        except ConnectionError:
-            pass  # The client disconnected first.
 
     async with asyncio.TaskGroup() as tasks:
         slot.attach(tasks.create_task(pump()))
     return response
 
 
-async def _pump(call: Call, slot: Slot, source: _Source, send: Send, encode: Encode) -> str:
+async def _pump(call: Call, slot: Slot, source: _Source, send: Send, envelope: Envelope) -> str:
     """Write frames until the stream ends. Returns the reason. Raises `CancelledError` if the client
     disconnected."""
     try:
         if slot.stop_reason:
             return slot.stop_reason  # The slot was stopped before it had a task to cancel.
-        return await _pump_frames(call, source, send, encode)
+        return await _pump_frames(call, source, send, envelope)
     except asyncio.CancelledError:
         if not slot.stop_reason:
             raise
@@ -290,8 +334,14 @@ async def _pump(call: Call, slot: Slot, source: _Source, send: Send, encode: Enc
         return "internal error"
 
 
-async def _pump_frames(call: Call, source: _Source, send: Send, encode: Encode) -> str:
+async def _pump_frames(call: Call, source: _Source, send: Send, envelope: Envelope) -> str:
     clock, metrics, limits = call.environment.clock, call.environment.metrics, call.limits
+
+    async def send_in_time(piece: bytes, is_last: bool) -> None:
+        async with asyncio.timeout(limits.stream_write_timeout_s):
+            await send(piece, is_last)
+        metrics.bytes_out += len(piece)
+
     last_sent = clock()
     while True:
         wait_s = max(0.0, last_sent + limits.heartbeat_s - clock())
@@ -301,28 +351,51 @@ async def _pump_frames(call: Call, source: _Source, send: Send, encode: Encode) 
                 return "the connection is closed"
             if clock() < last_sent + limits.heartbeat_s:
                 continue
-        data = encode(frame)
-        async with asyncio.timeout(limits.stream_write_timeout_s):
-            await send(data)
+        await _write(source, frame, send_in_time, envelope)
         last_sent = clock()
-        metrics.bytes_out += len(data)
         metrics.stream_frames += 1
         if frame is not None and frame.event == "purged":
             return "the context was purged"
+        del frame  # An idle stream must not hold its last message.
 
 
-def websocket_frame(frame: Frame | None) -> bytes:
-    """Encode a frame as JSON: `{"event", "seq"?, "data"}`."""
+async def _write(source: _Source, frame: Frame | None, send: Send, envelope: Envelope) -> None:
+    """Write a frame, or a heartbeat for None, in pieces of less than twice `PIECE_BYTES`."""
+    unsent, ending = envelope(frame)
+    if frame is not None:
+        async with aclosing(source.data(frame)) as pieces:
+            async for piece in pieces:
+                for start in range(0, len(piece), PIECE_BYTES):
+                    unsent += piece[start : start + PIECE_BYTES]
+                    if len(unsent) >= PIECE_BYTES:
+                        await send(unsent, False)
+                        unsent = b""
+    await send(unsent + ending, True)
+
+
+def websocket_envelope(frame: Frame | None) -> tuple[bytes, bytes]:
+    """The `Envelope` of JSON: `{"event", "seq"?, "data"}`."""
     if frame is None:
-        return msgspec.json.encode({"event": "heartbeat"})
-    position = {} if frame.seq is None else {"seq": frame.seq}
-    return msgspec.json.encode({"event": frame.event, **position, "data": msgspec.Raw(frame.data)})
+        return b'{"event":"heartbeat"', b"}"
+    position = b"" if frame.seq is None else b'"seq":%d,' % frame.seq
+    return b'{"event":"%b",%b"data":' % (frame.event.encode(), position), b"}"
 
 
-def sse_frame(ids: EventIds, frame: Frame | None) -> bytes:
-    """Encode a frame as a server-sent event
+def websocket_fragment(opcode: WSMsgType, payload: bytes, is_last: bool) -> bytes:
+    """A fragment of a server's message (RFC 6455, sections 5.2 and 5.4). aiohttp sends only whole
+    messages. Its pings and its close may come between two fragments."""
+    first, size = is_last << 7 | opcode, len(payload)
+    if size < 126:
+        return struct.pack("!BB", first, size) + payload
+    if size < 1 << 16:
+        return struct.pack("!BBH", first, 126, size) + payload
+    return struct.pack("!BBQ", first, 127, size) + payload
+
+
+def sse_envelope(ids: EventIds, frame: Frame | None) -> tuple[bytes, bytes]:
+    """The `Envelope` of a server-sent event
     (https://html.spec.whatwg.org/multipage/server-sent-events.html)."""
     if frame is None:
-        return ids.heartbeat()
-    event = b"event: %b\ndata: %b\n\n" % (frame.event.encode(), frame.data)
-    return event if frame.seq is None else b"id: %b\n%b" % (ids.for_seq(frame.seq), event)
+        return ids.heartbeat(), b""
+    position = b"" if frame.seq is None else b"id: %b\n" % ids.for_seq(frame.seq)
+    return b"%bevent: %b\ndata: " % (position, frame.event.encode()), b"\n\n"

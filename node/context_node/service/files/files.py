@@ -255,6 +255,24 @@ class Files(Operations):
         first = next(groups)
         return self._with_contents(first, await self._beginnings(first), groups)
 
+    async def inline_in_chunks(
+        self, context_id: str, json: bytes, keys: Container[str]
+    ) -> AsyncIterator[bytes]:
+        """As `inline_files`, but slower and with one chunk in memory at a time. The iterator raises
+        `FileNotFound` and `Unavailable`."""
+        for piece in split_at_stubs(json, keys):
+            if isinstance(piece, bytes):
+                yield piece
+                continue
+            speller = Speller(piece.spelling)
+            for start in range(0, piece.size_bytes, CHUNK_BYTES):
+                for text in speller.add(
+                    await self.file_piece(context_id, piece.digest, start, CHUNK_BYTES)
+                ):
+                    yield text
+                await next_slice()
+            yield speller.end()
+
     async def with_files(self, context_id: str, messages: bytes) -> bytes:
         """A JSON array of stored messages as a client gets it. Raises as `inline_files`."""
         if not may_have_files(messages):

@@ -1,17 +1,18 @@
 """Opens live streams of contexts: on this node if it has a replica, otherwise on the leader.
 
-In the second case the leader reads the stream, and this node fetches its frames. A stream has one
-request under way at a time, so frames arrive in order and once. A lost response ends the stream
-with an error; the client connects again with its cursor. A node closes a stream that is no longer
-fetched.
+In the second case the leader reads the stream. This node waits until there are frames, and fetches
+them once it has memory for them. A stream has one request under way at a time, so frames arrive in
+order and once. A lost response ends the stream with an error; the client connects again with its
+cursor. A node closes a stream that is no longer fetched.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
+from context_node.admission.streams import StreamBudget, StreamMemory
 from context_node.contexts.api.errors import ApiError, Overloaded, Unavailable
 from context_node.contexts.api.views import Frame
 from context_node.service.history import HistoryReader
@@ -32,15 +33,30 @@ ASK_S = 20.0
 
 class RemoteSubscription:
     """A subscription to a context on another node, used like `Subscription`. Single consumer.
-    `fetch` and `close` call that node's `StreamReads`."""
+    `wait`, `fetch` and `close` call that node's `StreamReads`."""
 
     def __init__(
-        self, fetch: Callable[[float], Awaitable[list[Frame]]], close: Callable[[], Awaitable[None]]
+        self,
+        wait: Callable[[float], Awaitable[bool]],
+        fetch: Callable[[float], Awaitable[list[Frame]]],
+        close: Callable[[], Awaitable[None]],
     ) -> None:
+        self.wait = wait
         self._fetch = fetch
         self._close_there = close
         self._ready: deque[Frame] = deque()
         self._closing: asyncio.Task[None] | None = None
+
+    @property
+    def has_frames(self) -> bool:
+        return bool(self._ready)
+
+    @property
+    def held_bytes(self) -> int:
+        return sum([len(frame.data) for frame in self._ready])
+
+    def release(self, memory: StreamMemory) -> None:
+        memory.hold(0)
 
     async def next(self, timeout_s: float) -> Frame | None:
         """The next frame; None if there is none, at the latest after `timeout_s` seconds. Raises
@@ -63,6 +79,15 @@ FrameSource = Subscription | RemoteSubscription
 """The frames of one context: the replay, then one `context` frame, then live events."""
 
 
+@dataclass(slots=True)
+class _Followed:
+    """A subscription that another node fetches."""
+
+    subscription: Subscription
+    memory: StreamMemory
+    used_s: float
+
+
 @dataclass(kw_only=True, eq=False)
 class StreamReads(Operations):
     """The operations on streams."""
@@ -71,8 +96,10 @@ class StreamReads(Operations):
     histories: HistoryReader
     stream_lag_max: int
     """Number of messages that a stream may be behind; above it, it gets a gap."""
-    _followed: dict[int, tuple[Subscription, float]] = field(default_factory=dict)
-    """By handle, the subscriptions that other nodes fetch, each with the time of its last use."""
+    budget: StreamBudget
+    """For the subscriptions that other nodes fetch."""
+    _followed: dict[int, _Followed] = field(default_factory=dict)
+    """Those subscriptions, by handle."""
     _last_handle: int = 0
 
     async def subscribe(self, context_id: str, cursor: int, format: str = "parts") -> FrameSource:
@@ -85,6 +112,7 @@ class StreamReads(Operations):
         node, handle = await self.open_stream(context_id, cursor, format)
         wait_s_max = self.router.wait_s_max
         return RemoteSubscription(
+            lambda timeout_s: self.wait_stream(node, handle, min(timeout_s, wait_s_max)),
             lambda timeout_s: self.fetch_stream(node, handle, min(timeout_s, wait_s_max)),
             lambda: self.close_stream(node, handle),
         )
@@ -102,43 +130,59 @@ class StreamReads(Operations):
             )
         subscription = await self._subscribe_here(context_id, cursor, format)
         self._last_handle += 1
-        self._followed[self._last_handle] = subscription, asyncio.get_running_loop().time()
+        memory, now_s = StreamMemory(self.budget, "other nodes"), asyncio.get_running_loop().time()
+        self._followed[self._last_handle] = _Followed(subscription, memory, now_s)
         return self.router.number, self._last_handle
+
+    @read(On.NODE)
+    async def wait_stream(self, node: int, handle: int, timeout_s: float) -> bool:
+        """`Subscription.wait`, for at most `ASK_S`."""
+        with self._using(handle) as subscription:
+            return await subscription.wait(min(timeout_s, ASK_S))
 
     @read(On.NODE)
     async def fetch_stream(self, node: int, handle: int, timeout_s: float) -> list[Frame]:
         """The next frames of a stream, as soon as there is one. No frames after
         `timeout_s` or `ASK_S`, whichever is less."""
-        if handle not in self._followed:
-            raise Unavailable(
-                "The node has closed that stream; connect again with your cursor.",
-                retry_after_s=1,
-            )
-        loop = asyncio.get_running_loop()
-        subscription = self._followed[handle][0]
-        self._followed[handle] = (subscription, loop.time())
         frames: list[Frame] = []
         size = 0
-        frame = await subscription.next(min(timeout_s, ASK_S))
-        while frame is not None:
-            frames.append(frame)
-            size += len(frame.data)
-            frame = subscription.next_now() if size < BYTES_PER_PULL else None
-        if handle in self._followed:
-            self._followed[handle] = (subscription, loop.time())
+        with self._using(handle) as subscription:
+            frame = await subscription.next(min(timeout_s, ASK_S))
+            while frame is not None:
+                frames.append(frame)
+                size += len(frame.data)
+                has_more = size < BYTES_PER_PULL or subscription.has_frames
+                frame = subscription.next_now() if has_more else None
         return frames
 
     @read(On.NODE)
     async def close_stream(self, node: int, handle: int) -> None:
         """Close a stream of `open_stream`, if it is open."""
+        self._close(handle)
+
+    @contextmanager
+    def _using(self, handle: int) -> Iterator[Subscription]:
+        """A subscription for one request. Raises `Unavailable` if it is closed."""
+        if (followed := self._followed.get(handle)) is None:
+            raise Unavailable(
+                "The node has closed that stream; connect again with your cursor.",
+                retry_after_s=1,
+            )
+        followed.used_s = asyncio.get_running_loop().time()
+        yield followed.subscription
         if handle in self._followed:
-            self._followed.pop(handle)[0].close()
+            followed.subscription.release(followed.memory)
+
+    def _close(self, handle: int) -> None:
+        if (followed := self._followed.pop(handle, None)) is not None:
+            followed.subscription.close()
+            followed.memory.close()
 
     def _close_abandoned(self) -> None:
         """Close the streams without a request for `FORGOTTEN_S`."""
         until = asyncio.get_running_loop().time() - FORGOTTEN_S
-        for handle in [handle for handle, (_, asked) in self._followed.items() if asked < until]:
-            self._followed.pop(handle)[0].close()
+        for handle in [handle for handle, each in self._followed.items() if each.used_s < until]:
+            self._close(handle)
 
     async def _subscribe_here(self, context_id: str, cursor: int, format: str) -> Subscription:
         replica, context = await find_context(self.shards, context_id)

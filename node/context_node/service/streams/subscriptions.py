@@ -1,7 +1,9 @@
 """Subscriptions to a context: replay from a cursor, then live events.
 
 The consumer pulls: a subscription stores only the last seq that it returned, and `next` reads the
-following messages from memory or the database. So a slow consumer costs no memory.
+following messages from memory or the database. So a slow consumer costs no more than one read. A
+consumer with a memory budget calls `release` and `wait` whenever the subscription has no frames,
+and `next` once it has room for a read. Frames have the stubs of files, never their contents.
 
 Messages come in order of seq. The newest one comes again whenever it has grown, as a delta if it
 was saved so; a slow consumer gets only its last revision. If a live consumer falls more than
@@ -15,11 +17,13 @@ A subscription follows the active branch. After a switch, and for a cursor on an
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
 from context_node import formats
+from context_node.admission.streams import StreamMemory
 from context_node.contexts.api.errors import CursorAhead, Unavailable
 from context_node.contexts.api.views import Frame
 from context_node.contexts.shard.branches import count_in
@@ -32,7 +36,7 @@ from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader, hot_history, with_patches
 
 MESSAGES_PER_PULL = 100
-BYTES_PER_PULL = 1 << 20
+BYTES_PER_PULL = 256 << 10
 """Size at which a pull ends early. A subscription holds at most this much and one message more."""
 
 NOTICES_MAX = 64
@@ -83,6 +87,9 @@ class Subscription:
         """Erased messages that the consumer may have. One that connects again may have missed
         their frames."""
         self._wake = asyncio.Event()
+        """Clear while no frame is due."""
+        self._wake.set()
+        self._open_seq = meta.open_seq
         self._tree, self._head = meta.tree, meta.head_seq
         self._is_switched = self._position > 0 and self._position not in meta.branch
         """Whether a `branch` frame is due."""
@@ -98,7 +105,7 @@ class Subscription:
             return  # the event belongs to a new context with the same id
         if meta is not None:
             self._is_switched |= meta.tree.switched_version != self._tree.switched_version
-            self._tree, self._head = meta.tree, meta.head_seq
+            self._tree, self._head, self._open_seq = meta.tree, meta.head_seq, meta.open_seq
         if event.grown and not event.is_delta:
             self._frames.forget()  # The message may be quite another one.
         if event.grown and event.first_seq <= max(self._position, self._reading_upto):
@@ -133,6 +140,33 @@ class Subscription:
             self._go_back_before(self._ready.pop().seq or 0)
         self._frames.forget()
 
+    @property
+    def has_frames(self) -> bool:
+        """Whether `next` returns a frame that is read already."""
+        return bool(self._ready)
+
+    @property
+    def held_bytes(self) -> int:
+        """The size of those frames, and of the message that the next delta is made from."""
+        return sum([len(frame.data) for frame in self._ready]) + self._frames.size_bytes
+
+    def release(self, memory: StreamMemory) -> None:
+        """Without frames: hold only the message that the next delta needs, if `memory` has room
+        for it. Otherwise the next revision is sent whole."""
+        is_needed = self._open_seq or self._position < self._head
+        if not is_needed or not memory.keep(2 * self._frames.size_bytes):  # It may be decoded.
+            self._frames.forget()
+            memory.hold(0)
+
+    async def wait(self, timeout_s: float) -> bool:
+        """Wait at most `timeout_s` seconds, without reading. Returns whether `next` may have a
+        frame or an error."""
+        if not self._wake.is_set() and timeout_s > 0:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    await self._wake.wait()
+        return self._wake.is_set() or self._replica.failure is not None
+
     async def next(self, timeout_s: float) -> Frame | None:
         """The next frame; None if there is none within `timeout_s` seconds. Returns no frame after
         `purged`. Raises `Unavailable` if the replica has stopped."""
@@ -157,16 +191,14 @@ class Subscription:
                 await asyncio.sleep(0)
                 return None
             self._wake.clear()
-            try:
-                async with asyncio.timeout(timeout_s):
-                    await self._wake.wait()
-            except TimeoutError:
+            if not await self.wait(timeout_s):
                 return None
 
     def next_now(self) -> Frame | None:
         """The next frame, or None if there is none now or it must be read from the archive."""
-        if not self._ready and self._error is None and self._replica.failure is None:
-            self._fill()
+        is_sound = self._error is None and self._replica.failure is None
+        if not self._ready and is_sound and not self._fill() and self._cold is None:
+            self._wake.clear()
         return self._ready.popleft() if self._ready else None
 
     def _go_back_before(self, seq: int) -> None:
@@ -308,15 +340,17 @@ class _MessageFrames:
         self._seq = 0
         self._last: bytes | dict[str, Any] = b""
         """The message with that seq, as the consumer has it. It is decoded when it grows."""
+        self.size_bytes = 0
+        """The size of its JSON."""
 
     def forget(self) -> None:
         """Make the next frame a whole message."""
-        self._seq, self._last = 0, b""
+        self._seq, self._last, self.size_bytes = 0, b"", 0
 
     def frame(self, seq: int, body: bytes) -> Frame:
         """The next frame of the stream, for this revision of a message."""
         last, is_known = self._last, seq == self._seq
-        self._seq, self._last = seq, body
+        self._seq, self._last, self.size_bytes = seq, body, len(body)
         if is_known:
             old = shown(last, self._format) if isinstance(last, bytes) else last
             self._last = new = shown(body, self._format)

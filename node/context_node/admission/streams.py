@@ -1,0 +1,124 @@
+"""Counts what streams hold as unsent responses of their client, and makes them wait for room.
+
+    memory = StreamMemory(budget, "key-1")
+    await memory.reserve(largest_read_bytes)    # before the stream reads messages
+    memory.hold(size)                           # what it has read
+    async with memory.sending_file():
+        ...
+    memory.keep(size)                           # before it waits for new messages
+    memory.close()
+
+A stream is never refused here. As for requests, a client may hold as much as stays free. Files and
+what idle streams keep get less, so that they leave room for the messages of the other streams.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from weakref import WeakValueDictionary
+
+from context_node.admission.scheduler import POLL_S, Admission, Flow, Lane
+from context_node.config.settings import KIB
+
+FILE_BYTES = 384 * KIB
+"""What a stream holds of a file that it sends: one chunk, and a slice of it in several forms."""
+
+
+@dataclass(slots=True, eq=False)
+class StreamBudget:
+    """What the `StreamMemory` of several streams share. `bytes_max` is that of `admission`."""
+
+    admission: Admission
+    bytes_max: int
+    kept_bytes: int = 0
+    """What the idle streams hold."""
+    senders: Counter[Flow] = field(default_factory=Counter)
+    """Number of streams that send a file. Has no zeros."""
+    queues: WeakValueDictionary[tuple[Flow, str], asyncio.Lock] = field(
+        default_factory=WeakValueDictionary
+    )
+    released: asyncio.Event = field(default_factory=asyncio.Event)
+
+    @property
+    def free_bytes(self) -> int:
+        return self.bytes_max - self.admission.queue.held_bytes
+
+
+class StreamMemory:
+    """The memory of one stream of a client, until `close`. Sizes are in bytes."""
+
+    def __init__(self, budget: StreamBudget, client: str) -> None:
+        self._budget, admission = budget, budget.admission
+        self._ticket = admission.queue.arrive((client, Lane.STREAMS), 0, admission.clock(), False)
+        self.flow = self._ticket.flow
+        self._held_bytes = self._kept_bytes = 0
+
+    def hold(self, size: int) -> None:
+        """Count `size` instead of what the stream held before."""
+        budget, change = self._budget, size - self._held_bytes
+        budget.kept_bytes -= self._kept_bytes
+        self._held_bytes, self._kept_bytes = size, 0
+        budget.admission.add_unsent(self.flow, change)
+        if change < 0:
+            budget.released.set()
+
+    def keep(self, size: int) -> bool:
+        """`hold` for what an idle stream can do without. False: it must drop that, because idle
+        streams have an eighth of the budget, or requests wait for memory."""
+        budget = self._budget
+        self.hold(0)
+        if budget.kept_bytes + size > budget.bytes_max // 8:
+            return False
+        if budget.admission.queue.lacks_memory():
+            return False
+        self.hold(size)
+        self._kept_bytes = size
+        budget.kept_bytes += size
+        return True
+
+    async def reserve(self, size: int) -> None:
+        """Wait until the stream may hold `size` more, and count it."""
+        budget, flow = self._budget, self.flow
+        needed = min(size, budget.bytes_max // 8)
+        flow.waiting_streams += 1
+        try:
+            await self._wait("read", lambda: flow.held_bytes + 2 * needed <= budget.free_bytes)
+        finally:
+            flow.waiting_streams -= 1
+        self.hold(self._held_bytes + size)
+
+    @asynccontextmanager
+    async def sending_file(self) -> AsyncIterator[None]:
+        """Wait until the stream may hold `FILE_BYTES` more, and count them in the block."""
+        budget, senders = self._budget, self._budget.senders
+
+        def fits() -> bool:
+            # One stream always may: the memory could be that of streams that wait here.
+            return not senders or 2 * (senders[self.flow] + 1) * FILE_BYTES <= budget.free_bytes
+
+        await self._wait("file", fits)
+        senders[self.flow] += 1
+        self.hold(self._held_bytes + FILE_BYTES)
+        try:
+            yield
+        finally:
+            senders -= Counter([self.flow])
+            self.hold(self._held_bytes - FILE_BYTES)
+
+    def close(self) -> None:
+        """Release everything. Call it once."""
+        self.hold(0)
+        self._budget.admission.leave(self._ticket)
+
+    async def _wait(self, queue: str, fits: Callable[[], bool]) -> None:
+        """Wait behind the client's other streams in this queue. The end of a request does not
+        set `released`, so the first stream also polls."""
+        budget = self._budget
+        async with budget.queues.setdefault((self.flow, queue), asyncio.Lock()):
+            while not fits():
+                budget.released.clear()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(POLL_S):
+                        await budget.released.wait()

@@ -1,0 +1,122 @@
+"""S1: streams and vocabularies stay within the memory budget of a real process.
+
+With `-s` the tests print their figures. TEST_EFFORT=1 has the sizes of docs/design/."""
+
+import asyncio
+import base64
+import io
+import json
+import re
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import aiohttp
+import pytest
+
+from support.machine.effort import EFFORT
+from support.media import b64, png
+from support.nodes.contextstore_process import running_node
+from support.nodes.http_api import JSON
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not Path("/proc/self/clear_refs").exists(), reason="needs Linux's /proc"),
+]
+
+MODELS = (
+    *("gpt-5.2", "gemini-2.5-pro", "qwen3.5-27b", "qwen3-32b"),
+    *("mistral-large-latest", "deepseek-chat", "gpt-4", "claude-opus-4-7"),
+)
+"""One for each vocabulary."""
+SSE = {"Accept": "text/event-stream"}
+
+
+class Measured:
+    """A node's process, and a client."""
+
+    def __init__(self, pid: int, session: aiohttp.ClientSession) -> None:
+        self.session = session
+        self._folder = Path(f"/proc/{pid}")
+
+    def mib(self, name: str) -> int:
+        """VmRSS is the resident memory, and VmHWM its peak."""
+        found = re.search(rf"{name}:\s*(\d+)", (self._folder / "status").read_text())
+        assert found
+        return int(found[1]) >> 10
+
+    def reset_peak(self) -> int:
+        (self._folder / "clear_refs").write_text("5")
+        return self.mib("VmRSS")
+
+    async def append(self, context_id: str, content: Any) -> None:
+        body = io.BytesIO(json.dumps({"message": {"role": "user", "content": content}}).encode())
+        url = f"{context_id}/messages?create=true"
+        response = await self.session.post(url, data=body, headers=JSON)
+        assert response.status == 201, await response.text()
+
+
+@asynccontextmanager
+async def measured_node(folder: Path, limit: str) -> AsyncIterator[Measured]:
+    with running_node(folder, "--memory-limit", limit, fresh=True) as node:
+        url, connector = f"{node.url}/v1/contexts/", aiohttp.TCPConnector(limit=0)
+        async with aiohttp.ClientSession(url, connector=connector) as session:
+            yield Measured(node.process.pid, session)
+
+
+def photo(seed: int) -> list[dict[str, Any]]:
+    data = b64(base64.b64decode(png(1500, 900)) + Random(seed).randbytes(3_000_000))
+    return [{"type": "image_url", "image_url": {"url": f"data:image/png;base64,{data}"}}]
+
+
+async def receive(stream: aiohttp.ClientResponse, size: int) -> None:
+    while size > 0:
+        piece = await stream.content.readany()
+        assert piece, "the stream has ended"
+        size -= len(piece)
+    stream.close()
+
+
+@pytest.mark.parametrize(
+    ("streams", "count", "is_live", "is_text"),
+    [(40, 5, False, False), (200, 1, True, False), (200, 2, False, True)],
+    ids=["replayed photos", "a live photo", "replayed long texts"],
+)
+async def test_s1_streams_hold_no_copies_of_their_messages(
+    tmp_path: Path, streams: int, count: int, is_live: bool, is_text: bool
+) -> None:
+    streams = round(streams * max(0.5, EFFORT))
+    size = count * (1_000_000 if is_text else 4_000_000)
+    async with measured_node(tmp_path, "512MiB") as node:
+
+        async def write() -> None:
+            for seed in range(count):
+                await node.append("c", "word " * 200_000 if is_text else photo(seed))
+
+        await node.append("c", "hello")
+        if not is_live:
+            await write()
+        before = node.reset_peak()
+        url = "c/stream?format=openai"
+        opened = await asyncio.gather(*[node.session.get(url, headers=SSE) for _ in range(streams)])
+        if is_live:
+            await write()
+        await asyncio.gather(*[receive(stream, size) for stream in opened])
+        peak = node.mib("VmHWM")
+
+    print(f"{streams} streams: from {before} to {peak} MiB")
+    assert peak - before < 64, "the default of in_flight_bytes_max"
+
+
+async def test_s1_a_small_node_serves_all_models_one_after_the_other(tmp_path: Path) -> None:
+    async with measured_node(tmp_path, "256MiB") as node:
+        before = node.reset_peak()
+        for model in MODELS if EFFORT == 1 else MODELS[:4]:
+            assert (await node.session.put(model, json={"model": model})).status == 201
+            await node.append(model, "hello")
+        peak, after = node.mib("VmHWM"), node.mib("VmRSS")
+
+    print(f"vocabularies: from {before} to {after} MiB, at most {peak}")
+    assert peak - before < 128 and peak < 256
