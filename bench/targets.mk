@@ -42,6 +42,9 @@ bench-sidebar: setup ## Compare a user's list of chats among 1,000,000 with that
 bench-search: setup ## Compare appends with and without the search index, and time other requests during searches in 100,000 messages (2 min)
 	$(BIN)/python bench/node/search.py $(ARGS)
 
+bench-purge: setup ## Compare the bytes that a purge and an erasure write in a shard of 1,000,000 messages with one of 10,000 (1 min; 500 MB of disk)
+	TEST_EFFORT=1 $(BIN)/python -m pytest -q -s tests/storage/test_purge_cost.py $(ARGS)
+
 bench-streaming: setup ## Measure an answer that is saved 400 times, by deltas and whole (2 min; 30 s with ARGS=--quick; DATA=TEXT FILE)
 	$(BIN)/python bench/node/streaming.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 

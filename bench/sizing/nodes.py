@@ -29,7 +29,7 @@ CONNECTIONS = 8
 
 SIZES = "SELECT name, sum(pgsize) FROM dbstat GROUP BY name"
 KINDS = {"messages": "messages", "keys": "keys"} | dict.fromkeys(
-    ("search_data", "search_docsize", "search_idx"), "index"
+    ("search_words", "search_blocks"), "index"
 )
 """What the tables of a shard hold. All others belong to contexts."""
 

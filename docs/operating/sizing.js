@@ -2,7 +2,7 @@
 "use strict";
 
 /** Value, unit and meaning. `make bench NAME=sizing ARGS=--write` measures all but
- * those of the search index, which are from `make bench NAME=disk`. */
+ * those of the search index, which sizing.md describes. */
 const COSTS = {
   append: [601, "µs", "CPU time of a message on the node that leads its shard"],
   appendToken: [0.166, "µs", "for each of its tokens"],
@@ -15,8 +15,8 @@ const COSTS = {
   awake: [44.3, "ms", "CPU time a second of a node that gets few requests"],
   message: [76.5, "bytes", "of disk for a message without its text"],
   token: [3.12, "bytes", "of disk for each of its tokens, compressed"],
-  indexed: [18, "bytes", "of disk for a message in the search index, also after it is trimmed"],
-  indexedToken: [1.4, "bytes", "for each of its tokens"],
+  indexed: [53, "bytes", "of disk for a message in the search index, also after it is trimmed"],
+  indexedToken: [2.1, "bytes", "for each of its tokens"],
   key: [49.2, "bytes", "of disk for the idempotency key that our clients send with it"],
   context: [217, "bytes", "of disk for a context without its messages"],
   logged: [1.64, "bytes", "of disk for the log for each byte that was stored, until it is full"],

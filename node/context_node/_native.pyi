@@ -1,11 +1,11 @@
-"""Types of the Rust extension (`node/native/`): Raft, additions to SQLite, and a word counter.
+"""Types of the Rust extension (`node/native/`): Raft, additions to SQLite, and loops over words.
 
 `context_node.raft` lists the duties of the caller of a `Group`. Every method of a group may raise
 `ReplicaPanicked`. `ValueError` means that the caller violated its duties. Indexes and terms are in
 `[0, 2**62)`, replica ids in `[1, 2**64)`. A group must not be used by two threads at once.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Literal, final
 
 from context_node.raft import (
@@ -409,3 +409,13 @@ class WordCounter:
         """The number of tokens of `text`. Safe from any thread."""
 
     def __len__(self) -> int: ...
+
+def hash_words(words: Iterable[str]) -> tuple[int, bytes]:
+    """The number of words, and the different CRC-32s of their UTF-8: ascending, 4 bytes each."""
+
+def change_block(
+    hashes: bytes, ends: bytes, offsets: bytes, removed: bytes, added: Sequence[tuple[int, bytes]]
+) -> tuple[bytes, bytes, bytes]:
+    """The `hashes`, `ends` and `offsets` of a block of the search index without the messages at the
+    `removed` offsets, and then with the `added` ones: each is an offset and its `hash_words`.
+    Raises `ValueError` if an end is beyond the offsets, or needs more than 16 bits."""

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from context_node._native import hash_words
 from context_node.contexts.api.requests import PutContext
 from context_node.contexts.api.searches import bare_hit
 from support.archive.postgres import PostgresServer, postgres_server
@@ -51,7 +52,8 @@ async def test_trimmed_messages_are_found_without_the_archive_and_after_a_restor
         own.stop()
         bare = [bare_hit("chat", hit.seq, hit.score) for hit in before.results]
         assert (await service.searches.search("chat", "zebraquokka locker", 10)).results == bare
-        assert len(bare) == 2 and files_with(tmp_path / "old", b"zebraquokka")
+        indexed = hash_words(["zebraquokka"])[1]
+        assert len(bare) == 2 and files_with(tmp_path / "old", indexed)
         await service.erasures.erase_message("chat", 1)
         await old.life.vacuum()
-        assert files_with(tmp_path / "old", b"zebraquokka") == []
+        assert files_with(tmp_path / "old", indexed) == []

@@ -143,7 +143,7 @@ def test_words_match_in_any_script(query: str, expected: str) -> None:
 def test_of_a_long_query_the_first_and_the_last_words_count() -> None:
     words = query_words(" ".join(f"w{number}" for number in range(5_000)))
 
-    assert len(words) == QUERY_WORDS_MAX and {"w0", "w4999"} <= words.keys()
+    assert len(words) == QUERY_WORDS_MAX and {"w0", "w4999"} <= set(words)
 
 
 @pytest.mark.parametrize("filler", ["words ", "wörds ", "語"])

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from context_node._native import hash_words
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.api.requests import Append, Fork, PutContext
 from context_node.contexts.api.searches import SearchContexts
@@ -23,7 +24,8 @@ from support.nodes.restored_nodes import back_up, folder, outcome, random_step, 
 from support.nodes.running_nodes import BY_HAND, NodeLife, append, life, list_ids, message
 
 SECRET = "zebraquokka"
-"""No other word begins as it does, so the index has all its letters in a row."""
+INDEXED = hash_words([SECRET])[1]
+"""What the index has of that word."""
 
 
 @asynccontextmanager
@@ -147,7 +149,7 @@ async def test_above_the_limits_the_newest_contexts_and_messages_are_searched(
     monkeypatch.setattr(searches, "CONTEXTS_MAX", 3)
     monkeypatch.setattr(searches, "_CONTEXTS_PER_SLICE", 2)
     monkeypatch.setattr(searcher, "ROWS_PER_WORD_MAX", 5)
-    monkeypatch.setattr(searcher, "ROWS_PER_READ", 2)
+    monkeypatch.setattr(searcher, "ROWS_PER_STEP", 2)
     async with running(tmp_path) as node:
         for name in "abcd":
             await append(node.service, name, "rare", *["common"] * 9)
@@ -160,15 +162,16 @@ async def test_above_the_limits_the_newest_contexts_and_messages_are_searched(
 
 
 @pytest.mark.parametrize("how", ["erasure", "purge", "erasure while the index is off"])
-async def test_h8_the_words_leave_the_files(tmp_path: Path, how: str) -> None:
+@pytest.mark.parametrize("later", [1, 200], ids=["recent", "in a block"])
+async def test_h8_the_words_leave_the_files(tmp_path: Path, how: str, later: int) -> None:
     async with running(tmp_path) as node:
         await append(node.service, "other", "stays")
-        await append(node.service, "chat", "one", SECRET.upper(), "three")
+        await append(node.service, "chat", "one", SECRET, *["three"] * later)
         name = await fork(node.service, "chat")
         await node.service.writes.purge_context("chat")
         await node.vacuum()
         assert await seqs(node.service, name, SECRET) == [2]
-        assert files_with(tmp_path, SECRET.encode())  # Only the index has it in lower case.
+        assert files_with(tmp_path, INDEXED)
         await node.restart(search_index="off" not in how)
 
         await (
@@ -179,7 +182,7 @@ async def test_h8_the_words_leave_the_files(tmp_path: Path, how: str) -> None:
         await node.restart(hard=True, search_index=True)
         await node.vacuum()
 
-        assert files_with(tmp_path, SECRET.encode()) == []
+        assert files_with(tmp_path, INDEXED) == []
         assert await places(node.service, f"{SECRET} stays") == [("other", 1)]
 
 
@@ -191,7 +194,7 @@ async def test_an_index_that_was_off_gets_the_missing_messages(tmp_path: Path) -
         with pytest.raises(Unprocessable, match="--no-search-index"):
             await node.service.searches.search("chat", SECRET, 10)
         await node.restart(search_index=True)
-        assert not files_with(tmp_path, SECRET.encode())
+        assert not files_with(tmp_path, INDEXED)
 
         await node.maintenance.round()
         await node.restart()

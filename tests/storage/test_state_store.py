@@ -15,13 +15,13 @@ from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageCorrupt, StorageFailed
 from context_node.storage.state.packing import unpack
 from context_node.storage.state.rows import NOTHING_APPLIED, Applied, StateChanges
-from context_node.storage.state.search_index import SWEEP_COST
 from context_node.storage.state.state_store import (
-    SWEEP_ROWS_PER_FLUSH,
+    SWEEP_BYTES_PER_FLUSH,
     StateOptions,
     StateStore,
     name_hash,
 )
+from context_node.storage.state.tables import SWEPT_ROW_BYTES
 from support.disks.state_changes import (
     RESULT,
     SHARD,
@@ -209,7 +209,7 @@ def test_reads_and_flushes_continue_during_checkpoints(tmp_path: Path) -> None:
 
 def test_a_deleted_context_disappears_at_once_and_its_rows_in_steps(store: StateStore) -> None:
     flush = changes(1)
-    count = SWEEP_ROWS_PER_FLUSH * 2
+    count = 4_000
     flush.contexts = [context(1, "long"), context(2, "other")]
     flush.changes.messages = [
         (rowid(o, seq), b"x", b"") for o in (1, 2) for seq in range(1, count + 1)
@@ -224,10 +224,11 @@ def test_a_deleted_context_disappears_at_once_and_its_rows_in_steps(store: State
     again = store.context_by_id("long")
     assert again is not None and again.ordinal == 3
     left = store._database.execute("SELECT count(*) FROM messages WHERE row_id>>32=1").get
-    assert left == count - SWEEP_ROWS_PER_FLUSH
-    for index in range(3, 6 + 2 * SWEEP_COST):
+    assert count - SWEEP_BYTES_PER_FLUSH // SWEPT_ROW_BYTES <= left < count
+    for index in range(3, 8):
         store.flush(changes(index))
-    assert store._database.execute("SELECT count(*) FROM search_docsize").get == count
+    indexed = [rowid(o, seq) for o in (1, 2) for seq in range(1, count + 1)]
+    assert sorted(store.search.sizes(indexed)) == indexed[count:]
     for table in ("message_ids", "rewrites", "pending_deletions"):
         assert store._database.execute(f"SELECT count(*) FROM {table}").get == 0
     assert len(store.messages(1, [(0, 1 << 31)])) == 0

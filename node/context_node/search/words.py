@@ -10,6 +10,8 @@ ones and queries pass the same two steps.
 import re
 import threading
 import unicodedata
+from collections.abc import Iterable
+from itertools import chain
 from operator import add
 from typing import Final, cast
 
@@ -54,6 +56,9 @@ _PLAIN: Final = str.maketrans(
 """Letters that Unicode does not decompose, and the two that Persian and Arabic keyboards write
 with different code points."""
 _REMEMBERED_MAX: Final = 0x10000
+_TOKENIZED_BYTES: Final = 64 << 10
+_TOKENIZED: Final = re.compile(rb"(?s).{1,%d}[0-9A-Za-z\x80-\xff]*" % _TOKENIZED_BYTES)
+"""A piece of a long text. It ends between two words."""
 
 
 def folded(text: str) -> str:
@@ -63,14 +68,15 @@ def folded(text: str) -> str:
 
 def stems(text: str) -> list[str]:
     """The words of a text in their order, as the index has them."""
-    found = _sqlite.tokenize(
-        folded(text).encode(),
-        apsw.FTS5_TOKENIZE_DOCUMENT,
-        None,
-        include_offsets=False,
-        include_colocated=False,
-    )
-    return cast(list[str], found)
+    return list(iter_stems(text))
+
+
+def iter_stems(text: str) -> Iterable[str]:
+    """As `stems`, without a list of all words of a long text."""
+    data = folded(text).encode()
+    if len(data) <= _TOKENIZED_BYTES:
+        return _stems(data)
+    return chain.from_iterable(_stems(piece[0]) for piece in _TOKENIZED.finditer(data))
 
 
 def stems_with_offsets(data: bytes) -> list[tuple[int, int, str]]:
@@ -79,17 +85,21 @@ def stems_with_offsets(data: bytes) -> list[tuple[int, int, str]]:
     return cast(list[tuple[int, int, str]], found)
 
 
-def query_words(text: str) -> dict[str, str]:
-    """By stem, a word of the query that has it. The index is asked for the word, because the stem
-    of a stem can be another one."""
+def query_words(text: str) -> list[str]:
+    """The different stems of a query, in their order."""
     if len(text) > QUERY_CHARS_MAX:
         text = f"{text[: QUERY_CHARS_MAX // 2]} {text[-QUERY_CHARS_MAX // 2 :]}"
-    data = folded(text).encode()
-    found = {stem: data[start:end].decode() for start, end, stem in stems_with_offsets(data)}
+    found = list(dict.fromkeys(stems(text)))
     if len(found) <= QUERY_WORDS_MAX:
         return found
-    ordered = list(found.items())
-    return dict(ordered[: QUERY_WORDS_MAX // 2] + ordered[-QUERY_WORDS_MAX // 2 :])
+    return found[: QUERY_WORDS_MAX // 2] + found[-QUERY_WORDS_MAX // 2 :]
+
+
+def _stems(data: bytes) -> list[str]:
+    found = _sqlite.tokenize(
+        data, apsw.FTS5_TOKENIZE_DOCUMENT, None, include_offsets=False, include_colocated=False
+    )
+    return cast(list[str], found)
 
 
 def _fold_run(run: re.Match[str]) -> str:

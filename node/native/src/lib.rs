@@ -4,6 +4,7 @@
 mod raft;
 mod sqlite;
 mod word_counter;
+mod word_index;
 
 use pyo3::prelude::*;
 
@@ -11,5 +12,6 @@ use pyo3::prelude::*;
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     raft::register(module)?;
     sqlite::register(module)?;
+    word_index::register(module)?;
     module.add_class::<word_counter::WordCounter>()
 }

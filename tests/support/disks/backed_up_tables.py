@@ -23,7 +23,7 @@ DERIVED_TABLES: Final = (
     "meta",
     "audit",
     "pending_deletions",
-    *("search", "search_config", "search_data", "search_docsize", "search_idx", "search_state"),
+    *("search_words", "search_blocks", "search_state"),
     "totals",
     "listings",
     "file_objects",

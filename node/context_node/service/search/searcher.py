@@ -30,6 +30,7 @@ from context_node.replication.replica import Replica
 from context_node.search import ranking
 from context_node.search.words import query_words, stems
 from context_node.service.lookups import same_context
+from context_node.storage.state.search_index import ROWS_PER_STEP
 
 ROWS_PER_WORD_MAX: Final = 10_000
 """Of the stored messages with one word in one shard, only this many of the newest are read."""
@@ -70,7 +71,7 @@ class Searched:
         ]
         """The row ids of the other messages."""
 
-    async def match_pending(self, words: Mapping[str, str]) -> None:
+    async def match_pending(self, words: Sequence[str]) -> None:
         for seq, body in self._pending:
             self._pending_sizes[seq], found = (
                 await in_thread(_words_in, body, words)
@@ -202,15 +203,15 @@ class Searcher:
 
 
 async def match_words(
-    replica: Replica, histories: Sequence[Searched], words: Mapping[str, str]
+    replica: Replica, histories: Sequence[Searched], words: Sequence[str]
 ) -> WordCounts:
     """Fill in the `seqs` of the histories. `words` is from `query_words`. Raises `Unavailable`."""
     counts = WordCounts(sum([each.messages for each in histories]))
     for history in histories:
         await history.match_pending(words)
     spans = _spans([span for each in histories for span in each.stored])
-    for stem, word in words.items():
-        row_ids, read_share = await _rows_with(replica, word, spans)
+    for stem, matching in (await _rows_with(replica, words, spans)).items():
+        row_ids, read_share = _newest(matching, spans)
         found = 0
         for history in histories:
             if row_ids:
@@ -270,10 +271,10 @@ def _without_erased(
     return scores
 
 
-def _words_in(body: bytes, words: Mapping[str, str]) -> tuple[int, set[str]]:
+def _words_in(body: bytes, words: Sequence[str]) -> tuple[int, set[str]]:
     """The number of words of a message, and which of these stems it has."""
     found = stems(message_text(body))
-    return len(found), words.keys() & found
+    return len(found), set(words).intersection(found)
 
 
 def _spans(ranges: Iterable[Range]) -> list[Range]:
@@ -287,29 +288,30 @@ def _spans(ranges: Iterable[Range]) -> list[Range]:
 
 
 async def _rows_with(
-    replica: Replica, word: str, spans: Sequence[Range]
-) -> tuple[list[int], float]:
-    """The last row ids in the spans with this word, ascending, and the share of the spans that was
-    read for them.
+    replica: Replica, words: Sequence[str], spans: Sequence[Range]
+) -> dict[str, list[int]]:
+    """By stem, the row ids in the spans that have it: all, or at least the last
+    `ROWS_PER_WORD_MAX`."""
+    found: dict[str, list[int]] = {stem: [] for stem in words}
+    for first, last in reversed(spans):
+        for start in reversed(range(first - first % ROWS_PER_STEP, last + 1, ROWS_PER_STEP)):
+            words = [stem for stem in words if len(found[stem]) < ROWS_PER_WORD_MAX]
+            if not words:
+                return found
+            await pause(replica)
+            bounds = max(first, start), min(last, start + ROWS_PER_STEP - 1)
+            for matches in replica.store.search.matches(words, *bounds):
+                for stem, row_ids in matches:
+                    found[stem] += row_ids
+                await pause(replica)
+    return found
 
-    A read goes on below its span, to the next row with the word. So a rare word skips most spans,
-    and a common one reads no more rows of other contexts than the spans have.
-    """
-    found: list[int] = []
-    firsts = [first for first, _ in spans]
-    upto = spans[-1][1] if spans else -1
-    while len(found) < ROWS_PER_WORD_MAX and (position := bisect_right(firsts, upto) - 1) >= 0:
-        first, last = spans[position][0], min(upto, spans[position][1])
-        limit = min(ROWS_PER_READ, last - first + 2)
-        await pause(replica)
-        row_ids = replica.store.search.rows_with(word, firsts[0], last, limit)
-        if position == 0:
-            found += row_ids
-        else:
-            found += [at for at in row_ids if at <= spans[bisect_right(firsts, at) - 1][1]]
-        upto = row_ids[-1] - 1 if len(row_ids) == limit else -1
+
+def _newest(row_ids: list[int], spans: Sequence[Range]) -> tuple[list[int], float]:
+    """The last `ROWS_PER_WORD_MAX` row ids, ascending, and the share of the spans that they
+    cover."""
+    found = sorted(row_ids)[-ROWS_PER_WORD_MAX:]
     if len(found) < ROWS_PER_WORD_MAX:
-        return found[::-1], 1.0
-    found = found[ROWS_PER_WORD_MAX - 1 :: -1]
+        return found, 1.0
     read = count_in([(max(first, found[0]), last) for first, last in spans if last >= found[0]])
     return found, read / count_in(spans)

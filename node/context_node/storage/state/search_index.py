@@ -1,45 +1,66 @@
-"""The index of the words of a shard's messages: an FTS5 table without their text.
+"""The index of the words of a shard's messages, which has 32-bit hashes of them and no text.
 
-A message has the same row id as in `messages`, so a context is one range. The row stays when the
-message is trimmed. `search_docsize` is FTS5's own table with the number of words of each row.
-`search_state` has one row:
+No row has the words of two contexts, so a purge or an erasure writes only the pages of what it
+deletes. A message has the same row id as in `messages`, and stays here when it is trimmed.
 
-- `has_deleted`: FTS5 only marks a deleted row. Its words stay in the file until `optimize`.
-- `missing_from`: messages from this row id on may be missing, because the index was off.
+- `search_words` has a row for each recent or long message: its number of words, and the sorted
+  hashes of the different ones.
+- `search_blocks` has the other messages, inverted (`_Block`). A block is for `BLOCK_ROWS`
+  consecutive row ids, and its `number` is their quotient.
+- `search_state` has one row. Messages from `missing_from` on may be missing: the index was off.
 
-Invariant: a flush indexes its messages in its own transaction. Replicas have the same rows, but in
-other segments, so a digest leaves the index out.
+Invariants: a flush indexes its messages in its own transaction, and a message is in at most one of
+the tables. Replicas may differ in that, so a digest leaves the index out.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from array import array
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
+from zlib import crc32
 
 import apsw
 import msgspec
 
-from context_node.contexts.shard.changes import Changes, rowid
+from context_node._native import change_block, hash_words
+from context_node.contexts.shard.changes import SEQ_BITS, SEQ_MASK, Changes, rowid
 from context_node.messages.texts import message_text
-from context_node.search.words import TOKENIZER, folded
+from context_node.search.words import iter_stems
 from context_node.storage.state.packing import unpack
 
-SCHEMA: Final = f"""
-CREATE VIRTUAL TABLE search USING fts5(
-    text, content='', contentless_delete=1, detail=none, tokenize='{TOKENIZER}');
-CREATE TABLE search_state(has_deleted INTEGER NOT NULL, missing_from INTEGER);
-INSERT INTO search_state VALUES(0, NULL);
+SCHEMA: Final = """
+CREATE TABLE search_words(row_id INTEGER PRIMARY KEY, size INTEGER NOT NULL, hashes BLOB NOT NULL);
+CREATE TABLE search_blocks(
+    number INTEGER PRIMARY KEY, sizes BLOB NOT NULL, hashes BLOB NOT NULL, ends BLOB NOT NULL,
+    offsets BLOB NOT NULL);
+CREATE TABLE search_state(missing_from INTEGER);
+INSERT INTO search_state VALUES(NULL);
 """
 
-HAS_DELETED: Final = "SELECT has_deleted FROM search_state"
 IS_COMPLETE: Final = "SELECT missing_from IS NULL FROM search_state"
 _NOTE_MISSING: Final = "UPDATE search_state SET missing_from=0 WHERE missing_from IS NOT 0"
 
-SWEEP_COST: Final = 4
-"""To delete a row here takes about as long as to delete this many of another table."""
+BLOCK_ROWS: Final = 128
 
-_PUT: Final = "INSERT OR REPLACE INTO search(rowid, text) VALUES(?,?)"
-_DELETE: Final = "DELETE FROM search WHERE rowid=?"
-_NOTE_DELETED: Final = "UPDATE search_state SET has_deleted=1 WHERE NOT has_deleted"
+BLOCK_WORDS_MAX: Final = 511
+"""A message with more different words stays out of blocks. That bounds the time to make one, and
+keeps its `ends` within 16 bits."""
+
+ROWS_PER_STEP: Final = 4 * BLOCK_ROWS
+"""Number of row ids that one step of a search covers."""
+
+_STAGGER: Final = 32
+"""A block is made when one of the first so many messages of the next one arrives. That depends on
+the context, so that contexts which grow together do not make theirs in the same flush."""
+
+_IS_SHORT: Final = f"length(hashes)<={4 * BLOCK_WORDS_MAX}"
+_SHORT_ROWS: Final = f"FROM search_words WHERE row_id BETWEEN ? AND ? AND {_IS_SHORT}"
+_BLOCKS: Final = "SELECT * FROM search_blocks WHERE number BETWEEN ? AND ?"
+_IN_LIST: Final = "IN (SELECT value FROM json_each(?))"
+
+Matches = list[tuple[str, Iterable[int]]]
+"""Stems, each with row ids of messages that have it."""
 
 
 class SearchIndex:
@@ -48,23 +69,38 @@ class SearchIndex:
     def __init__(self, query: Callable[[str, Sequence[Any]], list[Any]]) -> None:
         self._query = query
 
-    def rows_with(self, word: str, first: int, last: int, limit: int) -> list[int]:
-        """The last `limit` row ids in [first, last] of messages with a word of `query_words`,
-        descending."""
-        ((found,),) = self._query(
-            "SELECT json_group_array(rowid) FROM (SELECT rowid FROM search WHERE search MATCH ?"
-            " AND rowid BETWEEN ? AND ? ORDER BY rowid DESC LIMIT ?)",
-            (f'"{word}"', first, last, limit),
+    def matches(self, stems: Iterable[str], first: int, last: int) -> Iterator[Matches]:
+        """The messages in [first, last] with these stems, in short steps. Flushes may run between
+        two steps. The range has at most `ROWS_PER_STEP` row ids."""
+        wanted = {crc32(stem.encode()): stem for stem in stems}
+        found: Matches = []
+        for row in self._query(_BLOCKS, (first // BLOCK_ROWS, last // BLOCK_ROWS)):
+            found += _Block(*row).matches(wanted, first, last)
+        statement = (
+            f"SELECT row_id, iif({_IS_SHORT}, hashes) FROM search_words"
+            " WHERE row_id BETWEEN ? AND ?"
         )
-        return sorted(msgspec.json.decode(found), reverse=True)
+        rows, common = self._query(statement, (first, last)), set(wanted).intersection
+        for at, data in rows:
+            if data:
+                found += [(wanted[each], (at,)) for each in common(array("I", data))]
+        yield found
+        for at in [at for at, data in rows if data is None]:
+            for (data,) in self._query("SELECT hashes FROM search_words WHERE row_id=?", (at,)):
+                yield [(stem, (at,)) for stem, _ in _positions(wanted, data)]
 
     def sizes(self, row_ids: Sequence[int]) -> dict[int, int]:
         """By row id, the number of words of those messages that the index has."""
-        rows = self._query(
-            "SELECT value, sz FROM json_each(?) CROSS JOIN search_docsize AS at ON at.id=value",
-            (msgspec.json.encode(row_ids).decode(),),
-        )
-        return {at: size[0] if len(size) == 1 else _varint(size) for at, size in rows}
+        statement = f"SELECT row_id, size FROM search_words WHERE row_id {_IN_LIST}"
+        found = dict(self._query(statement, (_as_json(row_ids),)))
+        if others := [at for at in row_ids if at not in found]:
+            statement = f"SELECT number, sizes FROM search_blocks WHERE number {_IN_LIST}"
+            rows = self._query(statement, (_as_json({at // BLOCK_ROWS for at in others}),))
+            blocks = {number: array("i", sizes) for number, sizes in rows}
+            for at in others:
+                if (sizes := blocks.get(at // BLOCK_ROWS)) and sizes[at % BLOCK_ROWS] >= 0:
+                    found[at] = sizes[at % BLOCK_ROWS]
+        return found
 
 
 def write(connection: apsw.Connection, changes: Changes, *, is_on: bool) -> None:
@@ -76,63 +112,110 @@ def write(connection: apsw.Connection, changes: Changes, *, is_on: bool) -> None
             for at, packed in enumerate(batch.messages, rowid(ordinal, batch.first_seq))
         )
         new = ((row[0], row[1]) for row in chain(changes.never_stored, changes.messages))
-        _put(connection, dict(chain(new, loaded)).items())
+        _put(connection, dict(chain(new, loaded)))
     elif (
         changes.messages
         or changes.never_stored
         or any(one.batch.messages for one in changes.loaded)
     ):
         connection.execute(_NOTE_MISSING)
-    _delete(connection, changes.erased_messages)
-
-
-def sweep(connection: apsw.Connection, first: int, last: int, rows_max: int) -> int:
-    """Delete at most `rows_max` rows with an id in [first, last]. Returns their number."""
-    statement = "SELECT id FROM search_docsize WHERE id BETWEEN ? AND ? LIMIT ?"
-    found = [at for (at,) in connection.execute(statement, (first, last, rows_max))]
-    _delete(connection, found)
-    return len(found)
-
-
-def drop_deleted_words(connection: apsw.Connection) -> None:
-    """Write the whole index again, so that the words of deleted rows leave it."""
-    connection.execute("INSERT INTO search(search) VALUES('optimize')")
-    connection.execute("UPDATE search_state SET has_deleted=0")
+    if erased := changes.erased_messages:
+        connection.execute(f"DELETE FROM search_words WHERE row_id {_IN_LIST}", (_as_json(erased),))
+        _update_blocks(connection, set(erased))
 
 
 def add_missing(connection: apsw.Connection, bytes_max: int) -> bool:
     """Index about `bytes_max` of the messages that may be missing. Returns whether that was all."""
     first = connection.execute("SELECT missing_from FROM search_state").get
-    rows: list[tuple[int, bytes]] = []
+    bodies: dict[int, bytes] = {}
     statement = "SELECT row_id, packed FROM messages WHERE row_id>=? ORDER BY row_id"
     following, cursor = None, connection.execute(statement, (first,))
     for at, packed in cursor:
         if bytes_max <= 0:
             following = at
             break
-        rows.append((at, unpack(packed)[0]))
-        bytes_max -= len(rows[-1][1])
+        bodies[at] = unpack(packed)[0]
+        bytes_max -= len(bodies[at])
     cursor.close()
-    _put(connection, rows)
+    _put(connection, bodies)
     connection.execute("UPDATE search_state SET missing_from=?", (following,))
     return following is None
 
 
-def _put(connection: apsw.Connection, bodies: Iterable[tuple[int, bytes]]) -> None:
-    # FTS5 begins another segment whenever a row id is below the one before.
-    if rows := [(at, folded(message_text(body))) for at, body in sorted(bodies)]:
-        connection.executemany(_PUT, rows)
+class _Block(NamedTuple):
+    """A row of `search_blocks`. A message's offset is its row id modulo `BLOCK_ROWS`."""
+
+    number: int
+    sizes: bytes = array("i", [-1] * BLOCK_ROWS).tobytes()
+    """By offset, the number of words in 32 bits; -1 for a message that is not in the block."""
+    hashes: bytes = b""
+    """The different words, ascending."""
+    ends: bytes = b""
+    """For each hash, where its part of `offsets` ends, in 16 bits."""
+    offsets: bytes = b""
+    """For each hash, the messages that have it, in one byte each."""
+
+    def matches(self, wanted: dict[int, str], first: int, last: int) -> Matches:
+        base, ends = self.number * BLOCK_ROWS, memoryview(self.ends).cast("H")
+        found: Matches = []
+        for stem, position in _positions(wanted, self.hashes):
+            offsets = self.offsets[ends[position - 1] if position else 0 : ends[position]]
+            found.append((stem, [base + one for one in offsets if first <= base + one <= last]))
+        return found
+
+    def changed(self, removed: bytes, added: Sequence[tuple[int, int, bytes]]) -> "_Block":
+        """The block without the `removed` offsets, and then with these rows of `search_words`."""
+        sizes = array("i", self.sizes)
+        for offset in removed:
+            sizes[offset] = -1
+        for at, size, _ in added:
+            sizes[at % BLOCK_ROWS] = size
+        new = [(at % BLOCK_ROWS, hashes) for at, _, hashes in added]
+        words = change_block(self.hashes, self.ends, self.offsets, removed, new)
+        return _Block(self.number, sizes.tobytes(), *words)
 
 
-def _delete(connection: apsw.Connection, row_ids: Sequence[int]) -> None:
-    if row_ids:
-        connection.executemany(_DELETE, [(at,) for at in sorted(row_ids)])
-        connection.execute(_NOTE_DELETED)
+def _put(connection: apsw.Connection, bodies: dict[int, bytes]) -> None:
+    if not bodies:
+        return
+    rows = [(at, *hash_words(iter_stems(message_text(body)))) for at, body in bodies.items()]
+    connection.executemany("INSERT OR REPLACE INTO search_words VALUES(?,?,?)", rows)
+    due = [
+        at // BLOCK_ROWS - 1
+        for at in bodies
+        if at % BLOCK_ROWS == (at >> SEQ_BITS) % _STAGGER and at & SEQ_MASK >= BLOCK_ROWS
+    ]
+    _update_blocks(connection, bodies, due)
 
 
-def _varint(data: bytes) -> int:
-    """https://sqlite.org/fileformat2.html#varint"""
-    value = 0
-    for byte in data:
-        value = value << 7 | byte & 0x7F
-    return value
+def _update_blocks(
+    connection: apsw.Connection, replaced: Collection[int], due: Iterable[int] = ()
+) -> None:
+    """Remove the `replaced` row ids from their blocks. Those blocks, and the ones that are `due`,
+    take their short messages from `search_words`."""
+    execute = connection.execute
+    statement = f"SELECT number FROM search_blocks WHERE number {_IN_LIST}"
+    found: Any = execute(statement, (_as_json({at // BLOCK_ROWS for at in replaced}),))
+    for number in sorted({*due, *chain.from_iterable(found)}):
+        base = number * BLOCK_ROWS
+        bounds = base, base + BLOCK_ROWS - 1
+        added: list[Any] = execute(f"SELECT * {_SHORT_ROWS}", bounds).fetchall()
+        removed = bytes(offset for offset in range(BLOCK_ROWS) if base + offset in replaced)
+        if added or removed:
+            execute(f"DELETE {_SHORT_ROWS}", bounds)
+            block = _Block(*execute(_BLOCKS, (number, number)).get or (number,))
+            statement = "INSERT OR REPLACE INTO search_blocks VALUES(?,?,?,?,?)"
+            execute(statement, block.changed(removed, added))
+
+
+def _positions(wanted: dict[int, str], data: bytes) -> Iterator[tuple[str, int]]:
+    """The wanted stems that are among these sorted hashes, each with its position."""
+    hashes = memoryview(data).cast("I")
+    for each, stem in wanted.items():
+        position = bisect_left(hashes, each)
+        if position < len(hashes) and hashes[position] == each:
+            yield stem, position
+
+
+def _as_json(numbers: Iterable[int]) -> str:
+    return msgspec.json.encode(list(numbers)).decode()

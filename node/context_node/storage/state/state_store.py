@@ -22,7 +22,7 @@ import hashlib
 import os
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -34,6 +34,7 @@ import zstandard
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.context import BodyInfoRow, BodyRow, IdRow, KeyRow
+from context_node.contexts.shard.file_state import CHUNK_BYTES
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, decode_preamble
 from context_node.contexts.window.ranges import Range
 from context_node.storage.disk import REAL_DISK, DiskAccess
@@ -74,15 +75,18 @@ from context_node.storage.state.rows import (
     decode_result,
 )
 
-SWEEP_ROWS_PER_FLUSH: Final = 2_000
-"""Maximum number of rows of deleted contexts that one flush removes. It bounds how long a purge
-holds the event loop."""
+SWEEP_BYTES_PER_FLUSH: Final = 128 << 10
+"""Maximum size of the rows of deleted contexts that one flush removes. It bounds how long a purge
+holds the event loop, and how much the WAL grows."""
+
+STEP_BYTES: Final = 2 << 20
+"""About how much a worker deletes or moves between two checkpoints. The WAL grows by as much, which
+must fit into the reserve of a full disk."""
 
 NAME_BYTES: Final = 12
 """Among a million names of one context, two have the same hash with a probability of 1e-17."""
 
-_VACUUM_ROWS: Final = 20_000
-_VACUUM_CHUNKS: Final = 512
+_VACUUM_FILE_STEPS: Final = 32
 _DROPPED_OBJECTS_MAX: Final = 10_000
 _MESSAGES: Final = (
     "SELECT row_id & 4294967295, packed FROM messages WHERE row_id BETWEEN ? AND ? ORDER BY row_id"
@@ -281,7 +285,7 @@ class StateStore:
                 if changes.files or changes.purged:
                     replaced = files.write(self._database, changes.files, changes.purged)
                 has_files_to_sweep = bool(self._execute(files.HAS_PENDING_DELETIONS).get)
-                sql.sweep(self._database, SWEEP_ROWS_PER_FLUSH)
+                sql.sweep(self._database, SWEEP_BYTES_PER_FLUSH)
                 shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
         except (
             apsw.FullError,
@@ -323,7 +327,7 @@ class StateStore:
             self._wal_start = written
         return complete
 
-    def sweep_files(self, rows_max: int) -> int:
+    def sweep_files(self, rows_max: int = STEP_BYTES // CHUNK_BYTES) -> int:
         """Delete about `rows_max` chunks that nothing needs. The owner must not flush during
         the call. Returns the number of bytes that it has added to the WAL."""
         self._check_usable()
@@ -349,32 +353,26 @@ class StateStore:
         """Remove the bytes of deleted rows from the files; `secure_delete` overwrote them when they
         were freed.
 
-        Returns False if a reader was in the way, many chunks of files are left, or the disk has no
-        room for a new search index. Try again then.
+        Returns False if a reader was in the way, or many chunks of files are left. Try again then.
         """
         self._check_usable()
-        if self.has_files_to_sweep:
-            self.sweep_files(_VACUUM_CHUNKS)
+        for _ in range(_VACUUM_FILE_STEPS):
+            if self.has_files_to_sweep and self.sweep_files() and not self.checkpoint():
+                return False
         written = self._pages
         with self._worker_connection("vacuum") as connection:
-            try:
-                connection.pragma("secure_delete", True)
-                left = True
-                while left:
+            connection.pragma("secure_delete", True)
+            has_rows = True
+            while has_rows:
+                try:
                     with self._transaction(connection):
-                        left = sql.sweep(connection, _VACUUM_ROWS)
-                has_deleted_words = True
-                with suppress(apsw.FullError):
-                    if connection.execute(search_index.HAS_DELETED).get:
-                        with self._transaction(connection):
-                            search_index.drop_deleted_words(connection)
-                    has_deleted_words = False
-            except apsw.BusyError:
-                return False
-            complete = self._mark.checkpoint(connection, truncate=True)
-        if complete:
-            self._wal_start = written
-        return complete and not has_deleted_words and not self.has_files_to_sweep
+                        has_rows = sql.sweep(connection, STEP_BYTES, must_advance=True)
+                except apsw.BusyError:
+                    return False
+                if not self._mark.checkpoint(connection, truncate=not has_rows):
+                    return False
+        self._wal_start = written
+        return not self.has_files_to_sweep
 
     def scrub(self, first: int, count: int) -> int | None:
         """Check pages [first, first + count) of the file, counted from 0. Returns the number of all

@@ -19,6 +19,7 @@ from context_node.contexts.shard.erasures import ERASED_DIGEST
 from context_node.storage.state import search_index
 from context_node.storage.state.packing import CHECKSUM_BYTES
 from context_node.storage.state.rows import Applied, ContextRow
+from context_node.storage.state.search_index import BLOCK_ROWS
 
 FORMAT_VERSION: Final = 1
 
@@ -132,29 +133,26 @@ PUT_POLICY: Final = "INSERT OR REPLACE INTO policies VALUES(?,?,?,?)"
 
 FIRST_PENDING_DELETION: Final = "SELECT ordinal FROM pending_deletions ORDER BY ordinal LIMIT 1"
 DELETE_PENDING_DELETION: Final = "DELETE FROM pending_deletions WHERE ordinal=?"
-SWEEPS: Final = (
-    (
-        "DELETE FROM messages WHERE row_id IN (SELECT row_id FROM messages WHERE row_id BETWEEN"
-        " (:ordinal<<32) AND (:ordinal<<32)|4294967295 LIMIT :limit)"
-    ),
-    (
-        "DELETE FROM message_ids WHERE ordinal=:ordinal AND id IN (SELECT id FROM message_ids WHERE"
-        " ordinal=:ordinal LIMIT :limit)"
-    ),
-    (
-        "DELETE FROM keys WHERE ordinal=:ordinal AND key IN (SELECT key FROM keys WHERE"
-        " ordinal=:ordinal LIMIT :limit)"
-    ),
-    (
-        "DELETE FROM patched_metadata WHERE ordinal=:ordinal AND seq IN (SELECT seq FROM"
-        " patched_metadata WHERE ordinal=:ordinal LIMIT :limit)"
-    ),
-    (
-        "DELETE FROM rewrites WHERE ordinal=:ordinal AND version IN (SELECT version FROM rewrites"
-        " WHERE ordinal=:ordinal LIMIT :limit)"
-    ),
+_BY_ORDINAL: Final = "ordinal=:ordinal"
+_BY_ROW_ID: Final = "row_id BETWEEN :first AND :last"
+_BY_BLOCK: Final = f"number BETWEEN :first/{BLOCK_ROWS} AND :last/{BLOCK_ROWS}"
+_SWEPT: Final = (
+    ("messages", _BY_ROW_ID, "row_id", "length(packed)"),
+    ("message_ids", _BY_ORDINAL, "id", "0"),
+    ("keys", _BY_ORDINAL, "key", "length(result)"),
+    ("patched_metadata", _BY_ORDINAL, "seq", "length(members)"),
+    ("rewrites", _BY_ORDINAL, "version", "length(record)"),
+    ("search_words", _BY_ROW_ID, "row_id", "length(hashes)"),
+    ("search_blocks", _BY_BLOCK, "number", "length(hashes)+length(ends)+length(offsets)"),
 )
-"""Each deletes at most `limit` rows of a context."""
+"""The tables with rows of deleted contexts: the name, the condition for the rows of a context,
+their key, and the size of their large columns."""
+
+SWEPT_ROW_BYTES: Final = 64
+"""What a row counts in a sweep besides its large columns."""
+
+_SWEPT_CONTEXT_BYTES: Final = 8 << 10
+"""What a context counts, for the pages that it shares with others."""
 
 _GONE: Final = "(SELECT ordinal FROM pending_deletions)"
 _HELD: Final = "(SELECT digest FROM file_holders)"
@@ -199,24 +197,28 @@ def read_applied(connection: apsw.Connection) -> Applied:
     )
 
 
-def sweep(connection: apsw.Connection, rows_max: int) -> bool:
-    """Delete at most `rows_max` rows of deleted contexts. Returns whether any are left."""
-    left = rows_max
-    while (ordinal := connection.execute(FIRST_PENDING_DELETION).get) is not None:
-        for statement in SWEEPS:
-            connection.execute(statement, {"ordinal": ordinal, "limit": left})
-            left -= connection.changes()
-            if left <= 0:
+def sweep(connection: apsw.Connection, bytes_max: int, *, must_advance: bool = False) -> bool:
+    """Delete rows of deleted contexts, at most `bytes_max`: their pages are overwritten, which
+    takes as much space in the WAL. With `must_advance`, a first row that is larger goes too.
+    Returns whether any are left."""
+    execute, left = connection.execute, bytes_max
+    while (ordinal := execute(FIRST_PENDING_DELETION).get) is not None:
+        names = {"ordinal": ordinal, "first": rowid(ordinal, 0), "last": rowid(ordinal, SEQ_MASK)}
+        for table, condition, key, size in _SWEPT:
+            rows, upto = f"FROM {table} WHERE {condition}", None
+            cursor: Any = execute(f"SELECT {key}, {size} {rows} ORDER BY {key}", names)
+            for at, size_bytes in cursor:
+                left -= SWEPT_ROW_BYTES + size_bytes
+                if left < 0 and not must_advance:
+                    break
+                upto, must_advance = at, False
+            cursor.close()
+            if upto is not None:
+                execute(f"DELETE {rows} AND {key}<=:upto", {**names, "upto": upto})
+            if left < 0:
                 return True
-        first, last = rowid(ordinal, 0), rowid(ordinal, SEQ_MASK)
-        cost = search_index.SWEEP_COST
-        left -= cost * search_index.sweep(connection, first, last, -(-left // cost))
-        if left <= 0:
-            return True
-        connection.execute(DELETE_PENDING_DELETION, (ordinal,))
-        left -= 1
-        if left <= 0:
-            return True
+        execute(DELETE_PENDING_DELETION, (ordinal,))
+        left, must_advance = left - _SWEPT_CONTEXT_BYTES, False
     return False
 
 
