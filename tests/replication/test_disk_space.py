@@ -24,6 +24,10 @@ def test_the_reserve_is_a_small_part_of_a_small_disk() -> None:
     assert states(DiskSpace(GIB), GIB, 0.2 * GIB, 0.06 * GIB, 0.04 * GIB) == ".lf"
 
 
+def test_a_tiny_disk_reserves_what_a_purge_needs() -> None:
+    assert states(DiskSpace(GIB), 64 << 20, 30 << 20, 17 << 20, 15 << 20) == ".lf"
+
+
 def test_a_small_share_of_a_large_disk_is_not_low() -> None:
     assert states(DiskSpace(GIB), 1000 * GIB, LOW_BYTES_MAX, LOW_BYTES_MAX - 1) == ".l"
 

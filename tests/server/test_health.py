@@ -1,9 +1,6 @@
 """A node measures its conditions and keeps new data off a full disk."""
 
-import asyncio
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -12,8 +9,8 @@ import pytest
 from context_node.contexts.api.errors import ApiError, Unavailable
 from context_node.health.conditions import NodeCondition
 from context_node.server import health
-from context_node.storage.disk import DiskAccess, Space
 from context_node.storage.errors import DiskFull
+from support.disks.measured_disks import FilledDisk, watched
 from support.disks.small_disk import small_disk
 from support.nodes.clusters import TestCluster, until
 from support.nodes.running_nodes import NodeLife, append, history, life, message_texts, run
@@ -21,27 +18,6 @@ from support.nodes.running_nodes import NodeLife, append, history, life, message
 __all__ = ["small_disk"]
 
 GIB = 1 << 30
-
-
-class FilledDisk(DiskAccess):
-    """A real disk that reports another amount of free space."""
-
-    def __init__(self) -> None:
-        self.free_bytes = 50 * GIB
-
-    def space(self, directory: str) -> Space | None:
-        return Space(self.free_bytes, 100 * GIB)
-
-
-@contextmanager
-def watched(*nodes: NodeLife) -> Iterator[None]:
-    """Measure on these nodes, as their processes do."""
-    tasks = [asyncio.ensure_future(one.node.health.run(one.node.conditions)) for one in nodes]
-    try:
-        yield
-    finally:
-        for task in tasks:
-            task.cancel()
 
 
 @pytest.fixture(autouse=True)

@@ -28,6 +28,11 @@ from context_node.transport.handshake import PeerIdentity
 _reports = msgspec.msgpack.Decoder(Report)
 _encode = msgspec.msgpack.Encoder().encode
 
+ROOM_BYTES_MAX = 1 << 30
+ROOM_UNIT_BYTES = 1 << 20
+"""The room on the disk is reported only below that maximum and in this unit, because each change
+causes a report."""
+
 KEY_REPORT_DELAY_S = 0.02
 """Time for which requests are collected for one report."""
 
@@ -82,7 +87,7 @@ class Reports:
     ) -> None:
         """Send a report to every other member if it differs from the last one, or if `is_due`: a
         node that has just connected has none yet."""
-        others = self._members.others()
+        others, room = self._members.others(), self._store.space.room_bytes
         report = Report(
             tuple(led),
             self._members.level(),
@@ -94,6 +99,7 @@ class Reports:
                 for member in others
                 if not self._connections.is_connected(member.number)
             ),
+            disk_room_bytes=int(room - room % ROOM_UNIT_BYTES) if room < ROOM_BYTES_MAX else None,
         )
         if NodeCondition.DATA_CORRUPT in conditions:
             self.changed.set()
@@ -138,6 +144,14 @@ class Reports:
     def nodes_with(self, condition: NodeCondition) -> list[int]:
         """The numbers of the other nodes that reported a condition."""
         return [node for node, one in self.received.items() if condition in one.conditions]
+
+    def disk_rooms(self) -> dict[int, int]:
+        """By number, the room of the other nodes that reported little on their disks."""
+        return {
+            node: room
+            for node, received in self.received.items()
+            if (room := received.report.disk_room_bytes) is not None
+        }
 
     def slow_nodes(self) -> list[int]:
         """The numbers of the other nodes that reported a slow disk."""

@@ -151,6 +151,8 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     """The numbers of the members to which the node has no connection; None in a notice."""
     clock_ms: int | None = None
     """The node's clock, in Unix milliseconds; None in a notice."""
+    disk_room_bytes: int | None = None
+    """`DiskSpace.room_bytes`, rounded down; None if the node has plenty."""
 
 
 Arguments = TypeVarTuple("Arguments")

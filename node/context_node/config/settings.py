@@ -594,7 +594,8 @@ class Settings:
     disk_reserve_bytes: int = setting(
         256 * MIB, group=STORAGE, unit="bytes", low=0, high=1024 * GIB,
         reason="free disk space below which the node takes only reads and deletions, so that it "
-        "has room to work and to restart; at most a twentieth of the disk is reserved",
+        "has room to work and to restart; at most a twentieth of the disk is reserved, or 16 MiB "
+        "of a small one",
     )
     scrub: ScrubOptions = nested(ScrubOptions, "scrub_")
     files_url: str | None = setting(

@@ -79,6 +79,7 @@ class VectorStore:
             database = connect(os.path.join(self._data_dir, FILE_NAME), REAL_DISK, statements=16)
             try:
                 database.pragma("locking_mode", "EXCLUSIVE")
+                database.pragma("auto_vacuum", "FULL")  # The file shrinks with each deletion.
                 database.pragma("journal_mode", "WAL")
                 database.pragma("synchronous", "NORMAL")
                 database.pragma("secure_delete", "ON")

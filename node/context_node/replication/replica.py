@@ -55,6 +55,7 @@ from context_node.replication.command_needs import (
     may_have_erased_text,
     needs_stored_rows,
 )
+from context_node.replication.disk_room import DiskRoom
 from context_node.replication.pending import (
     ApplyPace,
     HeldMessages,
@@ -64,16 +65,12 @@ from context_node.replication.pending import (
     SnapshotAnnouncements,
 )
 from context_node.replication.shards import NOT_LED, SYSTEM_SHARD, NotShardLeader, host_node
+from context_node.storage.disk import DiskSpace
 from context_node.storage.errors import StorageCorrupt, StorageError
 from context_node.storage.state.rows import Applied, ContextRow, state_changes
 from context_node.storage.state.state_store import StateStore
 
-DISK_FULL = (
-    "The disk is full: only reads and deletions work. Writes work again as soon as there is space."
-)
 TOO_MANY_WRITES = "Too many writes are pending in this shard; try again shortly."
-FULL_RETRY_S = 5
-"""Delay before the retry of a write that a full disk refused. Space comes back only slowly."""
 
 DEFER_S = 0.002
 """Delay before a replica tries again to apply an entry that had to wait."""
@@ -110,6 +107,7 @@ class Replica:
       `applied_index`.
     - `level`: the feature level. Commands of a later revision may not be proposed.
     - `pace`: shared by the replicas of a node. Without it there are no pauses.
+    - `space`: that of the node's disk. Without it, new data has no limit.
     """
 
     def __init__(
@@ -128,6 +126,7 @@ class Replica:
         options: ReplicaOptions = ReplicaOptions(),
         level: Callable[[], int] = lambda: NEWEST,
         pace: ApplyPace | None = None,
+        space: DiskSpace | None = None,
     ) -> None:
         self.shard = shard
         self.group = group
@@ -161,8 +160,7 @@ class Replica:
         """Whether its state differs from that of the other replicas."""
         self.is_behind = False
         """See `note_backlog`."""
-        self.is_full = False
-        """See `note_space`."""
+        self.room = DiskRoom(space or DiskSpace(0))
         self.is_partitioned = False
         """Whether the group is no longer driven, because its log cannot be written or the replica
         has stopped. It then does not learn what the others commit, nor that another leads."""
@@ -209,8 +207,8 @@ class Replica:
         applied (H3). The caller may pass its own future.
 
         Raises `Overloaded` if too many writes are pending, `StorageLimitExceeded` if the command
-        does not fit into the room of this task's request, and `Unavailable` if this replica does
-        not lead.
+        does not fit into the room of this task's request, and `Unavailable` if it does not fit
+        on the disk or this replica does not lead.
         """
         if self.write_error is not None:
             raise Unavailable(self.write_error, retry_after_s=1)
@@ -219,14 +217,14 @@ class Replica:
                 "The disk is too slow for the current writes; try again shortly.",
                 retry_after_s=1,
             )
-        if self.is_full and not isinstance(command, MakesRoom):
-            raise Unavailable(DISK_FULL, retry_after_s=FULL_RETRY_S, why="disk_full")
         if (revision := command_revision(command)) > self.level():
             raise AssertionError(
                 f"{type(command).__name__} is of revision {revision}, above the feature level"
                 f" {self.level()}"
             )
         data = encode_command(command)
+        if not isinstance(command, MakesRoom):
+            self.room.check(command, len(data))
         if (room := room_bytes()) is not None:
             added = added_bytes(command, len(data), self.machine, self.context, self.store)
             if added > max(0, room):
@@ -248,6 +246,7 @@ class Replica:
         if result is None:
             result = self._loop.create_future()
         self._proposals.add(index, Proposal(term, command, len(data), result))
+        self.room.charge(command, len(data))
         self._on_work(self)
         return result
 
@@ -366,6 +365,8 @@ class Replica:
                 return False
             self.flush()
         found = found_for(command, self.machine, self.context, self.store)
+        if not is_own:
+            self.room.charge(command, len(data))
         audit = self.machine.changes.audit
         recorded = len(audit)
         result, event = self.machine.apply(index, command, found)
@@ -412,9 +413,13 @@ class Replica:
         """Refuse new writes while the node's log is too long (S2)."""
         self.is_behind = is_behind
 
-    def note_space(self, is_full: bool) -> None:
-        """Refuse new data while the disks of a majority of the shard's nodes are full."""
-        self.is_full = is_full
+    def owed_bytes(self) -> int:
+        """The disk space that the commands so far may still take."""
+        if not self._proposals:
+            self.room.drop_claims(kept=self.machine.uploads)
+        unstored = self.queued_bytes + self.machine.changes.pending_bytes
+        only_in_wal = self.store.shard_totals.database_bytes - self.store.file_bytes
+        return self.room.owed_bytes(unstored) + max(0, only_in_wal)
 
     def refuse_writes(self, reason: str) -> None:
         """Refuse writes that this node could not keep. Pending writes have an unknown outcome

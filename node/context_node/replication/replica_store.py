@@ -293,6 +293,7 @@ class ReplicaStore:
             level=self._level,
             options=self._options,
             pace=self.pace,
+            space=self.space,
         )
 
     async def create_replica(self, shard: int, replica_id: int) -> None:

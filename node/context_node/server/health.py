@@ -5,8 +5,9 @@ Also keeps new data off a full disk, see `storage/disk.py`.
 
 import asyncio
 import logging
+import math
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
@@ -76,6 +77,8 @@ class HealthWatch:
     """Returns the number of stalls of this process since its start."""
     full_nodes: Callable[[], Iterable[int]]
     """Returns the numbers of the other nodes whose disks are full."""
+    disk_rooms: Callable[[], Mapping[int, int]]
+    """Returns `DiskSpace.room_bytes` of those other nodes that have little, by number."""
     compare: Callable[[], dict[NodeCondition, str]]
     """See `MembersWatch.compare`."""
     has_corrupt_files: Callable[[], bool]
@@ -177,8 +180,8 @@ class HealthWatch:
         log."""
         loop = asyncio.get_running_loop()
         while True:
-            self.store.space.take(await asyncio.to_thread(self.disk.space, self.data_dir))
-            self._close_full_shards()
+            await self._measure_space()
+            self._limit_shards()
             self._recent_rejections.take(loop.time(), self._refused())
             self._recent_pauses.take(loop.time(), self.pauses())
             self._note_failed_replicas(loop.time())
@@ -201,19 +204,33 @@ class HealthWatch:
         if engine is not None and not engine.is_failed and log is not None and log.notes.starts:
             engine.with_log(lambda log: log.notes.forget_starts())
 
-    def _close_full_shards(self) -> None:
-        """Refuse new data in the shards most of whose voters are on full disks. A shard with a
-        majority elsewhere goes on; its leadership moves to one of those nodes."""
-        full = set(self.full_nodes())
+    async def _measure_space(self) -> None:
+        space = self.store.space
+        owed = sum(one.owed_bytes() for one in self.store.shards.all() if one.failure is None)
+        charged = space.charged_bytes
+        found = await asyncio.to_thread(self.disk.space, self.data_dir)
+        space.take(found, owed + space.charged_bytes - charged)
+
+    def _limit_shards(self) -> None:
+        """Give each shard the room that most of its voters have, and refuse all new data if most
+        are on full disks. A shard with a majority elsewhere goes on; its leadership moves to one of
+        those nodes."""
+        space, full, rooms = self.store.space, set(self.full_nodes()), self.disk_rooms()
         for replica in self.store.shards.all():
             if replica.failure is not None:
                 continue
             own, voters = replica.group.replica_id, replica.members.voters
             closed = sum(
-                self.store.space.is_full if voter == own else host_node(voter) in full
+                space.is_full if voter == own else host_node(voter) in full for voter in voters
+            )
+            each = sorted(
+                space.room_bytes if voter == own else rooms.get(host_node(voter), math.inf)
                 for voter in voters
             )
-            replica.note_space(is_full=2 * closed >= len(voters) > 0)
+            room = each[(len(each) - 1) // 2] if each else math.inf
+            if not space.is_full:  # The reports of the others lack the newest writes.
+                room = min(room, space.room_bytes)
+            replica.room.note(room, is_full=2 * closed >= len(voters) > 0)
 
     def _log(self, conditions: frozenset[tuple[str, str]]) -> None:
         for node, condition in sorted(conditions - self._logged):

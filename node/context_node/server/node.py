@@ -189,6 +189,7 @@ class Node:
                 if self.cluster is None
                 else self.cluster.reports.nodes_with(NodeCondition.DISK_FULL)
             ),
+            disk_rooms=lambda: {} if self.cluster is None else self.cluster.reports.disk_rooms(),
             compare=lambda: {} if self.cluster is None else self.cluster.watch.compare(),
             has_corrupt_files=lambda: bool(self.service.files.corrupt),
         )
@@ -344,6 +345,7 @@ class Node:
             self._maintenance_worker,
             self._loop,
             self.store.fail,
+            self.store.space,
             phase,
         )
         self.store.pace.on_pause = self.maintenance.cache.shrink

@@ -18,6 +18,7 @@ that disk. It only measures, with times from its callers.
 import asyncio
 import fcntl
 import logging
+import math
 import os
 import stat
 import threading
@@ -49,6 +50,10 @@ LOW_BYTES_MAX = 16 << 30
 
 RESERVE_SHARE_MAX = 0.05
 """Maximum share of a disk that is reserved, so that small volumes can be used."""
+
+SMALL_RESERVE_BYTES = 16 << 20
+"""Reserve of a disk on which that share is too little for the WALs during a purge. It is at most a
+quarter of the disk."""
 
 SPACE_AGAIN = 1.25
 """Multiple of the reserve that must be free before a full disk takes writes again. Otherwise it
@@ -351,17 +356,28 @@ class DiskSpace:
         self.is_low = False
         """Also true while the disk is full."""
         self.is_full = False
+        self.room_bytes = math.inf
+        """What new data could take at that measurement; negative on a full disk. It leaves
+        `SPACE_AGAIN` times the reserve, because the log's WAL may not be in its file yet."""
+        self.overdraft_bytes = 0.0
+        """What small writes may take beyond the room until the disk is measured as full."""
+        self.charged_bytes = 0
+        """Sum of the space that was expected for each write since the start."""
         self._reserve_bytes = reserve_bytes
 
-    def take(self, found: Space | None) -> None:
-        """Take a new measurement."""
-        self.found = found
+    def take(self, found: Space | None, owed_bytes: int = 0) -> None:
+        """Take a new measurement. `owed_bytes`: space that earlier writes may still take."""
+        self.found, self.room_bytes = found, math.inf
         if found is None:
             self.is_low = self.is_full = False
             return
-        reserve = min(self._reserve_bytes, RESERVE_SHARE_MAX * found.size_bytes)
+        small = min(SMALL_RESERVE_BYTES, found.size_bytes / 4)
+        reserve = min(self._reserve_bytes, max(small, RESERVE_SHARE_MAX * found.size_bytes))
+        if reserve:
+            self.room_bytes = found.free_bytes - SPACE_AGAIN * reserve - owed_bytes
+            self.overdraft_bytes = (SPACE_AGAIN - 0.5) * reserve
         self.is_full = found.free_bytes < reserve * (SPACE_AGAIN if self.is_full else 1)
-        low = min(LOW_SHARE * found.size_bytes, LOW_BYTES_MAX)
+        low = max(min(LOW_SHARE * found.size_bytes, LOW_BYTES_MAX), 1.5 * reserve)
         self.is_low = self.is_full or found.free_bytes < low
 
 

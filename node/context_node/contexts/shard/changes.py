@@ -30,6 +30,10 @@ Row = TypeVar("Row")
 SEQ_BITS = 32
 SEQ_MASK = (1 << SEQ_BITS) - 1
 
+PURGE_BYTES = 8 << 10
+"""What a purge counts as a change, for the pages that its flush overwrites. So many purges are
+flushed in several parts, each of which fits on a full disk."""
+
 
 def rowid(ordinal: int, seq: int) -> int:
     """The key of a message in its shard. It keeps the messages of a context together."""
@@ -178,6 +182,8 @@ class Changes:
         self.rewrites = [row for row in self.rewrites if row[0] != ordinal]
         self.purged.append(ordinal)
         self.purged_ids.add(context.id)
+        own = context.preamble
+        self.pending_bytes += PURGE_BYTES + len(own.instructions) + len(own.tools)
 
 
 def _remove_last(rows: list[Row], row: Row) -> None:

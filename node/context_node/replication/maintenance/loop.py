@@ -1,8 +1,8 @@
 """The background loop that keeps memory, log and databases bounded.
 
 Each round flushes applied changes to the state databases, checkpoints the databases so that the
-state is fsynced, truncates the log below that state, unloads unused contexts, and removes the bytes
-of purged contexts.
+state is fsynced, truncates the log below that state, unloads unused contexts, removes the bytes of
+purged contexts, and gives free pages back to the file system.
 
 Invariant: a log is truncated only below an index that the state database has fsynced (P7).
 """
@@ -27,15 +27,19 @@ from context_node.replication.maintenance.schedules import (
 )
 from context_node.replication.maintenance.vacuum import Vacuum
 from context_node.replication.replica import Replica
-from context_node.storage.disk import Worker
+from context_node.storage.disk import DiskSpace, Worker
 from context_node.storage.errors import StorageError
+from context_node.storage.state.state_store import STEP_BYTES
 
 MARK_SYNC_S = 0.5
 """Minimum time between two syncs of the log's commit mark. After a power cut, damage to later
 commits looks like a torn write."""
 
-SWEPT_CHUNKS = 24
-"""Number of chunks of files that one round deletes: more than uploads add in that time."""
+SPARE_SHARE = 1 / 32
+"""Share of a database that may be free pages, unless space is low. New rows use them again."""
+
+SMALL_BYTES = 64 << 10
+"""Neither a shrink nor a checkpoint is worth less than this."""
 
 INDEXED_BYTES = 512 << 10
 """Size of the messages that one round adds to a search index that was off."""
@@ -59,6 +63,7 @@ class Maintenance:
         worker: Worker,
         loop: asyncio.AbstractEventLoop,
         on_error: Callable[[StorageError], None],
+        space: DiskSpace,
         phase: float = 0.0,
     ) -> None:
         self.checkpoints = 0
@@ -66,7 +71,10 @@ class Maintenance:
         self.dirty_bytes = 0
         self.cache = ContextCache(engine.replicas, limits.hot_bytes_max)
         forget_log = partial(self.checkpoint, keeps_for_others=False)
-        self.vacuum = Vacuum(engine, worker, loop, forget_log, limits.vacuum_delay_s)
+        self.vacuum = Vacuum(
+            engine, worker, loop, forget_log, limits.vacuum_delay_s, self._step_bytes
+        )
+        self._space = space
         self._engine = engine
         self._limits = limits
         self._worker = worker
@@ -103,6 +111,7 @@ class Maintenance:
             await self._checkpoint_due()
             await self._truncate_due()
         await self._sweep_files()
+        await self._shrink()
         await self._fill_index()
         self.cache.shrink()
         await self.vacuum.step()
@@ -116,17 +125,40 @@ class Maintenance:
             written = 0
             async with replica.storing:
                 if replica.failure is None:
-                    job = partial(replica.store.sweep_files, SWEPT_CHUNKS)
+                    job = partial(replica.store.sweep_files, self._step_bytes())
                     written = await self._worker.run(job)
             if written >= CHUNK_BYTES:
                 self._is_idle = False
                 await self.make_durable(replica)
                 return
 
+    async def _shrink(self) -> None:
+        """Go on with the first database that has many free pages."""
+        share = 0 if self._space.is_low else SPARE_SHARE
+        for replica in self._engine.replicas.values():
+            store = replica.store
+            is_due = store.spare_bytes >= max(SMALL_BYTES, share * store.file_bytes)
+            if is_due and replica.is_healthy and not replica.storing.locked():
+                async with replica.storing:
+                    await self._worker.run(partial(store.shrink, self._step_bytes()))
+                self._is_idle = False
+                await self.make_durable(replica)
+                return
+
+    def _step_bytes(self) -> int:
+        """How much to delete or to move at once."""
+        return self._fitting(STEP_BYTES, wals=1)
+
+    def _fitting(self, size_bytes: int, wals: int) -> int:
+        """A limit for so many WALs, lowered until they take at most a quarter of the free space."""
+        if (found := self._space.found) is None:
+            return size_bytes
+        return min(size_bytes, max(SMALL_BYTES, found.free_bytes // (4 * max(1, wals))))
+
     async def _fill_index(self) -> None:
         """Go on with the first search index that lacks messages."""
         for replica in self._engine.replicas.values():
-            if replica.store.is_index_due and replica.is_healthy and not replica.is_full:
+            if replica.store.is_index_due and replica.is_healthy and not replica.room.is_full:
                 async with replica.storing:
                     if replica.failure is None:
                         await self._worker.run(partial(replica.store.fill_index, INDEXED_BYTES))
@@ -210,7 +242,7 @@ class Maintenance:
 
     def _wal_limit(self) -> int:
         sizes = [one.store.file_bytes for one in self._engine.replicas.values()]
-        return wal_limit(sizes, self._limits.wal_bytes_max)
+        return self._fitting(wal_limit(sizes, self._limits.wal_bytes_max), len(sizes))
 
     async def _truncate_due(self) -> None:
         limits = self._limits

@@ -8,6 +8,7 @@ each shard's turn. Commits wait for the disk while a file is rewritten, so the s
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from context_node.replication.engine import Engine
 from context_node.replication.replica import Replica
@@ -24,7 +25,8 @@ them."""
 
 class Vacuum:
     """`checkpoint` stores a replica, truncates its log as far as possible, and returns whether it
-    was complete. `delay_s`: time from a purge to the vacuum that it causes."""
+    was complete. `delay_s`: time from a purge to the vacuum that it causes. `step_bytes`
+    returns the argument of `StateStore.vacuum`."""
 
     def __init__(
         self,
@@ -33,6 +35,7 @@ class Vacuum:
         loop: asyncio.AbstractEventLoop,
         checkpoint: Callable[[Replica], Awaitable[bool]],
         delay_s: float,
+        step_bytes: Callable[[], int],
     ) -> None:
         self.count = 0
         """Number of vacuums since the start."""
@@ -41,6 +44,7 @@ class Vacuum:
         self._loop = loop
         self._checkpoint = checkpoint
         self._delay_s = delay_s
+        self._step_bytes = step_bytes
         self._purged_at: float | None = None
         self._shards: deque[int] | None = None
         """The shards that the current vacuum has not processed yet; None between vacuums."""
@@ -125,7 +129,8 @@ class Vacuum:
             self._is_complete &= await self._checkpoint(replica)
         async with replica.storing:
             if replica.failure is None:
-                self._is_complete &= await self._worker.run(replica.store.vacuum)
+                job = partial(replica.store.vacuum, self._step_bytes())
+                self._is_complete &= await self._worker.run(job)
             else:
                 self._has_skipped = True
 

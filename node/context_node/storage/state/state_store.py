@@ -12,9 +12,9 @@ Invariants
   the calls that need a damaged page, and sets `corruption`.
 
 Threads: reads and `flush` run on the owner's thread, the event loop. `checkpoint`, `vacuum`,
-`scrub`, `backup`, `read` and `digest` are for a worker. They open a second connection during
-the call; with a single one, every read of the shard would wait for a checkpoint's fsync. Reads
-continue in the meantime, but the owner must not flush during `checkpoint` or `vacuum`. With
+`shrink`, `scrub`, `backup`, `read` and `digest` are for a worker. They open a second connection
+during the call; with a single one, every read of the shard would wait for a checkpoint's fsync.
+Reads continue in the meantime, but the owner must not flush during the first three. With
 `exclusive` (a disk without shared memory), all calls share one connection and must not overlap.
 """
 
@@ -47,6 +47,7 @@ from context_node.storage.errors import (
 )
 from context_node.storage.sqlite import (
     CACHE_BYTES_MIN,
+    PAGE_BYTES,
     WAL_FRAME_BYTES,
     WAL_KEEP_BYTES,
     DatabaseOptions,
@@ -156,8 +157,11 @@ class StateStore:
                 options.has_index and not self._execute(search_index.IS_COMPLETE).get
             )
             """Whether `fill_index` has work."""
-            self.file_bytes = options.disk.size(path)
+            self.file_bytes = 0
             """Size of the database without its WAL, as of the last checkpoint."""
+            self.spare_bytes = 0
+            """Size of its free pages at that time, which `shrink` gives back."""
+            self._measure(self._database)
         except (
             apsw.Error,
             OSError,
@@ -319,7 +323,7 @@ class StateStore:
         written = self._pages
         with self._worker_connection("checkpoint") as connection:
             complete = self._mark.checkpoint(connection)
-            self.file_bytes = self._options.disk.size(self.path)
+            self._measure(connection)
             if complete and self._options.disk.size(self.path + "-wal") > wal_keep_bytes:
                 # If a reader is in the way, the next checkpoint tries again.
                 self._mark.checkpoint(connection, truncate=True)
@@ -327,14 +331,15 @@ class StateStore:
             self._wal_start = written
         return complete
 
-    def sweep_files(self, rows_max: int = STEP_BYTES // CHUNK_BYTES) -> int:
-        """Delete about `rows_max` chunks that nothing needs. The owner must not flush during
+    def sweep_files(self, bytes_max: int) -> int:
+        """Delete about `bytes_max` of chunks that nothing needs. The owner must not flush during
         the call. Returns the number of bytes that it has added to the WAL."""
         self._check_usable()
         with self._worker_connection("sweep") as connection:
             connection.pragma("secure_delete", True)
             before = pages_written(connection)
             with self._transaction(connection):
+                rows_max = -(-bytes_max // CHUNK_BYTES)
                 self.has_files_to_sweep, objects = files.sweep(connection, rows_max)
             self.dropped_objects += objects
             return (pages_written(connection) - before) * WAL_FRAME_BYTES
@@ -349,15 +354,15 @@ class StateStore:
                 is_complete = search_index.add_missing(connection, bytes_max)
             self.is_index_due = not is_complete
 
-    def vacuum(self) -> bool:
+    def vacuum(self, step_bytes: int = STEP_BYTES) -> bool:
         """Remove the bytes of deleted rows from the files; `secure_delete` overwrote them when they
-        were freed.
+        were freed. It checkpoints each time that it has deleted about `step_bytes`.
 
         Returns False if a reader was in the way, or many chunks of files are left. Try again then.
         """
         self._check_usable()
         for _ in range(_VACUUM_FILE_STEPS):
-            if self.has_files_to_sweep and self.sweep_files() and not self.checkpoint():
+            if self.has_files_to_sweep and self.sweep_files(step_bytes) and not self.checkpoint():
                 return False
         written = self._pages
         with self._worker_connection("vacuum") as connection:
@@ -366,13 +371,24 @@ class StateStore:
             while has_rows:
                 try:
                     with self._transaction(connection):
-                        has_rows = sql.sweep(connection, STEP_BYTES, must_advance=True)
+                        has_rows = sql.sweep(connection, step_bytes, must_advance=True)
                 except apsw.BusyError:
                     return False
                 if not self._mark.checkpoint(connection, truncate=not has_rows):
                     return False
+            self._measure(connection)
         self._wal_start = written
         return not self.has_files_to_sweep
+
+    def shrink(self, bytes_max: int) -> None:
+        """Move the last pages into about `bytes_max` of free ones. The file becomes as much smaller
+        at the next checkpoint."""
+        self._check_usable()
+        with self._worker_connection("shrink") as connection:
+            connection.pragma("secure_delete", True)
+            with self._transaction(connection):
+                pages = -(-bytes_max // PAGE_BYTES)
+                connection.execute(f"PRAGMA incremental_vacuum({pages})").fetchall()
 
     def scrub(self, first: int, count: int) -> int | None:
         """Check pages [first, first + count) of the file, counted from 0. Returns the number of all
@@ -470,7 +486,19 @@ class StateStore:
             raise StorageFailed(
                 self.path, "open", f"it holds shard {meta['shard']}, not {self.shard}"
             )
+        if not self._database.pragma("auto_vacuum"):
+            # Only after the tables exist: while it creates them in this mode, SQLite reads pages
+            # that it has not written yet, and these have no checksum.
+            self._execute("PRAGMA auto_vacuum=INCREMENTAL; VACUUM")
+            with self._transaction(self._database):
+                pass  # The mark needs the last commit to be counted.
         return sql.read_applied(self._database)
+
+    def _measure(self, connection: apsw.Connection) -> None:
+        self.file_bytes = self._options.disk.size(self.path)
+        self.spare_bytes = connection.pragma("freelist_count") * PAGE_BYTES
+        used_bytes = connection.pragma("page_count") * PAGE_BYTES - self.spare_bytes
+        self.shard_totals = self.shard_totals._replace(database_bytes=used_bytes)
 
     def _one(self, statement: str, values: Sequence[Any]) -> Any:
         rows = self.query(statement, values)

@@ -1,0 +1,88 @@
+"""Admits the commands of a replica by their size, so that they leave the disk's reserve free.
+
+Free space is measured only now and then. In between, the commands of all replicas are charged to
+the node's `DiskSpace`. Each measurement subtracts what is admitted but not yet in the files.
+
+A file is charged as a whole with its first chunk. So of several uploads that do not fit together,
+some complete, and the others are refused before they have written anything.
+"""
+
+import math
+from collections.abc import Container
+from typing import Final
+
+from context_node.contexts.api.errors import Unavailable
+from context_node.contexts.shard.commands import Command
+from context_node.contexts.shard.file_state import CHUNK_BYTES, StoreChunk
+from context_node.storage.disk import DiskSpace
+
+COPIES: Final = 4
+"""How often a byte can be on the disk at once: in the log and the state, and in their WALs."""
+
+SMALL_BYTES: Final = 64 << 10
+"""Smaller commands, except for files, go on until the disk counts as full."""
+
+DISK_FULL: Final = (
+    "The disk is full: only reads and deletions work. Writes work again as soon as there is space."
+)
+FULL_RETRY_S: Final = 5
+"""Delay before the retry of a write that a full disk refused. Space comes back only slowly."""
+
+
+class DiskRoom:
+    """The room that one replica has for new data. Without a measurement it has no limit."""
+
+    def __init__(self, space: DiskSpace) -> None:
+        self.is_full = False
+        self._space = space
+        self._charged_max = math.inf
+        self._claims: dict[bytes, int] = {}
+        """By upload, the bytes of its present file that are charged and have not arrived."""
+
+    def note(self, room_bytes: float, *, is_full: bool) -> None:
+        """Take the shard's room from now on, as in `DiskSpace.room_bytes`. With `is_full` all new
+        data is refused."""
+        self.is_full = is_full
+        self._charged_max = self._space.charged_bytes + room_bytes
+
+    def check(self, command: Command, size_bytes: int) -> None:
+        """Raise `Unavailable` unless a command of this encoded size fits."""
+        if self.is_full:
+            raise Unavailable(DISK_FULL, retry_after_s=FULL_RETRY_S, why="disk_full")
+        room = self._charged_max - self._space.charged_bytes
+        if isinstance(command, StoreChunk):
+            size_bytes = self._unclaimed_bytes(command)
+        elif size_bytes < SMALL_BYTES:
+            room += self._space.overdraft_bytes
+        if COPIES * size_bytes > max(0, room):
+            raise Unavailable(
+                f"The disk is too full for this write, which needs {COPIES * size_bytes:,} bytes"
+                " above the reserve. Purge contexts (DELETE with ?purge=true), or add disk space.",
+                retry_after_s=FULL_RETRY_S,
+                why="disk_full",
+            )
+
+    def charge(self, command: Command, size_bytes: int) -> None:
+        """Count a command that this replica or another one has proposed."""
+        if isinstance(command, StoreChunk):
+            size_bytes = self._unclaimed_bytes(command)
+            self._claims[command.upload] = _bytes_from(command) - len(command.data)
+            if not self._claims[command.upload]:
+                del self._claims[command.upload]
+        self._space.charged_bytes += COPIES * size_bytes
+
+    def drop_claims(self, kept: Container[bytes]) -> None:
+        """Forget all uploads but the `kept` ones."""
+        self._claims = {name: size for name, size in self._claims.items() if name in kept}
+
+    def owed_bytes(self, unstored_bytes: int) -> int:
+        """The space that the claims and so many bytes of commands may still take."""
+        return COPIES * (unstored_bytes + sum(self._claims.values()))
+
+    def _unclaimed_bytes(self, chunk: StoreChunk) -> int:
+        return max(0, _bytes_from(chunk) - self._claims.get(chunk.upload, 0))
+
+
+def _bytes_from(chunk: StoreChunk) -> int:
+    """The size of a chunk and the later ones of its file."""
+    return chunk.size_bytes - chunk.number * CHUNK_BYTES
