@@ -442,13 +442,13 @@ spec:
                   description: Limits for requests. A change restarts the nodes one by one.
                   type: object
                   x-kubernetes-validations:
-                    - rule: "!has(self.messageBytesMax) || self.messageBytesMax <= (has(self.batchBytesMax) ? self.batchBytesMax : 8388608)"
-                      message: limits.batchBytesMax (8 MiB by default) must be at least limits.messageBytesMax
+                    - rule: "!has(self.messageBytesMax) || self.messageBytesMax <= (has(self.batchBytesMax) ? self.batchBytesMax : 4194304)"
+                      message: limits.batchBytesMax (4 MiB by default) must be at least limits.messageBytesMax
                   properties:
                     messageBytesMax: {type: integer, format: int64, minimum: 1024, maximum: 16777216, description: Maximum size of a message in bytes (1 MiB).}
                     fileBytesMax: {type: integer, format: int64, minimum: 1024, maximum: 134217728, description: Maximum size of a file in a message in bytes (32 MiB).}
                     batchMessagesMax: {type: integer, format: int32, minimum: 1, maximum: 10000, description: Maximum number of messages in an append (1000).}
-                    batchBytesMax: {type: integer, format: int64, minimum: 1024, maximum: 67108864, description: Maximum size of a request body in bytes (8 MiB).}
+                    batchBytesMax: {type: integer, format: int64, minimum: 1024, maximum: 67108864, description: Maximum size of a request body in bytes (4 MiB).}
                     metadataBytesMax: {type: integer, format: int64, minimum: 0, maximum: 1048576, description: Maximum size of metadata in bytes (16 KiB).}
                     partsMax: {type: integer, format: int32, minimum: 1, maximum: 4096, description: Maximum number of parts in a message (256).}
                     streamsMax: {type: integer, format: int32, minimum: 0, maximum: 100000, description: Maximum number of open streams on a node (2048).}

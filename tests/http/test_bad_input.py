@@ -197,7 +197,7 @@ async def test_the_last_value_of_a_repeated_key_wins() -> None:
         with_part(b"[" * 100_000 + b"]" * 100_000),
         with_part(b"[" * 61 + b"]" * 61),
         with_part(b'[{"' + b'\\"' * 1000 + b'":' + b"[" * 70 + b"]" * 70 + b"}]"),
-        b"[],{}" * 1_000_000,
+        b"[],{}" * 800_000,
     ],
 )
 async def test_deep_nesting_is_rejected_before_decoding(node: Shared, data: bytes) -> None:
@@ -246,6 +246,15 @@ async def test_input_above_a_limit_causes_413() -> None:
             await api.call("PUT", "/v1/contexts/c1", {"metadata": {"a": "x" * 200}})
         ).status == 413
         assert digest(service) == before
+
+
+async def test_the_parts_of_a_batch_have_a_limit_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(parsing, "BATCH_PARTS_MAX", 3)
+    async with http_api(ControlledService()) as api:
+        await api.append("c1")
+        assert (await api.call("POST", MESSAGES, {"messages": [TEXT] * 3})).status == 201
+        response = await api.call("POST", MESSAGES, {"messages": [TEXT] * 4})
+        assert (response.status, response.field) == (413, "messages"), response.json
 
 
 async def test_a_body_above_the_limit_is_not_read_completely() -> None:

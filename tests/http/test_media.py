@@ -411,7 +411,7 @@ async def test_cleared_media_stays_cleared_after_a_recount_and_a_restart(tmp_pat
 async def test_the_oldest_files_leave_a_window_that_has_too_many_bytes_before_its_text(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(items, "FILE_WEIGHT_DIVISOR", len(DATA) / (7 << 20))  # Four fit.
+    monkeypatch.setattr(items, "FILE_WEIGHT_DIVISOR", len(DATA) / (7 << 19))  # Four fit.
     async with node_api(tmp_path, shards=1) as api:
         for _ in range(5):
             await append(api, asked(URL), {"role": "assistant", "content": "A cat."})

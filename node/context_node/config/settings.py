@@ -149,7 +149,9 @@ class AdmissionLimits:
     in_flight_bytes_max: int = setting(
         64 * MIB, group=LIMITS, unit="bytes", low=MIB, high=16384 * MIB,
         reason="maximum size of the requests in progress, each with 32 KiB beyond its body, and of "
-        "unsent responses; one client gets half at most, and further requests wait",
+        "unsent responses; reads of large windows and pages count too. One client gets half at "
+        "most, and an eighth for large requests; further requests wait. The default shrinks with a "
+        "`memory_limit` below 512 MiB",
     )
 
 
@@ -169,7 +171,8 @@ class HttpLimits:
     file_bytes_max: int = setting(
         32 * MIB, group=LIMITS, unit="bytes", low=KIB, high=128 * MIB,
         reason="maximum size of a file in a message, such as an image; the body of an append may "
-        "exceed `batch_bytes_max` by the base64 of this size, and is held in memory",
+        "exceed `batch_bytes_max` by the base64 of this size, and is held in memory. The default "
+        "shrinks with a `memory_limit` below 512 MiB",
     )
     upload_bytes_per_second: int = setting(
         8 * MIB, group=LIMITS, unit="bytes", low=MIB, high=1024 * MIB,
@@ -181,7 +184,7 @@ class HttpLimits:
         reason="maximum number of messages in one append; they are applied in one step",
     )
     batch_bytes_max: int = setting(
-        8 * MIB, group=LIMITS, unit="bytes", low=KIB, high=64 * MIB,
+        4 * MIB, group=LIMITS, unit="bytes", low=KIB, high=64 * MIB,
         reason="maximum size of a request body; an append is one log entry, and other writes wait "
         "while it is written",
     )

@@ -38,7 +38,7 @@ from contextstore.store import PAGE, Context, Store
 
 DIGEST = "langgraph_digest"
 """The field of a message's metadata with the digest of the conversation up to it."""
-BATCH_BYTES = 4 << 20
+BATCH_BYTES = 2 << 20
 """Size after which a batch ends. With one more message it is within the server's default limit."""
 TRIES_MAX = 10
 """Maximum number of attempts while other runs of the thread append."""

@@ -28,7 +28,7 @@ from context_node.formats import FormatError, read
 from context_node.http.schema.responses import policy_for_request
 from contextstore import AsyncStore, Conflict, TooLarge
 
-BATCH_BYTES_MAX = 4 << 20
+BATCH_BYTES_MAX = 2 << 20
 """Maximum size of a batch: half of a node's default limit for a body."""
 
 PROBLEMS_SHOWN_MAX = 50

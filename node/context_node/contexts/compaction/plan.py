@@ -59,7 +59,7 @@ earlier messages, as far as the trigger allows."""
 KEPT_BLOCK_SHARE = 0.95
 """A compaction keeps an unread block up to this share of the room that the floor leaves."""
 
-WINDOW_BYTES_MAX = 32 << 20
+WINDOW_BYTES_MAX = 16 << 20
 """Maximum size of a window's bodies, revision 1. It includes a share of their files
 (`FILE_WEIGHT_DIVISOR`). Above it the oldest files leave, and then eviction acts, as with `limit`.
 Tokens do not bound the size: an image costs few tokens, and a client's `token_count` may be 0."""

@@ -56,7 +56,7 @@ MARKER_TOKENS = 64
 """The cost of a marker with its message overhead, revision 1 (measured with the same ids: at most
 54 + 4)."""
 
-FILE_WEIGHT_DIVISOR = 8
+FILE_WEIGHT_DIVISOR = 16
 """The base64 of stored files counts with this share in the size of a window, revision 1. It is
 sent, but never kept in memory."""
 

@@ -64,9 +64,11 @@ FIELDS_MAX = 64
 METADATA_PREFIX = "metadata."
 PATH_CHARACTERS_MAX = 200
 CONTAINERS_MAX = 400_000
-"""Maximum number of opening brackets in one body, including those in strings. It allows a batch of
-1000 messages with 256 parts, and prevents millions of empty lists, which would block the event loop
-for seconds."""
+"""Maximum number of opening brackets in one body, including those in strings. It prevents millions
+of empty lists, which would block the event loop for seconds."""
+BATCH_PARTS_MAX = 16_000
+"""Maximum number of parts of all messages in one request. In memory, a short part takes about
+thirty times the size of its JSON."""
 
 
 ROLES = frozenset({"user", "assistant", "system", "developer", "tool"})
@@ -377,9 +379,15 @@ def new_messages(
             f" {len(bodies)}.",
             field=field,
         )
-    ids = []
+    ids, parts = [], 0
     for index, body in enumerate(bodies):
         message = (read or read_message)(body, format, f"{field}[{index}]", body_bytes, limits)
+        if (parts := parts + len(message.parts)) > BATCH_PARTS_MAX:
+            raise TooLarge(
+                f"The messages of a batch may have at most {BATCH_PARTS_MAX} parts together; split"
+                " it.",
+                field=field,
+            )
         if message.id is not None:
             ids.append(message.id)
         yield message
