@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from context_node import formats
 from context_node.contexts.shard.branches import Branch
 from context_node.messages.texts import message_text
-from context_node.search import ranking
+from context_node.search import ranking, snippets
 from context_node.search.snippets import SNIPPET_CHARS, snippet
 from context_node.search.words import QUERY_WORDS_MAX, query_words, stems
 
@@ -207,3 +207,17 @@ def test_a_call_of_read_message_is_found_only_if_it_is_the_apps_own(
     call = {"type": "tool-read_message", "toolCallId": "a", "state": "output-available"}
     body = json.dumps({"parts": [{**call, "input": {"seq": 1}, "output": output}]})
     assert bool(message_text(body.encode())) == is_found
+
+
+def test_s2_a_snippet_of_a_long_text_is_searched_in_its_best_chunks_only(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    offsets, best_passage = [], snippets._best_passage
+    monkeypatch.setattr(
+        snippets, "_best_passage", lambda *given: offsets.append(given[1]) or best_passage(*given)
+    )
+    filler = "the order was sent " * 5_000
+
+    shown, _ = snippet(f"{filler}the parcel {filler}", {"the": 0.1, "parcel": 2.0})
+
+    assert "the parcel" in shown and len(offsets) == snippets.CHUNKS_MAX

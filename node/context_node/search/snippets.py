@@ -9,6 +9,7 @@ import unicodedata
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from functools import cache
+from heapq import nlargest
 from typing import Final, NamedTuple
 
 from context_node.search.words import SINGLE, UNSPACED, query_words, stems, stems_with_offsets
@@ -18,6 +19,9 @@ SNIPPET_CHARS: Final = 200
 
 CHUNK_CHARS: Final = 8_000
 """A long text is read in chunks of this size, so that a thread lets others run."""
+
+CHUNKS_MAX: Final = 4
+"""Number of chunks in which the best passage is searched: those with most of the query."""
 
 _LEAD_SHARE: Final = 5
 """A fifth of a snippet is before the first match."""
@@ -46,7 +50,10 @@ def snippet(text: str, weights: Mapping[str, float], chars: int = SNIPPET_CHARS)
     start, lead = 0, chars // _LEAD_SHARE
     if len(text) > chars:
         reach = chars - lead - lead // 2
-        passages = (_best_passage(chunk, at, weights, reach) for at, chunk in _chunks(text, chars))
+        chunks = list(_chunks(text, chars))
+        if len(chunks) > CHUNKS_MAX:
+            chunks = sorted(nlargest(CHUNKS_MAX, chunks, key=lambda one: _weight(one[1], weights)))
+        passages = (_best_passage(chunk, at, weights, reach) for at, chunk in chunks)
         _, first = max(passages, key=lambda passage: passage[0])
         start = max(0, min(first - lead, len(text) - chars))
         if start:
@@ -96,6 +103,10 @@ def _chunks(text: str, overlap: int) -> Iterator[tuple[int, str]]:
     """(offset, chunk). They overlap, so that each passage is whole in one of them."""
     for start in range(0, len(text), CHUNK_CHARS):
         yield start, text[start : start + CHUNK_CHARS + overlap]
+
+
+def _weight(chunk: str, weights: Mapping[str, float]) -> float:
+    return sum(weights[stem] for stem in sorted(weights.keys() & stems(chunk)))
 
 
 def _best_passage(
