@@ -204,7 +204,7 @@ def test_a_very_large_body_waits_rather_than_take_the_room_of_small_requests() -
         ticket = queue.arrive((client, Lane.UPLOADS), body_bytes, 0.0)
         return ticket if queue.try_run(ticket, 0.0) else None
 
-    first, second = start("a", 13 * MIB), start("a", 13 * MIB)
+    first, second = start("a", 13 * MIB), start("d", 13 * MIB)
     assert first and second and not start("b", 43 * MIB)
     queue.leave(first)
     queue.leave(second)

@@ -3,6 +3,8 @@
 import asyncio
 import threading
 
+import pytest
+
 from context_node.admission.scheduler import (
     SLICE_S,
     THREADS_PER_FLOW_MAX,
@@ -11,8 +13,10 @@ from context_node.admission.scheduler import (
     in_thread,
     next_caller,
     next_slice,
+    reserve_memory,
 )
 from context_node.config.settings import MIB, AdmissionLimits
+from context_node.contexts.api.errors import Overloaded
 from support.machine.waiting import until
 
 
@@ -104,3 +108,58 @@ async def test_a_flow_leaves_threads_to_others() -> None:
     assert "light" in started
     gate.set()
     await asyncio.gather(*tasks)
+
+
+async def test_s2_large_reads_of_a_client_wait_for_memory_and_others_pass() -> None:
+    admission, gate, started = Admission(AdmissionLimits(queue_wait_s=60)), asyncio.Event(), []
+
+    async def read(client: str, size: int) -> None:
+        with await admission.admit((client, Lane.READS)):
+            await reserve_memory(size)
+            started.append((client, size))
+            await gate.wait()
+
+    reads = [("heavy", 30 * MIB)] * 20 + [("heavy", 100), ("other", 30 * MIB)]
+    tasks = [asyncio.create_task(read(*each)) for each in reads]
+    await until(lambda: set(started) == set(reads), "one read of each kind")
+    assert len(started) == 3
+    gate.set()
+    await asyncio.gather(*tasks)
+    assert admission.queue.held_bytes == 0
+
+
+async def test_a_read_that_gets_no_memory_in_time_is_refused() -> None:
+    admission = Admission(AdmissionLimits(queue_wait_s=0.01))
+
+    async def read() -> None:
+        with await admission.admit(("app", Lane.READS)):
+            await reserve_memory(30 * MIB)
+
+    with await admission.admit(("app", Lane.READS)):
+        await reserve_memory(30 * MIB)
+        await reserve_memory(30 * MIB)  # It does not wait for itself.
+        with pytest.raises(Overloaded):
+            await asyncio.create_task(read())
+    assert admission.queue.held_bytes == 0
+
+
+async def test_the_tasks_of_a_request_share_one_reservation() -> None:
+    work = Work()
+
+    async def read() -> None:
+        with await work.admission.admit(("app", Lane.READS)):
+            work.steps.append("read")  # Its slice is over, so both tasks have to wait.
+            await asyncio.gather(reserve_memory(30 * MIB), reserve_memory(30 * MIB))
+
+    await asyncio.wait_for(read(), 30)
+
+    assert work.admission.queue.held_bytes == 0
+
+
+async def test_a_request_does_not_wait_for_the_memory_of_its_own_body() -> None:
+    admission = Admission(AdmissionLimits(queue_wait_s=0.01))
+
+    with await admission.admit(("app", Lane.UPLOADS), 45 * MIB):
+        await reserve_memory(30 * MIB)
+
+    assert admission.refused == 0

@@ -106,7 +106,7 @@ def test_s2_a_long_page_reads_a_bounded_number_of_rows_at_once(
 ) -> None:
     """A page that ends early because of its size does not read all requested rows first."""
     monkeypatch.setattr(reads, "PAGE_BYTES_MAX", 3_000)
-    monkeypatch.setattr(history, "ROWS_PER_READ", 10)
+    monkeypatch.setattr(history, "ROWS_PER_QUERY", 10)
     limits: list[int] = []
 
     async def check() -> None:
@@ -311,6 +311,23 @@ def test_h5_a_read_under_load_contains_every_earlier_append(tmp_path: Path) -> N
 
         await asyncio.gather(*[one(f"c{number}") for number in range(8)])
         assert node.maintenance.flushes > 8
+        await node.stop()
+
+    run(check())
+
+
+def test_s2_a_page_ends_early_if_its_messages_have_too_many_siblings(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reads, "PAGE_SIBLINGS_MAX", 15)
+
+    async def check() -> None:
+        node = await life(tmp_path, shards=1).start()
+        await append(node.service, "c", "A question.")
+        for _ in range(6):
+            await node.service.appends.append("c", Append([message("An answer.")], parent=1))
+        page = await node.service.reads.page("c", 1, 100, False, None, "all")
+        assert (seqs(page), page.next, list(page.siblings)) == ([1, 2, 3], 3, [2, 3])
         await node.stop()
 
     run(check())

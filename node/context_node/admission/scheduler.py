@@ -8,7 +8,8 @@ flow whose queue stays long loses its oldest requests (CoDel, as in Maurer: Fail
 there to start, and between their slices. A task finds its request in a context variable, so no
 function has to pass it on.
 
-Invariants: a request that has started is never refused. The new requests of a flow start in order.
+Invariants: a request that has started is refused only by `grow_body` and `reserve_memory`. The
+new requests of a flow start in order.
 """
 
 import asyncio
@@ -25,7 +26,7 @@ from typing import ParamSpec, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from context_node.admission.rates import KeyRates
-from context_node.config.settings import KIB, AdmissionLimits
+from context_node.config.settings import KIB, MIB, AdmissionLimits
 from context_node.contexts.api.errors import Overloaded
 
 SLICE_S = 0.001
@@ -54,6 +55,10 @@ IDLE_FLOWS_MAX = 1024
 POLL_S = 0.05
 """Interval at which requests that wait for memory or threads are checked for their age."""
 THREADS_PER_FLOW_MAX = 2
+LARGE_WORK_BYTES = MIB
+"""Size of stored data from which `reserve_memory` counts it."""
+COPIES = 4
+"""How often such data is in memory on its way: as rows, as objects, and encoded."""
 
 P = ParamSpec("P")
 Result = TypeVar("Result")
@@ -132,6 +137,8 @@ class FairQueue:
         """Number of requests that wait to start."""
         self.is_busy = False
         """Whether work has run in this turn, or is ready for the next."""
+        self.large_bytes = limits.in_flight_bytes_max // 4
+        """Size above which a request starts only on a node that is almost empty."""
         self._limits = limits
         self._flows: dict[FlowId, Flow] = {}
         self._flows_max = IDLE_FLOWS_MAX
@@ -292,13 +299,17 @@ class FairQueue:
 
     def _fits(self, ticket: Ticket) -> bool:
         """A flow may hold as much as stays free, so others always find room (Choudhury and Hahne:
-        Dynamic Queue Length Thresholds, 1998). Any body fits into an empty node."""
+        Dynamic Queue Length Thresholds, 1998). Its large requests get an eighth together, or run
+        one by one. Any body fits into an empty node."""
         bytes_max = self._limits.in_flight_bytes_max
         whole, eighth = REQUEST_BYTES + ticket.body_bytes, bytes_max // 8
-        size = min(whole, bytes_max // 4)
+        size = min(whole, self.large_bytes)
         if whole > size and self.held_bytes > max(eighth, bytes_max - eighth - whole):
             return False  # A large file would leave no room for small requests.
-        return ticket.flow.held_bytes + size <= bytes_max - self.held_bytes - size
+        held = ticket.flow.held_bytes
+        if ticket.body_bytes > BUFFERED_BYTES_MAX and held and held + whole > eighth:
+            return False  # On its way to the log, a body is in memory several times.
+        return held + size <= bytes_max - self.held_bytes - size
 
     def _may_continue(self, flow: Flow) -> bool:
         return flow.unsent_bytes <= self._limits.in_flight_bytes_max // 2
@@ -496,6 +507,9 @@ class Admitted:
     """Tasks that it has created may live longer, and inherit the context variable."""
     room_bytes: int | None = None
     """How much data it may add; None without a storage limit."""
+    reservation: Ticket | None = None
+    """Holds the memory of `reserve_memory`."""
+    reserving: asyncio.Lock | None = None
     _token: "Token[Admitted | None]" = field(init=False, repr=False)
 
     @property
@@ -513,6 +527,8 @@ class Admitted:
 
     def end(self) -> None:
         self.has_ended = True
+        if self.reservation is not None:
+            self.admission.leave(self.reservation)
         self.admission.leave(self.ticket)
 
 
@@ -556,6 +572,28 @@ def thread_job() -> AbstractAsyncContextManager[None]:
     if (request := _current()) is None:
         return nullcontext()
     return request.admission.thread_job(request.flow, request.ticket.flow)
+
+
+async def reserve_memory(size: int) -> None:
+    """Call this before a request reads about `size` bytes of stored data. If that is much, the
+    request waits for the memory as a new one with a large body does, and holds it until it ends. It
+    waits in a flow of its own, so its client's small requests pass.
+
+    Only the first reservation of a request counts. Raises `Overloaded`."""
+    if size < LARGE_WORK_BYTES or (request := _current()) is None or request.reservation:
+        return
+    admission, (client, lane) = request.admission, request.flow
+    size = min(COPIES * size, admission.queue.large_bytes - REQUEST_BYTES)
+    if request.body_bytes >= size:
+        return  # It would wait for the memory of its own body.
+    request.reserving = request.reserving or asyncio.Lock()
+    async with request.reserving:  # Tasks of one request must not wait for each other's memory.
+        if request.reservation is None:
+            admitted = await admission.admit((f"memory of {client}", lane), size)
+            if request.has_ended:
+                admitted.end()
+            else:
+                request.reservation = admitted.ticket
 
 
 def hold_body(size: int) -> None:

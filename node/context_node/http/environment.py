@@ -192,3 +192,6 @@ class Environment:
 
 
 ENVIRONMENT = web.AppKey("environment", Environment)
+
+STREAMED_BYTES = web.RequestKey("streamed_bytes", int)
+"""The memory that a response of unknown length holds until its end is sent."""

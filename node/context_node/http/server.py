@@ -23,7 +23,7 @@ from aiohttp.typedefs import Handler
 
 from context_node.admission.scheduler import Admission, Flow
 from context_node.config.settings import HttpLimits
-from context_node.http.environment import ENVIRONMENT, HttpCounts
+from context_node.http.environment import ENVIRONMENT, STREAMED_BYTES, HttpCounts
 from context_node.http.responses import encode_error
 
 logger = logging.getLogger("contextstore.http")
@@ -152,8 +152,18 @@ async def track_request(request: web.Request, handler: Handler) -> web.StreamRes
         # The client may omit the body that it announced, so its next bytes are ambiguous.
         response.force_close()
     connection.response_bytes = response.content_length or 0
-    await response.prepare(request)
-    await response.write_eof()
+    flow, size = connection.flow, request.get(STREAMED_BYTES, 0)
+    if flow is None or not size:
+        await response.prepare(request)
+        await response.write_eof()
+    else:
+        admission = request.app[ENVIRONMENT].admission
+        admission.add_unsent(flow, size)
+        try:
+            await response.prepare(request)
+            await response.write_eof()
+        finally:
+            admission.add_unsent(flow, -size)
     connection.is_busy = False
     if not body.is_eof():
         await _discard(body)

@@ -27,8 +27,13 @@ from context_node.replication.replica import Replica
 from context_node.service.lookups import same_context
 
 ROWS_PER_READ = 100
-"""Maximum number of messages in one read from a database. The largest messages make this 100 MiB; a
-whole page of 1,000 would be ten times as much."""
+"""Maximum number of messages in one read from the archive, which ends early if they are large."""
+
+ROWS_PER_QUERY = 8
+"""The same for the state database. Each may have a MiB, and the event loop unpacks them."""
+
+SMALL_QUERY_BYTES = 64 << 10
+"""Size of a query's messages below which the next query of a page reads more."""
 
 NO_ARCHIVE = (
     "Messages {first} to {last} of this context are in the archive, but this node has no archive;"
@@ -112,8 +117,10 @@ class HistoryReader:
             while first <= last:
                 if (present := same_context(replica, context)) is None:
                     raise not_found(context.id)
-                high = min(last, first + ROWS_PER_READ - 1)
                 cold_seq = present.meta.archive.trimmed_seq
+                high = min(
+                    last, first + (ROWS_PER_QUERY if first > cold_seq else ROWS_PER_READ) - 1
+                )
                 if first > cold_seq:
                     rows = replica.store.messages(context.ordinal, [(first, high)])
                     found += [StoredMessage(*row) for row in rows]
@@ -158,7 +165,7 @@ def hot_rows(replica: Replica, context: Context, first: int, last: int) -> Itera
     tail_from = context.tail_from
     stored_last = min(last, tail_from - 1)
     while first <= stored_last:
-        high = min(first + ROWS_PER_READ - 1, stored_last)
+        high = min(first + ROWS_PER_QUERY - 1, stored_last)
         for row in replica.store.messages(context.ordinal, [(first, high)]):
             yield StoredMessage(*row)
         first = high + 1
@@ -179,10 +186,15 @@ def hot_history(
     stored_last = min(last, tail_from - 1)
     if descending:
         yield from reversed(fresh)
-    starts = range(first, stored_last + 1, ROWS_PER_READ)
-    for low in reversed(starts) if descending else starts:
-        high = min(low + ROWS_PER_READ - 1, stored_last)
-        yield from replica.store.page(context.ordinal, low, high, ROWS_PER_READ, descending)
+    count = 1  # A reader of large messages often takes only one.
+    while first <= stored_last:
+        rows = replica.store.page(context.ordinal, first, stored_last, count, descending)
+        yield from rows
+        first, stored_last = (
+            (first, stored_last - count) if descending else (first + count, stored_last)
+        )
+        if sum([len(body) for _, body in rows]) < SMALL_QUERY_BYTES:
+            count = min(4 * count, ROWS_PER_QUERY)
     if not descending:
         yield from fresh
 

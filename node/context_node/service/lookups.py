@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
-from context_node.admission.scheduler import take_turn
+from context_node.admission.scheduler import LARGE_WORK_BYTES, reserve_memory, take_turn
 from context_node.contexts.api.errors import MessageNotFound, Unavailable
 from context_node.contexts.api.requests import MessageName
 from context_node.contexts.api.views import (
@@ -35,12 +35,16 @@ from context_node.contexts.window.items import timestamp
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
 from context_node.formats.acceptance import model_named
 from context_node.replication.command_needs import id_rows
+from context_node.replication.maintenance.context_cache import ITEM_BYTES
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 
 LOCAL_WAIT_S, LOCAL_LOOK_S = 2.0, 0.02
 """Maximum time that a local read waits for a version that this replica does not have yet, and the
 interval between its checks."""
+
+TOKEN_BYTES = 5
+"""The usual size of a token in a stored message."""
 
 
 async def find_context(
@@ -95,6 +99,26 @@ async def until_visible(replica: Replica, context_id: str) -> Context | None:
             )
         await asyncio.sleep(LOCAL_LOOK_S)
     return context
+
+
+async def find_with_memory(shards: ShardDirectory, context_id: str) -> tuple[Replica, Context]:
+    """As `find_context`, for work on a whole window. Raises `Overloaded` as `reserve_memory`."""
+    replica, context = await find_context(shards, context_id)
+    size = window_bytes(context)
+    if size < LARGE_WORK_BYTES:
+        return replica, context
+    del context  # The cache may drop it during the wait.
+    await reserve_memory(size)
+    return await find_context(shards, context_id)
+
+
+def window_bytes(context: Context | None) -> int:
+    """About the memory of a whole window of a context: its present one, or one from its history."""
+    if context is None:
+        return 0
+    meta, window = context.meta, context.window
+    earlier = min(meta.history.size_bytes, TOKEN_BYTES * meta.config.token_budget)
+    return max(earlier, window.size_bytes + ITEM_BYTES * window.count)
 
 
 def require_context(replica: Replica, context_id: str) -> Context:

@@ -48,9 +48,10 @@ async def _keep_counts(*_: object) -> tuple[()]:
 
 
 def _run(coroutine: Coroutine[Any, Any, T]) -> T:
-    """The result of a coroutine that never waits."""
+    """The result of a coroutine that at most lets other tasks run."""
     try:
-        coroutine.send(None)
+        while coroutine.send(None) is None:
+            pass
     except StopIteration as end:
         return cast(T, end.value)
     raise AssertionError("the coroutine waits")

@@ -139,11 +139,12 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
             if parent not in families:
                 families[parent] = [parent + 1] if self.parent(parent + 1) == parent else []
             families[parent].append(seq)
-        found = {
-            seq: [each for each in families.get(self.parent(seq), ()) if not omits(each)]
-            for seq in seqs
-            if not omits(seq)
+        parents = {seq: self.parent(seq) for seq in seqs if not omits(seq)}
+        shown = {
+            parent: [each for each in families.get(parent, ()) if not omits(each)]
+            for parent in set(parents.values())
         }
+        found = {seq: shown[parent] for seq, parent in parents.items()}
         return {seq: family for seq, family in found.items() if len(family) > 1}
 
     def newest_leaf(self, seq: int, last_seq: int) -> int:

@@ -21,6 +21,7 @@ from importlib.resources import files
 from aiohttp import web
 from prometheus_client import generate_latest
 
+from context_node.admission.scheduler import Lane
 from context_node.http.calls import Call
 from context_node.http.routing import Routes
 from context_node.http.schema.responses import HealthResponse
@@ -64,7 +65,9 @@ async def get_ready(call: Call) -> HealthResponse:
 @routes.add("GET", "/metrics", None, content_type="text/plain")
 async def get_metrics(call: Call) -> web.Response:
     """Metrics for Prometheus."""
-    text = generate_latest(call.environment.registry)
+    # Never refused. A flow of their own keeps many scrapes from holding up other requests.
+    with await call.environment.admission.admit(("metrics", Lane.READS), is_new=False):
+        text = generate_latest(call.environment.registry)
     return web.Response(body=text, headers={"Content-Type": METRICS_TYPE})
 
 

@@ -12,7 +12,7 @@ import asyncio
 import logging
 import re
 from bisect import bisect_right
-from collections.abc import AsyncIterator, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import replace
 from itertools import accumulate
 from typing import Final
@@ -27,6 +27,7 @@ from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.views import Page, TrialResult, WindowChange
 from context_node.contexts.window.items import FileRef
 from context_node.http.calls import Call, pre_encoded
+from context_node.http.environment import STREAMED_BYTES
 from context_node.http.responses import RangeNotSatisfiable, error_response
 from context_node.http.routing import CONTEXT, PATH, READ, Routes
 from context_node.messages.file_members import for_clients
@@ -211,9 +212,10 @@ async def window_with_files(
 
 
 async def inline_response(
-    call: Call, pieces: Iterable[tuple[str, bytes]], keys: Collection[str]
+    call: Call, pieces: Sequence[tuple[str, bytes]], keys: Collection[str]
 ) -> web.Response:
     """A response with JSON that has stubs, but no keys. Raises as `Service.inline_files`."""
+    call.request[STREAMED_BYTES] = sum([len(json) for _, json in pieces])
     return call.respond(_sent(call, await call.service.files.inline_files(pieces, keys)))
 
 

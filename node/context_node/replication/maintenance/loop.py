@@ -41,6 +41,9 @@ SPARE_SHARE = 1 / 32
 SMALL_BYTES = 64 << 10
 """Neither a shrink nor a checkpoint is worth less than this."""
 
+LONG_FLUSH_BYTES, PAUSE_S = 1 << 20, 0.005
+"""Size of a flush after which the round pauses, and the length of that pause."""
+
 INDEXED_BYTES = 512 << 10
 """Size of the messages that one round adds to a search index that was off."""
 
@@ -221,7 +224,8 @@ class Maintenance:
                 self.dirty_bytes -= sizes[position]
                 self.flush(replica)
                 # A flush blocks the event loop, so let requests run before the next one.
-                await asyncio.sleep(0)
+                # A request takes several turns, so after a long flush they get some time.
+                await asyncio.sleep(PAUSE_S if sizes[position] > LONG_FLUSH_BYTES else 0)
 
     def flush(self, replica: Replica) -> None:
         """Write a replica's changes to its database."""

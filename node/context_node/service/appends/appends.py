@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, TypeVar, cast
 import msgspec
 from msgspec.structs import replace
 
+from context_node.admission.scheduler import reserve_memory
 from context_node.contexts.api.errors import (
     ApiError,
     InvalidRequest,
@@ -53,7 +54,7 @@ from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.service.appends.eviction_orders import eviction_order, may_overflow
 from context_node.service.history import HistoryReader
-from context_node.service.lookups import find_seq, require_context, until_visible
+from context_node.service.lookups import find_seq, require_context, until_visible, window_bytes
 from context_node.service.preparation import (
     MessagePreparer,
     count_open_cuts,
@@ -141,6 +142,8 @@ class Appends(Operations):
             if self.router is None or sum(map(len, window.pieces or ())) <= FORWARDED_BYTES_MAX:
                 return Stepped(appended, window)
             error = Unavailable("The window is too large for this response; read it with GET.")
+        except Overloaded:
+            error = Unavailable("The node has no memory for the window now; read it with GET.")
         except ApiError as failure:
             error = failure
         except TimeoutError:
@@ -263,6 +266,7 @@ class Appends(Operations):
         self, replica: Replica, command: AppendMessages, request: Append, retry: Retry
     ) -> AppendMessages:
         """The command with the window of the branch on which its messages go."""
+        await reserve_memory(window_bytes(replica.context(command.context_id)))
         await replica.read_barrier()
         context = replica.context(command.context_id)
         if context is None:

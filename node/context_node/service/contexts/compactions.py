@@ -15,6 +15,7 @@ import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from context_node.admission.scheduler import in_thread, next_slice, reserve_memory
 from context_node.compactors.scheduler import Scheduler, is_full
 from context_node.contexts.api.errors import ApiError, Overloaded, Unprocessable, accepted
 from context_node.contexts.api.requests import Compact, PreviewPolicy, TakeRanges
@@ -23,7 +24,7 @@ from context_node.contexts.api.views import PolicyPreview, TakenRange, TrialResu
 from context_node.contexts.apply.checks import conflict, model_basis, window_basis
 from context_node.contexts.apply.machine import Machine
 from context_node.contexts.compaction.fitting import Replay
-from context_node.contexts.compaction.plan import Plan
+from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX, Plan
 from context_node.contexts.render import render_window, window_metadata
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import (
@@ -59,7 +60,11 @@ from context_node.contexts.window.window import Window
 from context_node.messages.parts import encode_json, shown_part
 from context_node.replication.replica import Replica
 from context_node.service.contexts.writes import Writes
-from context_node.service.lookups import find_context, model_members, require_context
+from context_node.service.lookups import (
+    find_with_memory,
+    model_members,
+    require_context,
+)
 from context_node.service.preparation import MessagePreparer, count_preamble
 from context_node.service.routing import On, Operations, Proposer, read, write
 from context_node.service.windows.loader import WindowLoader
@@ -68,8 +73,8 @@ from context_node.service.windows.window_reads import present_view
 REPLAYED_MAX = 10_000
 """Maximum number of messages that a policy is tried on, the newest of a conversation."""
 
-REPLAYED_BYTES_MAX = 32 << 20
-MESSAGES_PER_READ = 200
+REPLAYED_BYTES_MAX = WINDOW_BYTES_MAX
+MESSAGES_PER_READ = 16
 
 REPLAY_S = 20.0
 """Longest time for a replay. Thousands of tool results without a call would take minutes."""
@@ -107,7 +112,7 @@ class Compactions(Operations):
         self, context_id: str, request: Compact
     ) -> tuple[Replica, RewriteWindow | RebuildWindow]:
         """The command for `compact`, and the replica that takes it."""
-        replica, context = await find_context(self.shards, context_id)
+        replica, context = await find_with_memory(self.shards, context_id)
         if request.rebuild:
             return replica, await self._rebuild_command(replica, context, request)
         messages = [
@@ -192,14 +197,14 @@ class Compactions(Operations):
         meta = after.meta
         old, new = _messages(context.window.items), _messages(after.window.items)
         view = present_view(replica, after, self.rules.window_items_max)
-        return WindowChange(
+        change = WindowChange(
             version=context.meta.version,
             tokens_before=max(0, context.window.tokens + extra_tokens(meta)),
             tokens_after=max(0, after.window.tokens + extra_tokens(meta)),
             leaves=without(old, new),
             returns=without(new, old),
-            window=view.render() if has_window else UNSET,
         )
+        return replace(change, window=await in_thread(view.render)) if has_window else change
 
     @read(On.SHARD_LEADER)
     async def preview_policy(self, context_id: str, request: PreviewPolicy) -> PolicyPreview:
@@ -232,6 +237,7 @@ class Compactions(Operations):
             )
             items = _to_items(prepared_messages)
         else:
+            await reserve_memory(require_context(replica, context_id).meta.history.size_bytes)
             context = require_context(replica, context_id)
             now = context.meta.config
             new = changed_config(now, command, state.policies)
@@ -265,6 +271,7 @@ class Compactions(Operations):
             rows[:0] = found
             size += sum(len(row.body) for row in found)
             end = ranges[0][0]
+            await next_slice()
         return [
             live_item(row.seq, row.body, info_decoder.decode(row.info), row.seq in pinned)
             for row in rows

@@ -14,7 +14,7 @@ from typing import cast
 import msgspec
 from msgspec.structs import replace
 
-from context_node.admission.scheduler import gather_all
+from context_node.admission.scheduler import gather_all, reserve_memory
 from context_node.contexts.api.errors import (
     ContextNotFound,
     PolicyDeleted,
@@ -61,7 +61,9 @@ from context_node.service.lookups import (
     find_context,
     find_seq,
     find_view,
+    find_with_memory,
     require_context,
+    window_bytes,
 )
 from context_node.service.policies import check_numbers, policy_spec
 from context_node.service.preparation import (
@@ -140,6 +142,8 @@ class Writes(Operations):
             basis = model_basis(context.meta.config)
             if request.recount or _counts_differ(context.meta.config, config):
                 basis = version_basis(context)
+                await reserve_memory(window_bytes(context))
+                context = require_context(replica, context.id)
                 items = [item for item in context.window.items if item.kind != MARKER]
         await count_policy(replica, config.policy.ref, tokenizer, command.at_ms)
         preamble = await preamble_change(
@@ -288,6 +292,7 @@ class Writes(Operations):
     async def _pin(self, context_id: str, seq: int, pinned: bool) -> Rewritten:
         replica = self.shards.replica_for(context_id)
         await replica.read_barrier()
+        await reserve_memory(require_context(replica, context_id).meta.history.size_bytes)
         if pinned:
             await replica.stored()
         context = require_context(replica, context_id)
@@ -306,7 +311,7 @@ class Writes(Operations):
         return await self.proposer.repeat(context_id, lambda: self._switch(context_id, request))
 
     async def _switch(self, context_id: str, request: ChooseBranch) -> ContextView:
-        replica, context = await find_context(self.shards, context_id)
+        replica, context = await find_with_memory(self.shards, context_id)
         basis, seq = window_basis(context), _chosen_seq(replica, context, request)
         head = await self.loader.new_head(replica, context, seq)
         if head.extents is not None:

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from context_node.admission.scheduler import gather_all, next_slice
-from context_node.contexts.api.errors import ApiError, OutcomeUnknown
+from context_node.admission.scheduler import gather_all, next_slice, take_turn
+from context_node.contexts.api.errors import ApiError, OutcomeUnknown, Unavailable
 from context_node.contexts.api.requests import ListContexts
 from context_node.contexts.shard.audit import Actor
 from context_node.contexts.shard.branches import ancestor_id
@@ -202,6 +202,9 @@ class Selections(Operations):
     async def _stored_replica(self, shard: int) -> Replica:
         """The replica, with all acknowledged writes in its database."""
         replica = await stored_replica(self.shards, shard)
+        await take_turn()
+        if replica.failure is not None:
+            raise Unavailable(replica.failure, retry_after_s=1)
         replica.machine.check_serves()
         return replica
 

@@ -20,7 +20,7 @@ from itertools import groupby, islice, takewhile
 import msgspec
 from msgspec.structs import replace
 
-from context_node.admission.scheduler import gather_all, next_slice
+from context_node.admission.scheduler import gather_all, next_slice, reserve_memory
 from context_node.contexts.api.errors import ApiError, ContextNotFound, InvalidRequest
 from context_node.contexts.api.requests import ListContexts
 from context_node.contexts.api.views import ContextPage, ContextView, Totals
@@ -40,6 +40,7 @@ from context_node.storage.errors import StorageError
 
 CURSOR_CHARS_MAX = 1024
 
+VIEWS_PER_STEP = 32
 
 NODE_TIMEOUT_S = 0.5
 """Maximum wait for another node. Writes with a storage limit wait as long."""
@@ -80,9 +81,14 @@ class Lists(Operations):
         for (_, context_id), shard in page:
             ids.setdefault(shard, []).append(context_id)
         views: list[ContextView] = []
+        size = 0
         for shard, own in ids.items():
-            await next_slice()
-            views += await self.list_views(shard, indexes[shard], asked, own)
+            for start in range(0, len(own), VIEWS_PER_STEP):
+                await next_slice()
+                some = own[start : start + VIEWS_PER_STEP]
+                views += (new := await self.list_views(shard, indexes[shard], asked, some))
+                size += len(msgspec.json.encode([(one.metadata, one.policy) for one in new]))
+                await reserve_memory(size * len(page) // max(1, len(views)))
         views.sort(key=lambda view: view.id)
         if request.order == "-updated_at":
             views.sort(key=lambda view: view.updated_at, reverse=True)

@@ -3,9 +3,13 @@
 Messages are returned as the bytes in which they were stored.
 """
 
+from bisect import bisect_right
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
+from functools import partial
+from itertools import accumulate
 
+from context_node.admission.scheduler import LARGE_WORK_BYTES, reserve_memory
 from context_node.contexts.api.errors import ContextNotFound
 from context_node.contexts.api.requests import Shown
 from context_node.contexts.api.views import ContextView, Page
@@ -19,8 +23,11 @@ from context_node.service.history import HistoryReader, with_patches
 from context_node.service.lookups import describe_context, find_context, find_seq
 from context_node.service.routing import On, Operations, read
 
-PAGE_BYTES_MAX = 16 << 20
+PAGE_BYTES_MAX = 8 << 20
 """Size of messages at which a page ends early. A page has at least one message."""
+
+PAGE_SIBLINGS_MAX = 100_000
+"""The same for the seqs in `siblings`. Each message lists all that share its parent."""
 
 EXPORT_BYTES = 1 << 20
 """Size at which a chunk of an export ends."""
@@ -93,13 +100,21 @@ class Reads(Operations):
         meta = context.meta
         tree, last_seq = meta.tree, meta.last_seq
         head_seq = meta.head_seq if branch == "all" else shown.head
-        rows = await self.histories.read(
-            replica, context, ranges, bytes_max=PAGE_BYTES_MAX, descending=descending
-        )
+        read_rows = partial(self.histories.read, replica, context, ranges, descending=descending)
+        rows = await read_rows(bytes_max=min(LARGE_WORK_BYTES, PAGE_BYTES_MAX))
+        if sum([len(body) for _, body in rows]) >= LARGE_WORK_BYTES:
+            rows.clear()  # Many requests may wait here.
+            await reserve_memory(min(PAGE_BYTES_MAX, meta.history.size_bytes))
+            rows = await read_rows(bytes_max=PAGE_BYTES_MAX)
         if not rows:
             if ranges:
                 raise not_found(context.id)
             return Page([], last_seq, None, head_seq, previous=None, next=None, siblings={})
+        siblings = tree.siblings(sorted([seq for seq, _ in rows]), meta.omits)
+        if sum(map(len, siblings.values())) > PAGE_SIBLINGS_MAX:
+            counts = list(accumulate(len(siblings.get(seq, ())) for seq, _ in rows))
+            rows = rows[: max(1, bisect_right(counts, PAGE_SIBLINGS_MAX))]
+            siblings = tree.siblings(sorted([seq for seq, _ in rows]), meta.omits)
         oldest, newest = sorted((rows[0][0], rows[-1][0]))
         older, newer = shown.before(oldest, 1), shown.after(newest, 1)
         following = older if descending else newer
@@ -110,7 +125,7 @@ class Reads(Operations):
             head_seq=head_seq,
             previous=oldest if older else None,
             next=newest if newer else None,
-            siblings=tree.siblings(sorted([seq for seq, _ in rows]), meta.omits),
+            siblings=siblings,
         )
 
     @read(On.SHARD_REPLICA)

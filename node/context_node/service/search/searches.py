@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from context_node.admission.scheduler import in_thread, next_slice
+from context_node.admission.scheduler import in_thread, next_slice, reserve_memory
 from context_node.contexts.api.errors import ArchiveUnavailable, Unprocessable
 from context_node.contexts.api.requests import ListContexts, Shown
 from context_node.contexts.api.searches import (
@@ -35,11 +35,12 @@ from context_node.search import ranking
 from context_node.search.snippets import CHUNK_CHARS, snippet
 from context_node.search.words import query_words
 from context_node.service.history import HistoryReader
-from context_node.service.lookups import find_context, same_context
+from context_node.service.lookups import find_context, require_context, same_context
 from context_node.service.reads.lists import Lists, find_positions
 from context_node.service.reads.reads import shown_branch
 from context_node.service.routing import On, Operations, read
 from context_node.service.search.searcher import (
+    ROWS_PER_WORD_MAX,
     Searched,
     Searcher,
     WordCounts,
@@ -117,6 +118,8 @@ class Searches(Operations):
         `ContextNotFound`."""
         self._check_search_is_on()
         replica, context = await find_context(self.shards, context_id)
+        await _reserve_matches(text, context.meta.last_seq)
+        context = require_context(replica, context_id)
         shown = shown_branch(context.meta, branch)
         scores, weights, coverage = await self.searcher.matches(replica, context, text, shown)
         best = [(context, seq, score) for seq, score in ranking.best(scores, limit)]
@@ -164,6 +167,7 @@ class Searches(Operations):
         count = -(-CONTEXTS_MAX // self.shards.count)
         chosen, has_all = await _choose_contexts(replica, request, count)
         histories = [each.searched for each in chosen]
+        await _reserve_matches(request.text, sum(each.messages for each in histories))
         counts = await match_words(replica, histories, query_words(request.text))
         close, coverage = await self._close_messages(chosen, request.text)
         candidates = await _candidates(replica, chosen, counts, close, request)
@@ -243,6 +247,11 @@ class Searches(Operations):
         return [hit for context, hit in hits if _holder(replica, context, hit.seq) is not None]
 
 
+async def _reserve_matches(text: str, messages: int) -> None:
+    """Wait for the memory of the row ids that a search of so many messages may find."""
+    await reserve_memory(8 * len(query_words(text)) * min(messages, ROWS_PER_WORD_MAX))
+
+
 async def _choose_contexts(
     replica: Replica, request: SearchContexts, count: int
 ) -> tuple[list[_Chosen], bool]:
@@ -272,6 +281,7 @@ def _chosen(replica: Replica, context_id: str) -> _Chosen:
         row = replica.store.context_by_id(context_id)
         assert row is not None, "a list has just found it"
         ordinal, meta, tail = row.ordinal, read_meta(row.record), []
+        meta.metadata = b"{}"  # A search holds thousands of records.
     return _Chosen(context_id, Searched(ordinal, meta, meta.branch, tail), meta)
 
 

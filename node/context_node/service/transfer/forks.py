@@ -56,8 +56,8 @@ from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.replication.shards import shard_for
 from context_node.service.files.files import Files
-from context_node.service.history import patched_rows
-from context_node.service.lookups import describe_context, find_context
+from context_node.service.history import ROWS_PER_QUERY, patched_rows
+from context_node.service.lookups import describe_context, find_context, find_with_memory
 from context_node.service.routing import On, Operations, Proposer, read
 from context_node.service.transfer.loads import Loads
 from context_node.service.windows.loader import WindowLoader
@@ -66,8 +66,6 @@ from context_node.service.windows.past_windows import PastWindows
 SLICE_BYTES = 512 << 10
 SLICE_ROWS = 500
 """A slice ends at this size, or with this many messages or past windows."""
-
-ROWS_PER_READ = 20
 
 
 class ForkPoint(msgspec.Struct, frozen=True, array_like=True):
@@ -203,7 +201,7 @@ class Forks(Operations):
     @read(On.SHARD_REPLICA)
     async def plan_fork(self, source_id: str, request: Fork) -> ForkPlan:
         """The record of a fork, with the window that the source had at the fork's message."""
-        replica, source = await find_context(self.shards, source_id)
+        replica, source = await find_with_memory(self.shards, source_id)
         old = replica.machine.live_meta(source).copy()
         seq = _checked_seq(old, request.seq)
         past = PastWindows(self.loader.histories, replica, source)
@@ -246,7 +244,7 @@ class Forks(Operations):
         histories, rows, size = self.loader.histories, list[StoredMessage](), 0
         while first <= last and size < SLICE_BYTES:
             await replica.stored()
-            high = min(last, first + ROWS_PER_READ - 1)
+            high = min(last, first + ROWS_PER_QUERY - 1)
             for row in await histories.stored_messages(replica, source, [(first, high)]):
                 if size < SLICE_BYTES:
                     rows.append(row if row.seq in branch else omitted(row))

@@ -14,24 +14,25 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from context_node.admission.scheduler import next_slice
+from context_node.admission.scheduler import next_slice, reserve_memory
 from context_node.contexts.api.errors import ArchiveUnavailable, ContextNotFound
 from context_node.contexts.apply.erasures import RETURNING_BYTES_MAX
 from context_node.contexts.apply.pins import UNIT_REACH, find_unit, newest_callers, with_unit
 from context_node.contexts.apply.recounts import recounted_items
 from context_node.contexts.apply.rewrites import restored_item
 from context_node.contexts.apply.switches import pinned_seqs, whole_messages
+from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import FoundCall, NewHead, Recount, StoredMessage
 from context_node.contexts.shard.context import Context
 from context_node.contexts.window.extents import Extent, restore_items, to_extents
 from context_node.contexts.window.items import LIVE, MARKER, Item, edited, info_encoder, recent_info
 from context_node.replication.replica import Replica
-from context_node.service.history import HistoryReader
+from context_node.service.history import ROWS_PER_QUERY, HistoryReader
 from context_node.service.windows.past_windows import PastWindows
 
-ROWS_PER_READ = 16
-ROWS_PER_SEARCH = 50
+UNIT_SIDE_BYTES_MAX = WINDOW_BYTES_MAX // 4
+"""Size of the messages on each side of a message at which the search for its unit ends."""
 
 CALL_REACH = 1_000
 """Number of the newest messages in which the call of a late result is searched."""
@@ -62,7 +63,7 @@ class WindowLoader:
         tokens = size = 0
         end = branch.head + 1
         while (
-            (ranges := branch.before(end, ROWS_PER_READ))
+            (ranges := branch.before(end, ROWS_PER_QUERY))
             and tokens <= context.meta.config.token_budget
             and len(messages) < self._items_max
             and size < RETURNING_BYTES_MAX
@@ -79,8 +80,20 @@ class WindowLoader:
         self, replica: Replica, context: Context, branch: Branch, seq: int, call_id: str = ""
     ) -> tuple[StoredMessage, ...]:
         """`find_unit` on a branch. The caller awaits `Replica.stored` first."""
-        ranges = branch.around(seq, UNIT_REACH)
-        around = await self.histories.stored_messages(replica, context, ranges)
+        near = Branch(branch.around(seq, UNIT_REACH))
+        around: list[StoredMessage] = []
+        for is_before in (True, False):
+            size, edge = 0, seq
+            while size < UNIT_SIDE_BYTES_MAX and (
+                ranges := near.before(edge, ROWS_PER_QUERY)
+                if is_before
+                else near.after(edge - 1, ROWS_PER_QUERY)
+            ):
+                rows = await self.histories.stored_messages(replica, context, ranges)
+                around = rows + around if is_before else around + rows
+                size += sum(len(row.body) for row in rows)
+                edge = ranges[0][0] if is_before else ranges[-1][1] + 1
+                await next_slice()
         return tuple(await self._counted(context, find_unit(around, seq, call_id)))
 
     async def calls(
@@ -92,17 +105,19 @@ class WindowLoader:
         only in an archive that cannot be read, has an empty unit: an append never fails because of
         the archive.
         """
+        await reserve_memory(context.meta.history.size_bytes)
         await replica.stored()
         units: dict[str, tuple[StoredMessage, ...]] = dict.fromkeys(call_ids, ())
         searched = Branch(branch.before(branch.head + 1, CALL_REACH))
         wanted, end = set(call_ids[:CALLS_MAX]), branch.head + 1
         with suppress(ArchiveUnavailable, ContextNotFound):  # The proposal reports a purge.
-            while wanted and (ranges := searched.before(end, ROWS_PER_SEARCH)):
+            while wanted and (ranges := searched.before(end, ROWS_PER_QUERY)):
                 rows = await self.histories.stored_messages(replica, context, ranges)
                 for call_id, seq in newest_callers(rows, wanted).items():
                     units[call_id] = await self.unit(replica, context, branch, seq, call_id)
                     wanted.remove(call_id)
                 end = ranges[0][0]
+                await next_slice()
         return tuple(FoundCall(call_id, unit) for call_id, unit in units.items())
 
     async def new_head(self, replica: Replica, context: Context, seq: int) -> NewHead:

@@ -50,7 +50,7 @@ from context_node.contexts.window.window import Window
 from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader
 
-MESSAGES_PER_READ = 200
+MESSAGES_PER_READ = 16
 PROMPT_MESSAGES_PER_READ = 4
 REWRITES_PER_SLICE = 50
 
@@ -115,6 +115,7 @@ class PastWindows:
             end = min(meta.last_seq, seq + MESSAGES_PER_READ - 1)
             later += await self._read([(seq, end)])
             seq = end + 1
+            await next_slice()
         if self._replica.context(self._context.id) is not self._context:
             raise not_found(self._context.id)  # It was purged during the read.
 
@@ -304,6 +305,7 @@ class PastWindows:
             rows = await self._read(ranges)
             tokens += sum(stored_tokens(row.info) for row in rows)
             first = ranges[0][0]
+            await next_slice()
         return branch.between(1, prompt_seq) + rest.between(first, branch.head)
 
     def _is_stored(self, seq: int) -> bool:

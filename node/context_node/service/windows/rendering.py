@@ -273,6 +273,10 @@ class Document:
         pieces.append(self._metadata[1:])
         return pieces, bool(keep)
 
+    def continues(self, base: str | None) -> bool:
+        """Whether a client with this base has the beginning of the messages."""
+        return bool(base and self._arrays[0].kept_count(_read_base(base)))
+
     def _base(self) -> bytes:
         prefixes = [prefix for array in self._arrays for prefix in array.prefixes()]
         prefixes += [(0, each.digest) for _, each in self._members]

@@ -19,7 +19,7 @@ from random import Random
 import msgspec
 from msgspec.structs import replace
 
-from context_node.admission.scheduler import in_thread, next_slice
+from context_node.admission.scheduler import LARGE_WORK_BYTES, in_thread, next_slice, reserve_memory
 from context_node.contexts.api.errors import (
     ContextNotFound,
     Unprocessable,
@@ -50,7 +50,12 @@ from context_node.contexts.window.window import Window
 from context_node.formats.acceptance import model_named, plain_name
 from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader
-from context_node.service.lookups import find_context, model_members, require_context
+from context_node.service.lookups import (
+    find_context,
+    model_members,
+    require_context,
+    window_bytes,
+)
 from context_node.service.preparation import MessagePreparer, count_preamble, defaults_for
 from context_node.service.routing import On, Operations, read
 from context_node.service.windows.past_windows import PastWindows
@@ -71,6 +76,9 @@ floor."""
 
 ENTRY_BYTES = 4_000
 """The memory of the objects of an entry."""
+
+KEPT_SHARE = 0.25
+"""The share of the cache's maximum size that `WindowCache.release` leaves."""
 
 REWRITES_MAX = 20_000
 """Maximum number of rewrites that an explanation reads. What left before them is `unknown`."""
@@ -159,6 +167,8 @@ class Entry:
     rendered: RenderedWindow
     stamp: object = None
     """The state of the context and the options for which `rendered` has its document."""
+    epoch: object = None
+    """The context's at that time. While it stays, a read renders only new items."""
     other_count: OtherCount = field(default_factory=OtherCount)
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     position: int | None = None
@@ -228,10 +238,14 @@ class WindowCache:
             if self._unpacked:
                 self._pack(next(iter(self._unpacked)))
             else:
-                # The older of two. The oldest of all is the next one that is needed if contexts
-                # take turns, so a working set that is a little too large would never hit.
-                pair = self._random.choices(self._entries, k=2)
-                self._evict(min(pair, key=lambda each: each.used_at))
+                self._evict(self._victim())
+
+    def release(self, size: int) -> None:
+        """Drop entries of about `size` bytes, because the node is short of memory. A share of the
+        cache stays, or every read would render its whole window."""
+        kept = max(self.size_bytes - size, int(self._bytes_max * KEPT_SHARE))
+        while self.size_bytes > kept:
+            self._evict(self._victim())
 
     def resize(self, bytes_max: int) -> None:
         """Change the limit. Drops the least recently used windows: compressing so many would
@@ -250,6 +264,11 @@ class WindowCache:
         """Drop the entries of a shard."""
         for entry in [each for each in self._entries if each.shard == shard]:
             self._drop(entry)
+
+    def _victim(self) -> Entry:
+        """The older of two entries. The oldest of all is the next one that is needed if contexts
+        take turns, so a working set that is a little too large would never hit."""
+        return min(self._random.choices(self._entries, k=2), key=lambda each: each.used_at)
 
     def _measure(self, entry: Entry) -> None:
         size_bytes = ENTRY_BYTES + entry.rendered.size_bytes
@@ -308,6 +327,9 @@ class WindowReads(Operations):
         else:
             entry = Entry(replica.shard, context_id, RenderedWindow(variant))
         try:
+            # Before the lock: a read that waits for the lock may hold the memory.
+            if size := _whole_window_bytes(entry, require_context(replica, context_id), request):
+                await reserve_memory(size)
             # Reads that wait here find the window rendered.
             async with entry.lock:
                 version = await self._render(replica, context_id, request, entry)
@@ -339,7 +361,7 @@ class WindowReads(Operations):
             if stamp is not None and stamp == entry.stamp:
                 counts.hits += 1
                 return context.meta.version
-            entry.stamp = None
+            entry.stamp, epoch = None, context.epoch
             view = await self._view(replica, context, request)
             is_in_doubt = may_exceed(view, model)
             if is_in_doubt and (not counts_new_items or entry.other_count.exceeds(view)):
@@ -362,7 +384,7 @@ class WindowReads(Operations):
             if await rendered.render(metadata, view.preamble, bodies, view.sealed_count):
                 counts.hits += was_begun
                 counts.writes_from_nothing += not was_begun
-                entry.stamp = stamp
+                entry.stamp, entry.epoch = stamp, epoch
                 return view.version
 
     async def _view(self, replica: Replica, context: Context, request: ReadWindow) -> WindowView:
@@ -541,6 +563,16 @@ def _as_if(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMeta:
     preamble = replace(meta.window.preamble, sizes=sizes)
     window = replace(meta.window, extras=extras, preamble=preamble)
     return replace(meta, config=config, window=window)
+
+
+def _whole_window_bytes(entry: Entry, context: Context, request: ReadWindow) -> int:
+    """The size of a large window if the read will probably render or send all of it; else 0."""
+    size, document = window_bytes(context), entry.rendered.document
+    if size < LARGE_WORK_BYTES:
+        return 0
+    if document is None or entry.epoch != context.epoch or request.explain:
+        return size
+    return 0 if request.etag == document.etag or document.continues(request.base) else size
 
 
 def _checked_context(replica: Replica, context_id: str, if_version: int | None) -> Context:
