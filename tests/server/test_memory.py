@@ -1,11 +1,14 @@
 """Caches follow the memory limit of the process."""
 
+import asyncio
+import sys
 from pathlib import Path
 
 import pytest
 
-from context_node.config.settings import MIB, Settings
-from context_node.server import options
+from context_node.config.settings import MIB, HttpLimits, Settings
+from context_node.contexts.api.requests import ReadWindow
+from context_node.server import memory, options
 from context_node.server.options import (
     UNLIMITED_BYTES,
     VOCABULARY_BYTES,
@@ -15,6 +18,8 @@ from context_node.server.options import (
 )
 from context_node.tokens.cache import BUILD_PERCENT
 from context_node.tokens.vocabularies import VOCABULARIES
+from support.machine.waiting import until
+from support.nodes.running_nodes import append, life, run
 
 V1 = "5:cpu,cpuacct:/other\n4:memory:/pod/box\n0::/\n"
 V1_UNLIMITED = 9223372036854771712
@@ -67,3 +72,38 @@ def test_each_vocabulary_fits_and_windows_keep_a_share(limit: int) -> None:
     assert max(sizes) <= VOCABULARY_BYTES and max(sizes) * BUILD_PERCENT // 100 <= bytes_max
     loaded_max = bytes_max - min(sizes) * (BUILD_PERCENT - 100) // 100
     assert loaded_max - VOCABULARY_BYTES < cache_shares(limit).windows
+
+
+def test_a_small_node_shrinks_the_buffers_that_were_left_at_their_defaults() -> None:
+    given = HttpLimits(file_bytes_max=20 * MIB)
+    small = options.node_options(Settings(memory_limit=256 * MIB))
+    chosen = options.node_options(Settings(memory_limit=256 * MIB, limits=given))
+
+    assert small.limits.file_bytes_max == 8 * MIB
+    assert small.limits.admission.in_flight_bytes_max == 16 * MIB
+    assert chosen.limits.file_bytes_max == 20 * MIB
+    assert options.node_options(Settings(memory_limit=8192 * MIB)).limits == HttpLimits()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_s2_rendered_windows_give_way_when_the_process_nears_its_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(memory, "CHECK_S", 0.001)
+
+    async def check() -> None:
+        node = await life(tmp_path, window_cache_bytes=100_000).start()
+        for number in range(20):
+            await append(node.service, f"c{number}", "Hello.")
+            await node.service.windows.window(f"c{number}", ReadWindow())
+        cache, used, asked = node.service.windows.cache, memory.private_bytes(), []
+        assert cache.size_bytes > 75_000
+        roomy = asyncio.create_task(memory.watch_memory(used + 1024 * MIB, asked.append))
+        tight = asyncio.create_task(memory.watch_memory(used // 2, cache.release))
+        await until(lambda: cache.size_bytes <= 25_000, "the cache shrinks")
+        assert cache.size_bytes > 0 and not asked
+        roomy.cancel()
+        tight.cancel()
+        await node.stop()
+
+    run(check())

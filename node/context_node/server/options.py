@@ -105,6 +105,7 @@ def node_options(settings: Settings, peer_tls: Credentials | None = None) -> Nod
     URL."""
     _check_addresses(settings.cluster)
     memory_bytes = settings.memory_limit or memory_limit()
+    settings = _within_memory(settings, memory_bytes)
     caches = cache_shares(memory_bytes)
     maintenance = replace(settings.maintenance, hot_bytes_max=caches.contexts)
     return NodeOptions(
@@ -156,6 +157,32 @@ def memory_limit(root: Path = Path("/")) -> int:
             limits.append(int(path.read_text()))
     # Version 1 has a huge number for "no limit".
     return min([each for each in limits if each < machine], default=min(machine, UNLIMITED_BYTES))
+
+
+def _within_memory(settings: Settings, limit_bytes: int) -> Settings:
+    """The defaults of the largest buffers suit `UNLIMITED_BYTES`. With less memory, those that were
+    left at their defaults shrink: to a quarter at half of it."""
+    share = min(1.0, limit_bytes / UNLIMITED_BYTES) ** 2
+
+    def scaled(given: int, default: int) -> int:
+        return max(MIB, int(given * share)) if given == default else given
+
+    limits, logs, usual = settings.limits, settings.maintenance, Settings()
+    admission = replace(
+        limits.admission,
+        in_flight_bytes_max=scaled(
+            limits.admission.in_flight_bytes_max, usual.limits.admission.in_flight_bytes_max
+        ),
+    )
+    file_bytes = scaled(limits.file_bytes_max, usual.limits.file_bytes_max)
+    log_bytes = scaled(logs.node_log_bytes_max, usual.maintenance.node_log_bytes_max)
+    logs = replace(
+        logs,
+        node_log_bytes_max=max(log_bytes, logs.shard_log_bytes_max),
+        dirty_bytes_max=scaled(logs.dirty_bytes_max, usual.maintenance.dirty_bytes_max),
+    )
+    limits = replace(limits, admission=admission, file_bytes_max=file_bytes)
+    return replace(settings, limits=limits, maintenance=logs)
 
 
 def _limit_files(root: Path) -> Iterator[Path]:

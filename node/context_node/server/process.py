@@ -47,6 +47,7 @@ from context_node.security.cluster_secrets import ClusterSecrets, SecretError
 from context_node.security.ticket_key import ticket_key
 from context_node.security.tls import Credentials, TlsError, TlsFiles
 from context_node.server.exits import WORK_FAILED, CannotStart, stopped_by
+from context_node.server.memory import tune_allocator, watch_memory
 from context_node.server.metrics import Metrics, node_registry
 from context_node.server.node import Node, Tasks
 from context_node.server.options import VOCABULARY_BYTES, node_options, vocabulary_bytes_max
@@ -115,6 +116,7 @@ def run_process(settings: Settings, *, warnings: Iterable[str] = (), is_dev: boo
     """Run a node until a signal or a fatal error. Returns the exit code. Raises CannotStart."""
     configure_logging(settings.log_format, settings.log_level)
     sys.setswitchinterval(settings.switch_interval_s)
+    tune_allocator()
     if settings.archive.tail_keep is not None and not settings.archive.is_on:
         unused = "archive_tail_keep has no effect without an archive; set archive_postgres_file"
         warnings = (*warnings, unused)
@@ -186,6 +188,7 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
         node.cluster.membership.advertise(client_url(settings, server.port))
     tasks = Tasks(lambda _task, error: shutdown.failed(error))
     tasks.spawn(watch_files(files), "files")
+    tasks.spawn(watch_memory(options.memory_bytes, node.windows.release), "memory")
     node.health.use(
         lambda: server.environment.refused_overload,
         compactors.paused_count,

@@ -1,0 +1,52 @@
+"""Keeps the resident memory of the process below its limit.
+
+Caches, logs and requests each have their own bound, but a node with full caches has no room for the
+largest requests. So the largest cache gives way when the limit comes near.
+"""
+
+import asyncio
+import ctypes
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+from context_node.config.settings import MIB
+
+HEADROOM_BYTES, HEADROOM_SHARE = 176 * MIB, 0.3
+"""The memory that stays free for a burst: this size, or this share of a small limit."""
+
+CHECK_S = 0.25
+
+MALLOC_OPTIONS = ((-3, 4 * MIB), (-1, 16 * MIB), (-8, 1))
+"""M_MMAP_THRESHOLD, M_TRIM_THRESHOLD and M_ARENA_MAX of mallopt(3)."""
+
+_STATM = Path("/proc/self/statm")
+_libc = ctypes.CDLL(None)
+_HAS_GLIBC = hasattr(_libc, "gnu_get_libc_version")
+
+
+def tune_allocator() -> None:
+    """Make glibc return large blocks to the system when they are freed. Its own threshold rises to
+    the largest block seen, and then the heap of each thread keeps the size of its worst moment."""
+    for parameter, value in MALLOC_OPTIONS if _HAS_GLIBC else ():
+        _libc.mallopt(parameter, value)
+
+
+async def watch_memory(limit_bytes: int, release: Callable[[int], None]) -> None:
+    """Until cancelled, call `release` with the number of bytes by which the process is too near to
+    `limit_bytes`. Does nothing on other systems than Linux."""
+    wanted = limit_bytes - min(HEADROOM_BYTES, int(limit_bytes * HEADROOM_SHARE))
+    has_statm = await asyncio.to_thread(_STATM.exists)
+    while True:
+        await asyncio.sleep(CHECK_S)
+        if has_statm and private_bytes() > wanted:
+            if _HAS_GLIBC:
+                await asyncio.to_thread(_libc.malloc_trim, 0)
+            if (excess := private_bytes() - wanted) > 0:
+                release(excess)
+
+
+def private_bytes() -> int:
+    """The resident memory of the process without mapped files, which the kernel can drop."""
+    resident, shared = map(int, _STATM.read_text().split()[1:3])
+    return (resident - shared) * os.sysconf("SC_PAGE_SIZE")
