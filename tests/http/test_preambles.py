@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from context_node import tokens
+from context_node.service import policies
 from support.nodes.http_api import Api
 from support.nodes.node_service import appended, node_api
 
@@ -215,3 +216,19 @@ async def test_gemini_may_give_one_tool_in_place_of_a_list(tmp_path: Path) -> No
         assert (await window(api, "format=gemini"))["tools"] == [tool]
         refused = await api.call("PUT", PATH, {"tools": {"tools": TOOLS}})
         assert refused.status == 400 and "list of tools itself" in refused.json["message"]
+
+
+async def test_s2_all_policies_together_have_a_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(policies, "POLICIES_BYTES_MAX", 2_500)
+    body = {"strategy": "last_n", "instructions": BRIEF * 110}
+    async with node_api(tmp_path) as api:
+        puts = [api.call("PUT", f"/v1/policies/p{number}", body) for number in range(4)]
+        statuses = [response.status for response in await asyncio.gather(*puts)]
+        assert sorted(statuses) == [200, 200, 413, 413]
+
+        stored = f"/v1/policies/p{statuses.index(200)}"
+        await put(api, stored, **body, token_budget=9_000)
+        await put(api, stored, strategy="last_n")
+        await put(api, "/v1/policies/another", **body)

@@ -8,7 +8,7 @@ older generation.
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from importlib.metadata import entry_points
 from typing import Any
 
@@ -16,7 +16,7 @@ import msgspec
 from msgspec import UNSET
 
 from context_node import tokens
-from context_node.admission.scheduler import gather_all
+from context_node.admission.scheduler import gather_all, reserve_memory, take_turn
 from context_node.contexts.api.errors import (
     ApiError,
     InvalidPolicy,
@@ -51,6 +51,12 @@ COPY_INTERVAL_S = 0.5
 
 POLICY_CONFIG_BYTES_MAX = 64 * 1024
 
+POLICIES_BYTES_MAX = 8 << 20
+"""Maximum size of all policies together. Every node has them in memory."""
+
+COPIED_BYTES_MAX = 1 << 20
+"""Size of a policy's copies above which they are proposed one by one. Each shard's log gets one."""
+
 
 @dataclass(kw_only=True, eq=False)
 class NamedPolicies(Operations):
@@ -59,13 +65,18 @@ class NamedPolicies(Operations):
 
     defaults: Defaults
     now_ms: Callable[[], int]
+    _growing: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held from the check of the size of all policies until the new one is applied."""
+    _copying: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held for one copy of a large policy."""
 
     @write(On.SYSTEM_LEADER)
     async def put_policy(self, name: str, request: PutPolicy) -> NamedPolicyView:
         """Create or replace a policy. Returns when every shard that this node leads has it.
 
-        Raises `InvalidPolicy` for an unknown strategy or a wrong config, and `OutcomeUnknown` if
-        the policy was stored but a shard did not take it.
+        Raises `InvalidPolicy` for an unknown strategy or a wrong config, `TooLarge` above
+        `POLICIES_BYTES_MAX`, and `OutcomeUnknown` if the policy was stored but a shard did not take
+        it.
         """
         _check_plugin(parse_strategy(request.strategy, request.config).compactor)
         check_numbers(
@@ -92,9 +103,12 @@ class NamedPolicies(Operations):
             recall=request.recall,
         )
         system = self.shards.replica(SYSTEM_SHARD)
-        accepted(await system.propose(PutPolicyCommand(self.now_ms(), record)))
+        async with self._growing:
+            check_total_size(system, [record])
+            accepted(await system.propose(PutPolicyCommand(self.now_ms(), record)))
         stored = system.machine.policies[name].record
         await self._copy_stored(stored)
+        await take_turn()
         return _view(stored)
 
     @write(On.SYSTEM_LEADER)
@@ -110,6 +124,7 @@ class NamedPolicies(Operations):
         """The policy of this name. Raises `PolicyNotFound`, also for a deleted one."""
         system = self.shards.replica(SYSTEM_SHARD)
         await system.read_barrier()
+        await take_turn()
         policy = system.machine.policies.get(name)
         if policy is None or policy.record.deleted:
             raise PolicyNotFound(f"There is no policy {name!r}.", name=name)
@@ -120,6 +135,7 @@ class NamedPolicies(Operations):
         """All policies that are not deleted, by name."""
         system = self.shards.replica(SYSTEM_SHARD)
         await system.read_barrier()
+        await reserve_memory(sum(one.record.size_bytes for one in system.machine.policies.values()))
         return [
             _view(policy.record)
             for _, policy in sorted(system.machine.policies.items())
@@ -166,12 +182,14 @@ class NamedPolicies(Operations):
         return not any(_lacks(replica, record) for record in records)
 
     async def _copy(self, record: PolicyRecord) -> None:
-        copies = [
-            self._copy_to(replica, record)
-            for replica in self.shards.replicas()
-            if replica.leads and _lacks(replica, record)
-        ]
-        await gather_all(copies)
+        due = [one for one in self.shards.replicas() if one.leads and _lacks(one, record)]
+        if record.size_bytes * len(due) <= COPIED_BYTES_MAX:
+            await gather_all(self._copy_to(replica, record) for replica in due)
+            return
+        for replica in due:
+            async with self._copying:
+                if _lacks(replica, record):
+                    await self._copy_to(replica, record)
 
     async def _copy_to(self, replica: Replica, record: PolicyRecord) -> None:
         async def attempt() -> None:
@@ -184,6 +202,21 @@ class NamedPolicies(Operations):
             accepted(await proposal)
 
         await Proposer().repeat(record.name, attempt)
+
+
+def check_total_size(system: Replica, records: list[PolicyRecord]) -> None:
+    """Raises `TooLarge` if these policies would take all of the system group's above
+    `POLICIES_BYTES_MAX`. Deleted ones count, because contexts may still use them."""
+    sizes = {name: one.record.size_bytes for name, one in system.machine.policies.items()}
+    total = sum((sizes | {one.name: one.size_bytes for one in records}).values())
+    if total > max(POLICIES_BYTES_MAX, sum(sizes.values())):
+        raise TooLarge(
+            f"The instructions, tools and configs of all policies would have {total} bytes, and may"
+            f" have {POLICIES_BYTES_MAX}. Shorten some, or give them to the contexts instead. A"
+            " deleted policy counts until a PUT replaces it with a smaller one.",
+            field="body",
+            bytes_max=POLICIES_BYTES_MAX,
+        )
 
 
 def _lacks(replica: Replica, record: PolicyRecord) -> bool:

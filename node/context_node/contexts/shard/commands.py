@@ -403,7 +403,7 @@ class FinishLoad(ContextWrite, frozen=True, tag="load-end/1"):
     actor: Actor = Actor()
 
 
-class PolicyRecord(msgspec.Struct, frozen=True, array_like=True):
+class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
     """A named policy, as it is replicated. `config` is JSON bytes."""
 
     name: str
@@ -421,6 +421,11 @@ class PolicyRecord(msgspec.Struct, frozen=True, array_like=True):
     preamble: Preamble = NO_PREAMBLE
     retention: str = ""
     recall: Recall | None = None
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of its config, instructions and tools."""
+        return len(self.config) + len(self.preamble.instructions) + len(self.preamble.tools)
 
 
 class PutPolicyCommand(msgspec.Struct, frozen=True, array_like=True, tag="policy-put/1"):

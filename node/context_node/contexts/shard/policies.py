@@ -11,7 +11,9 @@ return new values or raise; they change nothing.
 
 from dataclasses import dataclass, field
 from functools import lru_cache
+from hashlib import sha256
 from typing import Any
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -54,11 +56,15 @@ class StoredPolicy(msgspec.Struct, frozen=True, array_like=True):
 policy_encoder = msgspec.msgpack.Encoder()
 policy_decoder = msgspec.msgpack.Decoder(StoredPolicy)
 
+_records = WeakValueDictionary[bytes, PolicyRecord]()
+"""By their digests, the records in use. All shards of a node share one object for each."""
+
 
 def parse_policy(
     record: PolicyRecord, users: int = 0, sizes: dict[str, Sizes] | None = None
 ) -> Policy:
     """The policy of a record. `users`: the number of contexts that refer to it."""
+    record = _records.setdefault(sha256(policy_encoder.encode(record)).digest(), record)
     return Policy(record, strategy_or_default(record.strategy, record.config), users, sizes or {})
 
 

@@ -45,7 +45,7 @@ from context_node.service.contexts.writes import Writes, purge_all
 from context_node.service.files.files import Files, is_corrupt_file
 from context_node.service.history import ROWS_PER_READ, HistoryReader
 from context_node.service.lookups import stored_replica
-from context_node.service.policies import NamedPolicies, check_numbers
+from context_node.service.policies import NamedPolicies, check_numbers, check_total_size
 from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.transfer.loads import Loads, check_countable
@@ -263,6 +263,9 @@ class Backups(Operations):
     ) -> list[PolicyRecord]:
         """Add the policies of a backup. Returns those that the cluster then has by their names."""
         system = self.shards.replica(SYSTEM_SHARD)
+        check_total_size(
+            system, [one for one in records if one.name not in system.machine.policies]
+        )
         accepted(await system.propose(RestorePolicies(self.now_ms(), backup, records)))
         policies = system.machine.policies
         if any(record.name not in policies for record in records):
