@@ -13,12 +13,13 @@ from context_node.backup.format import Manifest
 from context_node.backup.resharding import plan_restore, restore_id
 from context_node.contexts.api.errors import Unavailable, Unprocessable
 from context_node.contexts.api.requests import (
+    Append,
     PolicyChoice,
     PutContext,
     PutPolicy,
     ReadWindow,
 )
-from context_node.contexts.shard.loads import EndRestore
+from context_node.contexts.shard.loads import EndRestore, LoadPart
 from support.machine.effort import EFFORT
 from support.machine.waiting import until
 from support.nodes.restored_nodes import (
@@ -37,6 +38,7 @@ from support.nodes.running_nodes import (
     append,
     life,
     list_ids,
+    message,
     run,
 )
 
@@ -224,5 +226,41 @@ def test_times_and_incarnations_never_go_back(tmp_path: Path) -> None:
             views = before, restored, await new.reads.get_context("chat")
             incarnations = [int(view.incarnation) for view in views]
             assert incarnations == sorted(set(incarnations))
+
+    run(check())
+
+
+def test_s2_a_part_is_limited_by_the_size_of_its_unpacked_messages(tmp_path: Path) -> None:
+    async def check() -> None:
+        async with pair(tmp_path, new=1) as both:
+            for _ in range(5):  # They take a few hundred bytes when packed.
+                large = message("word " * 180_000, token_count=1)
+                await both.old.service.appends.append("c", Append([large], create=True))
+            manifest, backups = await both.back_up(), both.new.service.backups
+            plan = await plan_restore(both.destination, manifest, 1)
+            first, second, _ = [part async for _, part in plan.parts()]
+            await backups.begin_restore(restore_id(manifest), plan.policies)
+
+            whole = LoadPart(first.name, 1, first.batches + second.batches)
+            with pytest.raises(Unprocessable) as error:
+                await backups.restore_part(0, whole)
+            assert error.value.details["why"] == "the part is too large"
+
+            await restore(both.new.service, both.destination, manifest)
+            assert await visible(both.new.service) == await visible(both.old.service)
+
+    run(check())
+
+
+def test_s2_the_shards_of_a_node_share_one_copy_of_a_policy(tmp_path: Path) -> None:
+    async def check() -> None:
+        node = await life(tmp_path, shards=3).start()
+        await node.service.policies.put_policy("p", PutPolicy("last_n", instructions=b'"Hello."'))
+        await node.restart()
+        records = [
+            one.machine.policies["p"].record for one in node.service.policies.shards.replicas()
+        ]
+        assert len(records) >= 3 and len({id(record) for record in records}) == 1
+        await node.stop()
 
     run(check())

@@ -8,9 +8,11 @@ repeated restore skips those that a shard has.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
+import zstandard
 from msgspec.structs import replace
 
 from context_node.backup.destination import Destination
@@ -20,11 +22,17 @@ from context_node.backup.format import BackupBatch, Manifest
 from context_node.backup.layers import read_batches, read_policies
 from context_node.contexts.shard.commands import PolicyRecord
 from context_node.contexts.shard.context import read_meta
-from context_node.contexts.shard.loads import ContextEnd, LoadPart, RowBatch
+from context_node.contexts.shard.loads import (
+    PART_MESSAGES_BYTES_MAX,
+    ContextEnd,
+    LoadPart,
+    RowBatch,
+)
 from context_node.contexts.shard.policies import policy_decoder
 from context_node.replication.shards import shard_for
+from context_node.storage.state.packing import unpacked_bytes
 
-SPLIT_VERSION: Final = 1
+SPLIT_VERSION: Final = 2
 """Raise it when a change gives other parts for the same backup."""
 
 PART_BYTES: Final = 512 << 10
@@ -55,9 +63,12 @@ class RestorePlan:
         backup, size = restore_id(self.manifest), min(part_bytes, WAITING_BYTES_MAX // self.shards)
         outboxes = [_Outbox(backup) for _ in range(self.shards)]
         async for shard, batch in self._batches():
-            outboxes[shard].add(batch)
-            if outboxes[shard].bytes >= size:
-                yield shard, outboxes[shard].take()
+            outbox = outboxes[shard]
+            while (rest := outbox.add(batch)) is not None:
+                yield shard, outbox.take()
+                batch = rest
+            if outbox.bytes >= size:
+                yield shard, outbox.take()
         for shard, outbox in enumerate(outboxes):
             if outbox.batches:
                 yield shard, outbox.take()
@@ -140,15 +151,25 @@ class _Outbox:
         self.bytes = 0
         self._backup = backup
         self._parts = 0
+        self._messages_bytes = 0
 
-    def add(self, batch: RowBatch) -> None:
+    def add(self, batch: RowBatch) -> RowBatch | None:
+        """Add a batch, or as many of its messages as the part may have. Returns the rest."""
+        for count, packed in enumerate(batch.messages):
+            if self._messages_bytes > PART_MESSAGES_BYTES_MAX:
+                self.batches.append(RowBatch(batch.first_seq, batch.messages[:count]))
+                rest = batch.messages[count:]
+                return replace(batch, first_seq=batch.first_seq + count, messages=rest)
+            with suppress(zstandard.ZstdError):  # The node reports a damaged message.
+                self._messages_bytes += unpacked_bytes(packed)
         self.batches.append(batch)
         self.bytes += batch.size_bytes()
+        return None
 
     def take(self) -> LoadPart:
         self._parts += 1
         part = LoadPart(self._backup, self._parts, self.batches)
-        self.batches, self.bytes = [], 0
+        self.batches, self.bytes, self._messages_bytes = [], 0, 0
         return part
 
 

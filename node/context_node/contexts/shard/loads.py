@@ -13,6 +13,10 @@ from context_node.contexts.shard.file_state import HeldFile, Upload
 ROW_BYTES = 50
 """The usual size of the row of an id or a key."""
 
+PART_MESSAGES_BYTES_MAX = 2 << 20
+"""Maximum size of the messages of a part after decompression, without its last one. A flush
+unpacks and indexes them in one step."""
+
 IdRow = tuple[bytes, int, int, int, bytes]
 """(hash of a message id, seq, version, estimate, digest)."""
 

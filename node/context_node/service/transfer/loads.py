@@ -40,7 +40,14 @@ from context_node.contexts.shard.changes import SEQ_MASK
 from context_node.contexts.shard.commands import FinishLoad, KeyUse, Rules
 from context_node.contexts.shard.context import Config, ContextMeta, WindowRecord
 from context_node.contexts.shard.file_state import CHUNK_BYTES, Upload, chunk_count
-from context_node.contexts.shard.loads import Completion, ContextEnd, LoadPart, LoadRows, RowBatch
+from context_node.contexts.shard.loads import (
+    PART_MESSAGES_BYTES_MAX,
+    Completion,
+    ContextEnd,
+    LoadPart,
+    LoadRows,
+    RowBatch,
+)
 from context_node.contexts.shard.message_ids import is_id_digest
 from context_node.contexts.window.extents import BodyWithInfo, Edited, Unchanged
 from context_node.contexts.window.items import info_decoder
@@ -50,7 +57,7 @@ from context_node.replication.shards import shard_for
 from context_node.service.lookups import find_view, stored_replica
 from context_node.service.preparation import count_policy, count_preamble
 from context_node.service.routing import On, Operations, write
-from context_node.storage.state.packing import unpack
+from context_node.storage.state.packing import unpack, unpacked_bytes
 from context_node.storage.state.rows import decode_result
 from context_node.storage.state.state_store import NAME_BYTES, name_hash
 
@@ -79,6 +86,7 @@ class _LoadChecker:
         """Those of them that belong to the present context."""
         self._chunks: dict[tuple[bytes, int], bytes] = {}
         self._ids: set[str] = set()
+        self._messages_bytes = 0
 
     async def check(self, batches: list[RowBatch]) -> list[RowBatch]:
         """The batches as the shard stores them. Raises `Unprocessable`."""
@@ -101,6 +109,11 @@ class _LoadChecker:
 
     def _add(self, batch: RowBatch) -> None:
         self._batches.append(batch)
+        for seq, packed in enumerate(batch.messages, batch.first_seq):
+            _require(self._messages_bytes <= PART_MESSAGES_BYTES_MAX, "the part is too large")
+            size = unpacked_bytes(packed)
+            _require(0 < size <= MESSAGE_BYTES_MAX, f"message {seq} has no valid size")
+            self._messages_bytes += size
         if batch.messages:
             is_next = batch.first_seq == self._load.last_seq + 1 < SEQ_MASK - len(batch.messages)
             _require(is_next, "a gap")
@@ -313,9 +326,6 @@ def _check_messages(batch: RowBatch, start: int) -> None:
     for seq, packed in enumerate(
         batch.messages[start : start + STEP_MESSAGES], batch.first_seq + start
     ):
-        # Decompression allocates the size that the frame names.
-        if not 0 < zstandard.frame_content_size(packed) <= MESSAGE_BYTES_MAX:
-            raise ValueError(f"message {seq} has no valid size")
         read_message(seq, *unpack(packed))
 
 

@@ -35,6 +35,11 @@ def unpack(packed: bytes) -> tuple[bytes, bytes]:
     return body, info
 
 
+def unpacked_bytes(packed: bytes) -> int:
+    """The size that `unpack` allocates, as the frame names it. Raises `zstandard.ZstdError`."""
+    return zstandard.frame_content_size(packed)
+
+
 class _Codecs(threading.local):
     """Two threads must not use the same one at once. All shards share those of the event loop."""
 
