@@ -108,6 +108,9 @@ faults-grow: setup ## Grow a development node to 3 and 5 nodes and back to 3 und
 faults-behind: setup ## Let a node miss 500,000 messages and catch up by snapshots under load (ARGS="--messages 50000")
 	$(BIN)/python bench/faults/clusters.py behind $(ARGS)
 
+faults-largest: setup ## Send the largest form of every route to nodes under a memory limit, alone and 50 at once (needs root; ARGS="getWindow --at-once 10 --nodes 1 --limit 256")
+	$(BIN)/python bench/faults/clusters.py largest $(ARGS)
+
 faults-soak: setup ## Run three nodes for an hour with restarts, and check that nothing grows (ARGS="--minutes 12")
 	$(BIN)/python bench/faults/soak.py $(ARGS)
 

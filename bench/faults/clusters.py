@@ -22,7 +22,9 @@ from support.fault_runs.behind_run import BehindRun
 from support.fault_runs.chaos_run import ChaosRun
 from support.fault_runs.chat_run import ChatRun
 from support.fault_runs.grow_run import GrowRun
+from support.fault_runs.largest_run import HEADING, LargestRun, folder_on_disk
 from support.fault_runs.machines import logs_on_error
+from support.machine.cgroups import NoCgroup
 from support.machine.netns import NEEDED, Hosts, can_make_hosts
 
 seed_option = click.option("--seed", default=1, help="Seed of the random choices.")
@@ -119,6 +121,37 @@ def behind(messages: int) -> None:
         report = asyncio.run(BehindRun(folder, messages=messages).fall_behind(click.echo))
     print(report)
     sys.exit(bool(report.differing or not report.snapshots))
+
+
+@main.command()
+@click.argument("names", nargs=-1)
+@click.option("--nodes", default=3, help="Number of nodes.")
+@click.option("--limit", default=512, help="Memory limit of each node, in MiB.")
+@click.option("--at-once", default=50, help="Number of requests at once.")
+def largest(names: tuple[str, ...], nodes: int, limit: int, at_once: int) -> None:
+    """Send the largest legal form of every route to nodes in cgroups, alone and many at once.
+
+    NAMES select rows: a route (getWindow), one of its forms (getWindow:wide), or all that work on a
+    state (:wide). Prints the statuses, the peak memory of a node, and the longest CPU time for
+    which a small request of another key has waited: on the event loop, and in other threads.
+    """
+
+    async def send(folder: Path) -> bool:
+        run = LargestRun(folder, nodes=nodes, limit_bytes=limit << 20, at_once=at_once)
+        if unknown := [name for name in names if not run.cases([name])]:
+            raise click.UsageError(f"unknown names: {', '.join(unknown)}")
+        click.echo(HEADING)
+        is_clean = True
+        async for row in run.run(run.cases(names)):
+            click.echo(row)
+            is_clean &= row.is_clean
+        return is_clean
+
+    try:
+        with folder_on_disk() as folder:
+            sys.exit(not asyncio.run(send(folder)))
+    except NoCgroup as error:
+        raise click.ClickException(f"This test {error}.") from None
 
 
 @main.command()

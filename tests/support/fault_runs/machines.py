@@ -45,6 +45,8 @@ class Machine:
             f"127.0.0.1:{first_peer_port}" if hosts is None else f"{hosts.address(0)}:4001"
         )
         self._is_first = is_first
+        self.launcher: list[str] = []
+        """The words before the node's command."""
         self.settings: list[str] = []
         self.environment: dict[str, str] = {}
         self.process: asyncio.subprocess.Process | None = None
@@ -62,6 +64,7 @@ class Machine:
         if self._inside and not data.is_mount():
             self._mount(data)
         words = [
+            *self.launcher,
             *self._inside,
             sys.executable,
             "-m",
