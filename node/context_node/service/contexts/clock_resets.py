@@ -1,15 +1,17 @@
 """Repairs the times that a wrong clock has left in a shard."""
 
+import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-from context_node.admission.scheduler import gather_all
+from context_node.admission.scheduler import gather_all, next_slice
 from context_node.contexts.api.errors import ContextNotFound, Unprocessable, accepted
 from context_node.contexts.shard.clock_resets import SKEW_MS, is_ahead
 from context_node.contexts.shard.commands import ResetClock, ResetTimes, Rules
 from context_node.contexts.shard.context import Context, read_meta
 from context_node.contexts.window.items import timestamp
+from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.lookups import stored_replica
 from context_node.service.routing import On, Operations, write
@@ -24,6 +26,8 @@ class ClockResets(Operations):
 
     rules: Rules
     now_ms: Callable[[], int]
+    _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """A scan holds many records, so a node makes one at a time."""
 
     def check_shard(self, shard: int) -> None:
         """Raises `Unprocessable` unless the cluster has this shard."""
@@ -45,6 +49,18 @@ class ClockResets(Operations):
             )
         if replica.machine.clock_ms > now_ms + SKEW_MS:
             accepted(await replica.propose(ResetClock(now_ms)))
+        async with self._turn:
+            ids = await self._find_ahead(replica)
+
+        async def reset(context_id: str) -> None:
+            with suppress(ContextNotFound):
+                accepted(await replica.propose(ResetTimes(context_id, self.now_ms(), self.rules)))
+
+        for first in range(0, len(ids), CONTEXTS_AT_ONCE):
+            await gather_all(map(reset, ids[first : first + CONTEXTS_AT_ONCE]))
+        return len(ids)
+
+    async def _find_ahead(self, replica: Replica) -> list[str]:
         ahead: dict[str, None] = {}
         async for stored in replica.scan():
             meta = stored.meta if isinstance(stored, Context) else read_meta(stored.record)
@@ -52,12 +68,5 @@ class ClockResets(Operations):
                 ahead[stored.id] = None
                 if len(ahead) == CONTEXTS_PER_CALL:
                     break
-
-        async def reset(context_id: str) -> None:
-            with suppress(ContextNotFound):
-                accepted(await replica.propose(ResetTimes(context_id, self.now_ms(), self.rules)))
-
-        ids = list(ahead)
-        for first in range(0, len(ids), CONTEXTS_AT_ONCE):
-            await gather_all(map(reset, ids[first : first + CONTEXTS_AT_ONCE]))
-        return len(ids)
+            await next_slice()
+        return list(ahead)
