@@ -204,7 +204,7 @@ class LargestRequests:
         add("pinMessage", "each its own", "forks", id=fork, seq=items // 2)
         add("switchBranch", "each its own", "forks", body={"head": items - 100}, id=fork)
         add("compactContext", "each its own", "forks", body={"rebuild": True}, id=fork)
-        add("eraseMessage", "", "forks", id="long", seq=lambda n: items // 2 + n)
+        add("eraseMessage", "", "forks", id="long", seq=lambda n: items // 2 + n % 3)
         add("eraseMessageById", "", "forks", id=fork, message_id=f"m{items - 200}")
         add("deleteContext", "", "forks", "purge=true", id=fork)
 
