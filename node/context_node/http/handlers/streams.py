@@ -213,8 +213,8 @@ class _Source:
             subscription.release(self._memory)
             if not await subscription.wait(timeout_s):
                 return None
-            await asyncio.sleep(0)  # A replay to a fast client would never pause.
             await self._memory.reserve(self._pull_bytes)
+        await asyncio.sleep(0)  # A replay to a fast client would never pause.
         frame = await subscription.next(0)
         self._memory.hold(subscription.held_bytes + COPIES * len(frame.data if frame else b""))
         return frame
