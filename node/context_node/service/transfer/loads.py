@@ -18,7 +18,7 @@ import zstandard
 from msgspec.structs import replace
 
 from context_node import tokens
-from context_node.admission.scheduler import next_slice
+from context_node.admission.scheduler import next_slice, reserve_memory, take_turn
 from context_node.backup.copies import as_loaded
 from context_node.backup.row_checks import (
     MALFORMED,
@@ -239,6 +239,8 @@ class Loads(Operations):
     async def load_rows(self, shard: int, part: LoadPart, start: Upload | None) -> None:
         """Store the next part of a load; an earlier one has no effect. `start` is as in
         `LoadRows`."""
+        await reserve_memory(_unpacked_size(part))
+        await take_turn()
         replica = await stored_replica(self.shards, shard)
         if (load := waiting_load(replica.machine, part, start)) is None:
             return
@@ -320,6 +322,14 @@ async def check_countable(preamble: Preamble, tokenizer: str) -> None:
         await count_preamble(preamble, tokenizer)
     except MALFORMED as error:
         raise Unprocessable("The restored instructions or tools cannot be read.") from error
+
+
+def _unpacked_size(part: LoadPart) -> int:
+    """The size of a part's messages; 0 if one is damaged, which its check reports."""
+    try:
+        return sum(unpacked_bytes(packed) for batch in part.batches for packed in batch.messages)
+    except zstandard.ZstdError:
+        return 0
 
 
 def _check_messages(batch: RowBatch, start: int) -> None:
