@@ -60,6 +60,7 @@ from context_node.contexts.window.window import Window
 from context_node.messages.parts import encode_json, shown_part
 from context_node.replication.replica import Replica
 from context_node.service.contexts.writes import Writes
+from context_node.service.history import ROWS_PER_QUERY
 from context_node.service.lookups import (
     find_with_memory,
     model_members,
@@ -73,8 +74,8 @@ from context_node.service.windows.window_reads import present_view
 REPLAYED_MAX = 10_000
 """Maximum number of messages that a policy is tried on, the newest of a conversation."""
 
-REPLAYED_BYTES_MAX = WINDOW_BYTES_MAX
-MESSAGES_PER_READ = 16
+REPLAYED_BYTES_MAX = WINDOW_BYTES_MAX // 2
+"""The same for their size. A response may have them twice."""
 
 REPLAY_S = 20.0
 """Longest time for a replay. Thousands of tool results without a call would take minutes."""
@@ -266,7 +267,7 @@ class Compactions(Operations):
         rows: list[StoredMessage] = []
         end, size = context.meta.head_seq + 1, 0
         newest = Branch(context.meta.branch.before(end, REPLAYED_MAX))
-        while size < REPLAYED_BYTES_MAX and (ranges := newest.before(end, MESSAGES_PER_READ)):
+        while size < REPLAYED_BYTES_MAX and (ranges := newest.before(end, ROWS_PER_QUERY)):
             found = await self.loader.histories.stored_messages(replica, context, ranges)
             rows[:0] = found
             size += sum(len(row.body) for row in found)
