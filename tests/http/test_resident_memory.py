@@ -7,8 +7,9 @@ import base64
 import io
 import json
 import re
+import tracemalloc
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -20,6 +21,7 @@ from support.machine.effort import EFFORT
 from support.media import b64, png
 from support.nodes.contextstore_process import running_node
 from support.nodes.http_api import JSON
+from support.nodes.served_nodes import served
 
 pytestmark = [
     pytest.mark.slow,
@@ -120,3 +122,19 @@ async def test_s1_a_small_node_serves_all_models_one_after_the_other(tmp_path: P
 
     print(f"vocabularies: from {before} to {after} MiB, at most {peak}")
     assert peak - before < 128 and peak < 256
+
+
+async def test_s1_an_idle_connection_does_not_hold_its_last_response(tmp_path: Path) -> None:
+    async with served(tmp_path, shards=1) as one, AsyncExitStack() as sessions:
+        await one.chat("chat", "word " * 100_000, token_budget=200_000)
+        await one.ask("GET", "/contexts/chat/messages")
+        tracemalloc.start()
+        sessions.callback(tracemalloc.stop)
+
+        for _ in range(10):
+            session = aiohttp.ClientSession(headers={"Accept-Encoding": "identity"})
+            await sessions.enter_async_context(session)
+            async with session.get(f"{one.url}/v1/contexts/chat/messages") as response:
+                assert sum([len(piece) async for piece in response.content.iter_any()]) > 500_000
+
+        assert tracemalloc.get_traced_memory()[0] < 5 * 500_000

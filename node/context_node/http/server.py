@@ -164,6 +164,8 @@ async def track_request(request: web.Request, handler: Handler) -> web.StreamRes
             await response.write_eof()
         finally:
             admission.add_unsent(flow, -size)
+    if isinstance(response, web.Response):
+        response.body = None  # aiohttp keeps a response until the connection's next request.
     connection.is_busy = False
     if not body.is_eof():
         await _discard(body)
