@@ -69,6 +69,12 @@ def new_id(now_ms: int, name: str | None) -> str:
     return f"{time}-{secrets.token_hex(4)}" + (f"_{name}" if name else "")
 
 
+def started_by_ms(backup_id: str) -> int:
+    """The latest time at which the backup with this id can have started, in Unix milliseconds."""
+    time = datetime.strptime(backup_id.partition("-")[0], _TIME).replace(tzinfo=UTC)
+    return int(time.timestamp()) * 1000 + 999
+
+
 def name_in(backup_id: str) -> str:
     """The name of a backup: the one that was given, or else its id."""
     return backup_id.partition("_")[2] or backup_id
@@ -115,8 +121,18 @@ class Entry:
     def started_at_ms(self) -> int:
         if self.manifest is not None:
             return self.manifest.started_at_ms
-        time = datetime.strptime(self.id.partition("-")[0], _TIME).replace(tzinfo=UTC)
-        return int(time.timestamp()) * 1000 + 999  # If in doubt, it is the newer one.
+        return started_by_ms(self.id)
+
+
+def oldest_first(entries: list[Entry]) -> list[Entry]:
+    """Whatever the clocks said, a backup comes after those that it has seen."""
+    times = {entry.id: entry.started_at_ms for entry in entries}
+    counts = dict.fromkeys(times, 0)
+    for entry in entries:
+        for earlier in times.keys() & (entry.manifest.seen if entry.manifest else ()):
+            times[earlier] = min(times[earlier], entry.started_at_ms)
+            counts[entry.id] += 1
+    return sorted(entries, key=lambda entry: (times[entry.id], counts[entry.id], entry.id))
 
 
 async def list_entries(destination: Destination, hints: Iterable[str] = ()) -> list[Entry]:
@@ -131,7 +147,7 @@ async def list_entries(destination: Destination, hints: Iterable[str] = ()) -> l
         known |= await _listed_ids(destination)
         new = sorted(filter(is_id, known - asked))
         if not new:
-            return sorted(entries, key=lambda entry: (entry.started_at_ms, entry.id))
+            return oldest_first(entries)
         asked.update(new)
         for start in range(0, len(new), REQUESTS_MAX):
             batch = new[start : start + REQUESTS_MAX]

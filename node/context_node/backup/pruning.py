@@ -82,12 +82,15 @@ def expired(entries: list[Entry], retention: Retention, now_ms: int) -> list[Ent
     doomed = []
     for own in by_cluster.values():
         # A damaged backup, or one that lacks something, never takes the place of a sound one.
-        sound = [entry.started_at_ms for entry in own if entry.is_sound]
-        for entry in own:
+        sound = [position for position, entry in enumerate(own) if entry.is_sound]
+        has_rule = bool(sound) and retention != Retention()
+        first_kept = sound[-min(len(sound), retention.keep_last or 1)] if has_rule else 0
+        for position, entry in enumerate(own):
             if entry.is_finished:
-                is_doomed = entry.started_at_ms < _kept_since_ms(sound, retention, now_ms)
+                age_ms, kept_ms = now_ms - entry.started_at_ms, retention.keep_for_ms
+                is_doomed = position < first_kept and (kept_ms is None or age_ms > kept_ms)
             else:
-                is_superseded = bool(sound) and entry.started_at_ms < sound[-1]
+                is_superseded = bool(sound) and position < sound[-1]
                 has_failed = entry.manifest is not None and entry.manifest.has_failed
                 limit_ms = SUPERSEDED_MS if is_superseded else ABANDONED_MS
                 is_silent = now_ms - entry.written_at_ms >= limit_ms
@@ -95,15 +98,6 @@ def expired(entries: list[Entry], retention: Retention, now_ms: int) -> list[Ent
             if is_doomed:
                 doomed.append(entry)
     return doomed
-
-
-def _kept_since_ms(sound: list[int], retention: Retention, now_ms: int) -> int:
-    if not sound or retention == Retention():
-        return 0
-    by_count = sound[-min(len(sound), retention.keep_last or 1)]
-    return (
-        by_count if retention.keep_for_ms is None else min(by_count, now_ms - retention.keep_for_ms)
-    )
 
 
 async def _remove(destination: Destination, entry: Entry) -> bool:
