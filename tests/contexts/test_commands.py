@@ -210,7 +210,7 @@ GOLDEN: list[tuple[Command, str]] = [
         NoteBackup(1, BackupRecord("n", 2, 3, 4, 5, 6)),
         "93ad6261636b75702d6e6f74652f310196a16e0203040506",
     ),
-    (BeginRestore(1, "b", 2), "94ae6261636b75702d626567696e2f3101a16202"),
+    (BeginRestore(1, "b", 2), "95ae6261636b75702d626567696e2f3101a1620200"),
     (
         LoadRows(
             1,

@@ -103,20 +103,32 @@ async def test_a_reset_is_refused_while_the_two_clocks_differ(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-async def test_b4_a_restore_repeats_a_purge_whose_time_is_before_that_of_the_backup(
+async def test_b4_a_backup_from_the_future_loses_no_later_backup_and_no_erasure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(creation, "NICENESS", 0)
     folder = tmp_path / "backups"
     async with served(tmp_path / "a", present(), shards=1) as first:
         await write_in_the_future(first)
+        first.clock.now_ms += 2 * YEAR_MS
         await command(first, "backup", "create", folder, "--name=future")
+        first.clock.now_ms -= 2 * YEAR_MS
+        await reset(first)
+        await first.chat("new")
+        await command(first, "backup", "create", folder, "--name=good")
     async with served(tmp_path / "b", present(), shards=1) as second:
         await command(second, "backup", "restore", folder)
-        await reset(second)
-        await second.purge("wrong")
-        await command(second, "backup", "create", folder, "--name=later")
-
+        assert await second.ids() == {"wrong", "new"}
+        assert second.node.node.health.conditions() == ()
     async with served(tmp_path / "c", present(), shards=1) as third:
-        result = await command(third, "backup", "restore", folder, "--name=future")
-        assert result.exit_code == 0 and await third.ids() == set()
+        await command(third, "backup", "restore", folder, "--name=future")
+        await reset(third)
+        await third.purge("wrong")
+        await command(third, "backup", "erasures", folder)
+
+    async with served(tmp_path / "d", present(), shards=1) as fourth:
+        result = await command(fourth, "backup", "restore", folder, "--name=future")
+        assert result.exit_code == 0 and await fourth.ids() == set()
+    words = ["backup", "prune", str(folder), "--keep-last=1"]
+    pruned = (await asyncio.to_thread(CliRunner().invoke, main, words)).output
+    assert "Removed future" in pruned and "Removed good" not in pruned

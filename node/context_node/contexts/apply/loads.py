@@ -235,6 +235,7 @@ def begin_restore(state: ShardState, index: int, command: BeginRestore) -> Comma
         raise Unprocessable(NOT_EMPTY)
     base = max(state.clock_ms, state.restore.incarnation_base + index)
     state.restore = RestoreProgress(command.backup, True, base)
+    state.reached_ms = max(state.reached_ms, command.reached_ms)
     state.uploads[command.backup.encode()] = Upload("")
     return Done()
 

@@ -131,6 +131,8 @@ class BeginRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-beg
     at_ms: int
     backup: str
     next_ordinal: int
+    reached_ms: int = 0
+    """The time of the backup, if that is in the future. Erasures from now on come after it."""
 
 
 class EndRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-end/1"):

@@ -82,7 +82,7 @@ class ShardState:
         self.policies: dict[str, Policy] = {}
         self.clock_ms = clock_ms
         self.reached_ms = 0
-        """The latest `clock_ms` before a `ResetClock`; 0 without one."""
+        """The latest time of a wrong clock: before a `ResetClock`, or of a restored backup."""
         self.next_ordinal = next_ordinal
         self.cluster = ClusterState()
         """Used in the system group only."""

@@ -16,7 +16,7 @@ from functools import partial
 from typing import TypeVar
 
 from context_node.admission.scheduler import gather_all
-from context_node.backup import pages
+from context_node.backup import catalog, pages
 from context_node.backup.errors import BackupRefused
 from context_node.backup.pages import Origin
 from context_node.backup.row_checks import check_policy
@@ -30,6 +30,7 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.apply.loads import check_can_restore, has_same_settings, is_restoring
 from context_node.contexts.shard.audit import Actor
+from context_node.contexts.shard.clock_resets import SKEW_MS
 from context_node.contexts.shard.cluster_state import BackupRecord, NoteBackup
 from context_node.contexts.shard.commands import PolicyRecord, RestorePolicies
 from context_node.contexts.shard.loads import (
@@ -249,7 +250,9 @@ class Backups(Operations):
         replica = await stored_replica(self.shards, shard)
         check_can_restore(ClusterRestore([_describe(replica)]), backup)
         if replica.machine.restore.backup != backup:
-            begin = BeginRestore(self.now_ms(), backup, replica.machine.next_ordinal)
+            now_ms = self.now_ms()
+            reached_ms = _time_if_ahead(backup, now_ms)
+            begin = BeginRestore(now_ms, backup, replica.machine.next_ordinal, reached_ms)
             accepted(await replica.propose(begin))
 
     @write(On.SHARD_LEADER)
@@ -291,6 +294,14 @@ class Backups(Operations):
             shards = range(first, min(first + SHARDS_AT_ONCE, self.shards.count))
             results += await gather_all(map(call, shards))
         return results
+
+
+def _time_if_ahead(backup: str, now_ms: int) -> int:
+    """The time in the id of a restore, if that is in the future; else 0."""
+    with suppress(ValueError):
+        if (started_ms := catalog.started_by_ms(backup)) > now_ms + SKEW_MS:
+            return started_ms
+    return 0
 
 
 def _describe(replica: Replica) -> ShardRestore:

@@ -73,7 +73,7 @@ class _LoadChecker:
 
     def __init__(self, replica: Replica, shards: int, load: Upload) -> None:
         self.clock_ms = 0
-        """The newest time in the rows that were checked."""
+        """The newest time at which one of the checked contexts was written."""
         self.configs: set[Config] = set()
         self.preambles: set[tuple[Preamble, str]] = set()
         """The contexts' own ones, each with its tokenizer."""
@@ -133,7 +133,6 @@ class _LoadChecker:
                 "an idempotency key is invalid",
             )
             decode_result(result)
-            self.clock_ms = max(self.clock_ms, at_ms)
         for version, record in batch.rewrites:
             check_rewrite(version, record)
         check_patched(batch.patched)
