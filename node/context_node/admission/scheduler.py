@@ -101,7 +101,7 @@ class Flow:
     unsent_bytes: int = 0
     """The part of `held_bytes` that is responses."""
     waiting_streams: int = 0
-    """Number of its streams that wait for memory to read their next messages."""
+    """Number of its streams that wait for memory, for their next messages or a file."""
     late_since_s: float = 0.0
     """The beginning of the period in which its queue has been too long."""
     late_at_s: float = -math.inf

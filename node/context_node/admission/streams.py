@@ -82,11 +82,7 @@ class StreamMemory:
         """Wait until the stream may hold `size` more, and count it."""
         budget, flow = self._budget, self.flow
         needed = min(size, budget.bytes_max // 8)
-        flow.waiting_streams += 1
-        try:
-            await self._wait("read", lambda: flow.held_bytes + 2 * needed <= budget.free_bytes)
-        finally:
-            flow.waiting_streams -= 1
+        await self._wait("read", lambda: flow.held_bytes + 2 * needed <= budget.free_bytes)
         self.hold(self._held_bytes + size)
 
     @asynccontextmanager
@@ -116,9 +112,13 @@ class StreamMemory:
         """Wait behind the client's other streams in this queue. The end of a request does not
         set `released`, so the first stream also polls."""
         budget = self._budget
-        async with budget.queues.setdefault((self.flow, queue), asyncio.Lock()):
-            while not fits():
-                budget.released.clear()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(POLL_S):
-                        await budget.released.wait()
+        self.flow.waiting_streams += 1
+        try:
+            async with budget.queues.setdefault((self.flow, queue), asyncio.Lock()):
+                while not fits():
+                    budget.released.clear()
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(POLL_S):
+                            await budget.released.wait()
+        finally:
+            self.flow.waiting_streams -= 1
