@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.api.errors import Unavailable
+from context_node.contexts.api.errors import Overloaded, Unavailable
 from context_node.contexts.apply import erasures
 from context_node.contexts.shard.audit import NO_ACTOR
 from context_node.contexts.shard.commands import EraseMessage, Rules
@@ -14,6 +14,7 @@ from context_node.replication import command_needs
 from context_node.replication.maintenance.context_cache import context_bytes
 from context_node.service import lookups
 from context_node.service.privacy import message_erasures
+from context_node.tokens.counting import CACHE
 from support.machine.waiting import until
 from support.nodes.running_nodes import BY_HAND, append, history
 from support.nodes.served_nodes import served
@@ -32,6 +33,7 @@ async def test_h8_forks_are_hidden_from_the_first_entry_and_erased_after_a_kill(
         await one.chat("chat", "My password is swordfish.", "Thanks.")
         await one.chat("other", "Hello")
         family = ["chat", *[await one.fork("chat") for _ in range(5)]]
+        replay = await one.node.service.streams.subscribe(family[-1], 0)
         monkeypatch.setattr(one.node.service.erasures, "erase_copy", fail)
         assert (await one.api.call("DELETE", "/v1/contexts/chat/messages/1")).status == 503
 
@@ -43,6 +45,10 @@ async def test_h8_forks_are_hidden_from_the_first_entry_and_erased_after_a_kill(
                 assert (
                     await one.api.call("POST", f"/v1/contexts/{name}/{path}", body)
                 ).status == 503
+        preview = {"context": family[-1], "include_window": True}
+        assert (await one.api.call("POST", "/v1/policies/preview", preview)).status == 503
+        with pytest.raises(Unavailable):
+            await replay.next(0)
         for path in ("/contexts", "/search?q=password", "/contexts/other/context"):
             assert "swordfish" not in str(await one.ask("GET", path))
 
@@ -110,3 +116,21 @@ async def test_h8_many_past_windows_lose_their_summaries_in_several_entries(
             assert "swordfish" not in str(window)
         records = replica.store.query("SELECT record FROM rewrites")
         assert len(records) > 12 and not any(b"swordfish" in record for (record,) in records)
+
+
+async def test_h8_an_erasure_needs_no_vocabulary(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refuse(_name: str) -> None:
+        raise Overloaded("The node has no memory for the vocabulary.")
+
+    async with served(tmp_path, shards=1) as one:
+        await one.chat("chat", "My password is swordfish.", "Thanks.", "Bye.", model="gpt-5.2")
+        body = {"covers": [1, 2], "replacement": [{"role": "user", "content": "A summary."}]}
+        await one.ask("POST", "/contexts/chat/compact", body)
+        await one.ask("PUT", "/contexts/chat", {"model": "gpt-4"})
+        with monkeypatch.context() as patch:
+            patch.setattr(CACHE, "load", refuse)
+            await one.ask("DELETE", "/contexts/chat/messages/1")
+
+        assert "Thanks." in str(await one.ask("GET", "/contexts/chat/context"))

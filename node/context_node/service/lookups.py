@@ -92,13 +92,15 @@ async def until_visible(replica: Replica, context_id: str) -> Context | None:
         if not replica.machine.is_hidden(context_id, context.meta):
             break
         if loop.time() >= until or replica.failure is not None:
-            raise Unavailable(
-                "A message of this context is being erased; try again shortly.",
-                retry_after_s=1,
-                why="erasing",
-            )
+            raise being_erased()
         await asyncio.sleep(LOCAL_LOOK_S)
     return context
+
+
+def being_erased() -> Unavailable:
+    """The error for a context that is hidden; see `ShardState.is_hidden`."""
+    text = "A message of this context is being erased; try again shortly."
+    return Unavailable(text, retry_after_s=1, why="erasing")
 
 
 async def find_with_memory(shards: ShardDirectory, context_id: str) -> tuple[Replica, Context]:

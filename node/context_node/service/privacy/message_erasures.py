@@ -20,6 +20,7 @@ from context_node.contexts.api.errors import (
     ApiError,
     ArchiveUnavailable,
     ContextNotFound,
+    Overloaded,
     Stale,
     Unavailable,
     Unprocessable,
@@ -287,7 +288,9 @@ class MessageErasures(Operations):
         items = uncounted(context, redacted_window(context, scope, plan, rows, archived))
         # The open message may grow before the command is applied.
         sealed = [item for item in items if not item.is_message(context.meta.open_seq)]
-        return await self.loader.recounts(context, sealed)
+        with suppress(Overloaded):  # Without the vocabulary, they get upper bounds.
+            return await self.loader.recounts(context, sealed)
+        return ()
 
 
 async def _erase_past_windows(replica: Replica, context: Context, command: EraseMessage) -> int:

@@ -34,6 +34,7 @@ from context_node.messages.file_stubs import SIGN, may_have_files
 from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader, hot_history, with_patches
+from context_node.service.lookups import being_erased
 
 MESSAGES_PER_PULL = 100
 BYTES_PER_PULL = 256 << 10
@@ -258,6 +259,8 @@ class Subscription:
             upto = min(upto, max(self._notices[0][0], first))
         if (context := self._context()) is None:
             self._take((), upto)
+        elif self._replica.machine.is_hidden(context.id, context.meta):
+            raise being_erased()
         elif first > context.cold_seq:
             rows = hot_history(self._replica, context, first, upto)
             self._take(with_patches(self._replica, context, rows), upto)
