@@ -146,8 +146,7 @@ class User:
     async def _compare_past(self, api: Api, chat: Chat, version: int) -> None:
         path = f"/contexts/{chat.id}"
         lines = await api.ask("GET", f"{path}/export?branch=all")
-        everything = list(range(1, len(chat.messages) + 1))
-        chat.compare_messages([json.loads(line) for line in lines.splitlines()], everything)
+        chat.compare_messages([json.loads(line) for line in lines.splitlines()], chat.seqs())
         for file, is_kept in chat.files():
             status, content = await api.send("GET", f"{path}/files/{sha256(file).hexdigest()}")
             expect((status, content == file), (200, True) if is_kept else (404, False), "a file")
