@@ -50,7 +50,7 @@ SUSPECTS_MAX = 10_000
 
 LATE = "not archived yet"
 
-EXPORT = "/export?media=reference"
+EXPORT = "/export?media=reference&omitted=true"
 """A reference has the hash of its file, so contents need not be downloaded."""
 
 PAGE_BYTES = 1 << 20

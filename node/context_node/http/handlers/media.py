@@ -228,10 +228,15 @@ async def with_media(
 
 
 async def exported(
-    service: Service, context_id: str, has_all: bool, format: str, media: str
+    service: Service,
+    context_id: str,
+    has_all: bool,
+    format: str,
+    media: str,
+    has_omitted: bool = False,
 ) -> AsyncIterator[bytes]:
     """The chunks of `Service.export` as a client gets them. A piece may end within a line."""
-    async for chunk in service.reads.export(context_id, has_all):
+    async for chunk in service.reads.export(context_id, has_all, has_omitted):
         if format == "parts" and not may_have_files(chunk):
             yield chunk
             continue

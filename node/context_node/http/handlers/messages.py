@@ -122,7 +122,7 @@ async def get_message_by_id(
 async def export_context(call: Call, context_id: str, query: ExportQuery) -> web.StreamResponse:
     """Stream the whole history as JSON Lines."""
     has_all = query.format == "parts" if query.branch is None else query.branch == "all"
-    chunks = exported(call.service, context_id, has_all, query.format, query.media)
+    chunks = exported(call.service, context_id, has_all, query.format, query.media, query.omitted)
     return await send_lines(call, chunks, context_id)
 
 

@@ -137,6 +137,8 @@ class ExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The default is `all` for `parts`, whose messages name their parents."""
     format: Format = "parts"
     media: Media = "inline"
+    omitted: bool = False
+    """Also a tombstone for each message that a fork left out, so that no seq is missing."""
 
 
 class StreamQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

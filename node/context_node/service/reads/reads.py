@@ -134,7 +134,9 @@ class Reads(Operations):
         replica, context = await find_context(self.shards, context_id, local)
         return find_seq(replica, context, message_id)
 
-    async def export(self, context_id: str, has_all: bool = True) -> AsyncIterator[bytes]:
+    async def export(
+        self, context_id: str, has_all: bool = True, has_omitted: bool = False
+    ) -> AsyncIterator[bytes]:
         """The whole history as JSON Lines, in chunks, up to the newest message at the start;
         without `has_all` only its active branch. An error is raised instead of the first chunk,
         also if the archive would provide it. Ends if the context is purged, also if a new one gets
@@ -144,7 +146,7 @@ class Reads(Operations):
         while first <= last:
             try:
                 messages, newest = await self.export_chunk(
-                    context_id, int(view.incarnation), first, last, has_all
+                    context_id, int(view.incarnation), first, last, has_all, has_omitted
                 )
             except ContextNotFound:
                 return
@@ -154,11 +156,18 @@ class Reads(Operations):
 
     @read(On.SHARD_REPLICA)
     async def export_chunk(
-        self, context_id: str, incarnation: int, first: int, last: int, has_all: bool
+        self,
+        context_id: str,
+        incarnation: int,
+        first: int,
+        last: int,
+        has_all: bool,
+        has_omitted: bool,
     ) -> tuple[list[bytes], int]:
         """The first `EXPORT_BYTES` of the messages [first, last] of this incarnation, and the seq
         of the last of them. Without `has_all`, only messages of the branch that ends at `last`.
-        Those that a fork has omitted are left out, or an import would take them for erased ones."""
+        Those that a fork has omitted come only with `has_omitted`: an import takes them for erased
+        ones."""
         replica, context = await find_context(self.shards, context_id)
         if context.meta.incarnation != incarnation:
             raise not_found(context_id)
@@ -168,7 +177,7 @@ class Reads(Operations):
             if replica.context(context_id) is context:
                 raise AssertionError(f"messages {first} to {last} are missing")
             raise not_found(context_id)  # it was purged during the read
-        own = [row for row in rows if not context.meta.omits(row[0])]
+        own = [row for row in rows if has_omitted or not context.meta.omits(row[0])]
         return [body for _, body in with_patches(replica, context, own)], rows[-1][0]
 
 
