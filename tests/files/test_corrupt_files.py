@@ -104,10 +104,13 @@ async def test_h7_no_route_serves_a_corrupt_object(node: NodeLife, bucket: Desti
             assert [one.status for one in responses] == [503] * 6, kind
             for details in (one.json["details"] for one in responses):
                 assert (details["why"], details["sha256"]) == ("data_corrupt", digest(photo).hex())
-            streamed = await api.get(
-                "/v1/contexts/a/stream?cursor=0&media=inline", {"Accept": "text/event-stream"}
-            )
-            assert b"corrupt or missing" in streamed.body and b"base64" not in streamed.body
+            stream = api.get("/v1/contexts/a/stream?cursor=0", {"Accept": "text/event-stream"})
+            if kind in ("a flipped bit", "cut within the range"):  # Its event has begun.
+                with pytest.raises(aiohttp.ClientPayloadError):
+                    await stream
+            else:
+                body = (await stream).body
+                assert b"corrupt or missing" in body and b"base64" not in body
             await bucket.put(name, intact)
 
         assert (await api.get(path, in_range)).body == photo[CHUNK_BYTES : CHUNK_BYTES + 21]
