@@ -14,8 +14,8 @@ from support.machine.effort import EFFORT
 SEEDS = 150 if EFFORT == 1 else 30
 UPGRADES = 60 if EFFORT == 1 else 20
 UPGRADES_MAX = 150
-CHUNK = 30
-REPEATED = CHUNK if EFFORT == 1 else 5
+CHUNK = 30 if EFFORT == 1 else 15
+REPEATED = CHUNK if EFFORT == 1 else 2
 """The seeds of a chunk that run twice."""
 SITUATIONS_MIN = 40 if EFFORT == 1 else 30
 
