@@ -368,6 +368,7 @@ def test_check_linearizable_agrees_with_every_order_of_registers(seed: int) -> N
     assert min(verdicts.values()) > 500
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 @pytest.mark.parametrize("seed", seeds(10))
 def test_both_checkers_agree_with_every_order_of_a_log(seed: int) -> None:

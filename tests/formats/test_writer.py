@@ -201,6 +201,7 @@ def follow(caller: Caller, step: Callable[[int], list[Json]], steps: int) -> lis
     return messages
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", STEPS)
 def test_a_message_is_converted_a_few_times_however_long_the_window_grows(
     name: str, conversions: Counter[int]

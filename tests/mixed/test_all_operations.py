@@ -91,6 +91,7 @@ def test_h8_recall_does_not_keep_an_erased_message_inside_a_providers_summary(
     run(check())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(10))
 def test_w1_w2_w8_h8_hold_when_old_messages_come_from_the_archive(
     tmp_path: Path, seed: int

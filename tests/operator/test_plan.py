@@ -66,6 +66,7 @@ def check_goal(world: World, desired: Desired) -> None:
             assert sorted(replicas.values()) == [True] * desired.factor
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 @settings(max_examples=examples(200))
 @given(

@@ -43,6 +43,7 @@ def test_a_cluster_bears_its_load_while_a_node_is_unreachable(calculator: Any) -
         assert used["memory"] < found["memory"]
 
 
+@pytest.mark.slow
 def test_more_of_anything_never_needs_less(calculator: Any) -> None:
     load = calculator.TYPICAL["agents"]
     before = calculator.call("size", load)

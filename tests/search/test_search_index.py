@@ -29,6 +29,7 @@ def found(store: StateStore, words: list[str], first: int, last: int) -> dict[st
     return {word: sorted(rows[word]) for word in words}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_the_index_follows_appends_replacements_erasures_and_purges(
     tmp_path: Path, seed: int

@@ -100,6 +100,7 @@ class Writer:
         )
 
 
+@pytest.mark.slow
 @pytest.mark.needs_tmpfs
 def test_p10_a_node_with_a_full_disk_serves_reads_and_recovers_by_itself(small_disk: Path) -> None:
     """P10, H1, H4: writes get 503 while the disk is full, and no acknowledged one is lost. The node
@@ -210,6 +211,7 @@ def test_p10_a_full_disk_under_a_state_database_stops_writes_until_there_is_spac
     run_virtually(check())
 
 
+@pytest.mark.slow
 @pytest.mark.crash
 @pytest.mark.generated
 def test_p10_no_acknowledged_message_is_lost_after_a_failed_sync() -> None:

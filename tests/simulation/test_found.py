@@ -3,6 +3,8 @@
 import asyncio
 from typing import Any
 
+import pytest
+
 from context_node.cluster.rpc import ReportedShard
 from context_node.raft import MessageKind, peek_message
 from context_node.replication.engine import Engine
@@ -15,6 +17,7 @@ from simulation.validator import Validator
 from simulation.world import SHARDS, World, decode_raft
 
 
+@pytest.mark.slow
 def test_a_lost_announcement_of_a_snapshot_is_repeated() -> None:
     """Raft sends nothing to a follower after it has announced a snapshot to it, so the announcement
     must be repeated if it is lost."""
@@ -57,6 +60,7 @@ def test_a_lost_announcement_of_a_snapshot_is_repeated() -> None:
     assert lost
 
 
+@pytest.mark.slow
 def test_an_installed_snapshot_stays_if_the_disk_is_full_right_after() -> None:
     """The log names the new snapshot durably, and the next commit fails because the disk is full.
     The node must restart from the state that the log names."""

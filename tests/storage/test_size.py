@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from itertools import accumulate, islice, repeat
 from pathlib import Path
 
+import pytest
+
 from context_node.config.settings import MaintenanceLimits
 from context_node.contexts.api.requests import Append
 from context_node.messages.dictionary import DICTIONARY
@@ -60,6 +62,7 @@ def stored_per_byte(folder: Path, texts: Iterator[str], rounds: int, *, has_inde
     return stored / sent
 
 
+@pytest.mark.slow
 def test_without_the_search_index_messages_take_at_most_1_2_times_their_size(
     tmp_path: Path,
 ) -> None:

@@ -292,6 +292,7 @@ def test_replacing_a_replica_under_load_completes_all_requests(
     run(check())
 
 
+@pytest.mark.slow
 @pytest.mark.crash
 def test_p6_a_power_cut_during_an_install_leaves_the_old_state_or_the_new_one() -> None:
     """P6: 60 power cuts at any write or sync of the install. The node always starts, with the old

@@ -32,6 +32,7 @@ def compact(part: object) -> str:
     return msgspec.json.encode(part).decode()
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 @pytest.mark.parametrize("name", VOCABULARIES)
 @settings(max_examples=examples(400))
@@ -40,6 +41,7 @@ def test_short_text_costs_the_same_as_in_tiktoken(name: str, text: str) -> None:
     assert count_text(name, text) == whole(name, text)
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 @pytest.mark.parametrize("name", VOCABULARIES)
 @settings(max_examples=examples(250))
@@ -86,6 +88,7 @@ def test_long_compact_json_costs_the_same_as_in_tiktoken(name: str) -> None:
     assert count_text(name, text) == whole(name, text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", VOCABULARIES)
 @pytest.mark.parametrize(
     "piece", ["a", " ", "\n", "\t ", "!", "7", "\u00a0", "\u3000", "😀", "漢", "\u0301"]

@@ -20,6 +20,7 @@ PUBLISHED = make_ranks.PUBLISHED_SHA256
 OPENAI = ["o200k_base", "cl100k_base"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PUBLISHED)
 def test_the_packed_ranks_unpack_to_the_published_file_byte_for_byte(name: str) -> None:
     published = make_ranks.published(counting.unpack(packed_ranks(name)))
