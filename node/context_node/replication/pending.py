@@ -303,7 +303,8 @@ class ApplyPace:
     """Makes a node pause after each entry that has read a whole window, so that many of them take
     neither the event loop nor the memory (S1). Only the appends of other shards go on then."""
 
-    PAUSE_S = 0.001
+    PAUSE_S, LONG_PAUSE_S = 0.001, 0.02
+    """A request takes several turns of the event loop, so a large window gets the long pause."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.pauses_after: int | None = None
@@ -312,10 +313,10 @@ class ApplyPace:
         """Is called in each pause, to free memory."""
         self._loop = loop
 
-    def pause(self, shard: int) -> None:
+    def pause(self, shard: int, *, is_long: bool) -> None:
         """Such an entry of this shard was applied."""
         if self.pauses_after is None:
-            self._loop.call_later(self.PAUSE_S, self._end)
+            self._loop.call_later(self.LONG_PAUSE_S if is_long else self.PAUSE_S, self._end)
         self.pauses_after = shard
 
     def _end(self) -> None:

@@ -381,9 +381,10 @@ class Replica:
             self._on_event(self, Event("configured", command.context_id))
         elif type(command) is Compare:
             self._compared = command.mark
-        if reads_rows or self._loaded_bytes > LOADED_BYTES_MAX:
+        is_long = self._loaded_bytes > LOADED_BYTES_MAX
+        if reads_rows or is_long:
             if self._pace is not None:
-                self._pace.pause(self.shard)
+                self._pace.pause(self.shard, is_long=is_long)
             # Readers take earlier messages and windows from the database. And only a window that
             # is stored can leave memory.
             if not self.storing.locked():
