@@ -1,6 +1,7 @@
 """A user changes a cluster on a real Kubernetes under load. No acknowledged message is lost, and
 reads never go back."""
 
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -17,7 +18,9 @@ from drivers.store_cluster import Cluster
 def test_1_install_and_use(cluster: Cluster) -> None:
     """helm install, kubectl apply, an app pod that uses the DNS name, and `kubectl get`."""
     cluster.start_app("install")
-    shown = kubectl("-n", cluster.namespace, "get", "ctxc", cluster.name)
+    show = partial(kubectl, "-n", cluster.namespace, "get", "ctxc", cluster.name)
+    # Under load, a replica may be behind for a moment. The cluster stays ready.
+    shown = until("all shards are healthy", lambda: "32/32" in (table := show()) and table)
     print(shown)
     headers, row = shown.splitlines()
     assert headers.split() == [
@@ -33,7 +36,6 @@ def test_1_install_and_use(cluster: Cluster) -> None:
         "AGE",
     ]
     assert "3/3" in row
-    assert "32/32" in row
     hosts = {node.client_url.partition("://")[2] for node in view(cluster).nodes}
     peers = f"{cluster.name}-peers.{cluster.namespace}.svc:4000"
     assert hosts == {f"{cluster.pod(ordinal)}.{peers}" for ordinal in range(3)}
