@@ -168,6 +168,11 @@ class HttpLimits:
         reason="maximum size of a message without its files; larger messages take longer to count "
         "and replicate",
     )
+    preamble_bytes_max: int = setting(
+        256 * KIB, group=LIMITS, unit="bytes", low=KIB, high=MIB,
+        reason="maximum size of the instructions of a context or a policy, and of its tools, as "
+        "JSON; a policy is copied to every shard, so larger ones delay other requests",
+    )
     file_bytes_max: int = setting(
         32 * MIB, group=LIMITS, unit="bytes", low=KIB, high=128 * MIB,
         reason="maximum size of a file in a message, such as an image; the body of an append may "

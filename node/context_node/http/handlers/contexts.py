@@ -281,10 +281,10 @@ def _checked_preamble(
     if value is None:
         return b""
     data = encode_json(value)
-    if len(data) > limits.message_bytes_max:
+    if len(data) > limits.preamble_bytes_max:
         raise TooLarge(
-            f"{field} has {len(data)} bytes; at most {limits.message_bytes_max} are allowed, as for"
-            " a message.",
+            f"{field} has {len(data)} bytes; at most {limits.preamble_bytes_max} are allowed."
+            " Shorten it, or raise the setting preamble_bytes_max.",
             field=field,
             bytes=len(data),
         )

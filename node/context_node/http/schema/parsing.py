@@ -66,7 +66,7 @@ PATH_CHARACTERS_MAX = 200
 CONTAINERS_MAX = 400_000
 """Maximum number of opening brackets in one body, including those in strings. It prevents millions
 of empty lists, which would block the event loop for seconds."""
-BATCH_PARTS_MAX = 16_000
+BATCH_PARTS_MAX = 8_000
 """Maximum number of parts of all messages in one request. In memory, a short part takes about
 thirty times the size of its JSON."""
 
