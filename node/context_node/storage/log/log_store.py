@@ -20,6 +20,7 @@ removed replica, of a shard's earlier data, and truncated or voided entries. Any
 not fit raises `StorageCorrupt` with the number of the batch.
 """
 
+import math
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -49,6 +50,9 @@ from context_node.storage.log.records import (
 DELETES_PER_COMMIT = 32
 """Maximum number of dead batches that one commit deletes. It bounds how long a truncation slows
 down the commits after it."""
+
+DELETED_BYTES_PER_COMMIT = 4 << 20
+"""The same for their size, because SQLite overwrites them. One batch may exceed it."""
 
 _SHARDS = (
     "SELECT shard, replica_id, generation, term, vote, commit_index, truncated_index,"
@@ -80,6 +84,8 @@ class LogStore:
         self._spans: dict[int, ShardSpans] = {}
         self._counts = BatchCounts()
         self._dead: deque[int] = deque()
+        self._large: dict[int, int] = {}
+        """The sizes of large batches since the start."""
         self._next_batch = 0
 
     # --- start --------------------------------------------------------------------------------
@@ -156,6 +162,8 @@ class LogStore:
         )
         self._file.bind("INSERT INTO batches VALUES(?,?)", (number, row))
         self._next_batch += 1
+        if len(row) > DELETED_BYTES_PER_COMMIT // DELETES_PER_COMMIT:
+            self._large[number] = len(row)
         self._counts.add(number, len(records))
         for slot, ((shard, _record), bounds) in enumerate(zip(records, checked, strict=True)):
             if freed := self._spans[shard].append(number, slot, bounds):
@@ -231,7 +239,7 @@ class LogStore:
         the store until then. Raises `StorageError`, and the store is poisoned then (P10)."""
         self._file.check_usable()
         if self._file.has_open_transaction:
-            self._delete_dead(DELETES_PER_COMMIT)
+            self._delete_dead(DELETES_PER_COMMIT, DELETED_BYTES_PER_COMMIT)
         return self._file.seal()
 
     def synced(self, error: BaseException | None = None) -> None:
@@ -350,9 +358,13 @@ class LogStore:
     def _release(self, batches: Sequence[int]) -> None:
         self._dead.extend(batch for batch in batches if self._counts.release(batch))
 
-    def _delete_dead(self, batches_max: int) -> bool:
+    def _delete_dead(self, batches_max: int, bytes_max: float = math.inf) -> bool:
         """Delete dead batches in the open transaction. Returns whether there were any."""
-        dead = [(batch,) for batch in islice(self._dead, batches_max)]
+        dead: list[tuple[int]] = []
+        for batch in islice(self._dead, batches_max):
+            dead.append((batch,))
+            if (bytes_max := bytes_max - self._large.pop(batch, 0)) <= 0:
+                break
         if dead:
             self._file.bind_many("DELETE FROM batches WHERE batch=?", dead)
         for _ in dead:
