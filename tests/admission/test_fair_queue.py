@@ -212,3 +212,30 @@ def test_a_very_large_body_waits_rather_than_take_the_room_of_small_requests() -
     assert large and small and not queue.is_too_much(large)
     queue.hold(small, 30 * MIB)  # Its length was not announced.
     assert queue.is_too_much(small)
+
+
+@pytest.mark.parametrize(("turn_s", "passes"), [(0.002, False), (0.1, True)])
+def test_a_light_flow_passes_the_queue_only_while_turns_are_long(
+    turn_s: float, passes: bool
+) -> None:
+    queue = FairQueue(LIMITS)
+    heavy = [queue.arrive(("heavy", Lane.WRITES), 0, 0.0) for _ in range(2)]
+    assert queue.try_run(heavy[0], 0.0)
+    light = queue.arrive(("light", Lane.READS), 0, turn_s)
+    assert not queue.try_run(light, turn_s)
+
+    assert queue.try_overtake(light, turn_s) == passes
+    assert not queue.try_overtake(heavy[1], turn_s)
+
+
+def test_requests_that_grow_after_their_start_leave_room_for_other_flows() -> None:
+    queue = FairQueue(LIMITS)
+    exports = [queue.arrive(("heavy", Lane.READS), 0, 0.0) for _ in range(50)]
+    assert all(queue.try_run(each, 0.0) for each in exports)
+
+    for each in exports:
+        if queue.may_grow(each, 4 * MIB):
+            queue.hold(each, 4 * MIB)
+
+    assert queue.held_bytes > 16 * MIB
+    assert queue.try_run(queue.arrive(("light", Lane.READS), 0, 0.0), 0.0)

@@ -10,10 +10,12 @@ from context_node.admission.scheduler import (
     THREADS_PER_FLOW_MAX,
     Admission,
     Lane,
+    hold_body,
     in_thread,
     next_caller,
     next_slice,
     reserve_memory,
+    wait_to_hold,
 )
 from context_node.config.settings import MIB, AdmissionLimits
 from context_node.contexts.api.errors import Overloaded
@@ -163,3 +165,14 @@ async def test_a_request_does_not_wait_for_the_memory_of_its_own_body() -> None:
         await reserve_memory(30 * MIB)
 
     assert admission.refused == 0
+
+
+async def test_a_new_size_of_a_body_replaces_the_earlier_one() -> None:
+    admission = Admission(AdmissionLimits(in_flight_bytes_max=16 * MIB))
+
+    with await admission.admit(("app", Lane.READS)) as request:
+        for size in (MIB, 2 * MIB, 5 * MIB):
+            hold_body(size)
+        assert request.body_bytes == 5 * MIB
+        await asyncio.wait_for(wait_to_hold(8 * MIB), 30)  # It does not wait for itself.
+        assert request.body_bytes == 8 * MIB

@@ -36,6 +36,9 @@ REST_TURNS = 2
 Fewer than the log's `QUIET_TURNS`: its batch stays open."""
 LONG_REST_TURNS = 10
 """The same while a light flow has a request in progress. The log's batch closes."""
+LONG_TURN_S, OVERTAKERS_MAX = 0.02, 4
+"""Length of a turn after which so many light flows may start a small request without the queue.
+The queue takes two more turns, and under large writes those are long too."""
 BURST_FACTOR, OVERLOAD_FACTOR, WAIT_MAX_FACTOR = 4, 0.2, 10
 """Multiples of `queue_wait_s`: how long requests may wait in a burst, in a flow whose queue has
 stayed long, and at all."""
@@ -125,10 +128,12 @@ class Ticket:
 
 
 class FairQueue:
-    """The caller's duties for each request: `arrive`; `try_run`, and if that fails `wait` and
-    `try_run` again whenever `next_turn` names the request; the same before each later slice;
-    `leave`. It calls `next_turn` once in each turn of the event loop while `is_busy`, and from time
-    to time while requests wait. Times are monotonic seconds."""
+    """The caller's duties for each request: `arrive`; `try_run` or `try_overtake`, and if these
+    fail `wait` and `try_run` again whenever `next_turn` names the request; the same before each
+    later slice, without `try_overtake`; `leave`.
+
+    It calls `next_turn` once in each turn of the event loop while `is_busy`, and from time to time
+    while requests wait. Times are monotonic seconds."""
 
     def __init__(self, limits: AdmissionLimits) -> None:
         self.held_bytes = 0
@@ -159,6 +164,11 @@ class FairQueue:
         self._rest_turns = 0
         self._light: Ticket | None = None
         """The newest request in progress that overtook others as the only one of its flow."""
+        self._turn_ended_s = math.inf
+        """When the last turn ended, if requests were waiting."""
+        self._had_long_turn = False
+        self._overtakers = 0
+        """Number of requests that have passed the queue in this turn."""
 
     def flow(self, id: FlowId) -> Flow:
         """The flow with this id. It may be forgotten while it has no requests and no memory."""
@@ -189,6 +199,22 @@ class FairQueue:
             if flow.tickets == 1 and flow.spent_s <= self._floor_s and self._backlogged:
                 self._light = ticket
         self._run(ticket, now_s)
+        return True
+
+    def try_overtake(self, ticket: Ticket, now_s: float) -> bool:
+        """Let a request start that has just arrived and could not run, if turns are long and its
+        flow would be called first anyway."""
+        flow, is_overdue = ticket.flow, now_s - self._slice_ends_s > LONG_TURN_S
+        is_long = self._had_long_turn or (self._running is not None and is_overdue)
+        is_light = flow.tickets == 1 and flow.spent_s <= self._floor_s
+        is_small = ticket.is_new and ticket.body_bytes <= REQUEST_BYTES
+        has_room = self._overtakers < OVERTAKERS_MAX and self._fits(ticket)
+        if not (is_long and is_light and is_small and has_room):
+            return False
+        self._overtakers += 1
+        flow.spent_s = self._floor_s + SLICE_S
+        ticket.is_new = False
+        self.hold(ticket, REQUEST_BYTES + ticket.body_bytes)
         return True
 
     def wait(self, ticket: Ticket) -> bool:
@@ -235,6 +261,12 @@ class FairQueue:
         ticket.flow.held_bytes += size
         self.held_bytes += size
 
+    def may_grow(self, ticket: Ticket, size: int) -> bool:
+        """Whether a request that has started may hold `size` more bytes, by the rule for new ones.
+        One request of each flow always may."""
+        flow, free = ticket.flow, self._limits.in_flight_bytes_max - self.held_bytes
+        return flow.held_bytes <= flow.tickets * REQUEST_BYTES or flow.held_bytes + 2 * size <= free
+
     def is_too_much(self, ticket: Ticket) -> bool:
         """Whether a request has turned out so large that it should not have started yet."""
         bytes_max, own = self._limits.in_flight_bytes_max, ticket.held_bytes
@@ -258,6 +290,8 @@ class FairQueue:
         refused."""
         if self._running is not None:
             self._end_slice(now_s)
+        self._had_long_turn, self._overtakers = now_s - self._turn_ended_s > LONG_TURN_S, 0
+        self._turn_ended_s = now_s if self._backlogged else math.inf
         if not self._backlogged:
             self.is_busy = self._is_contended = False
             self._rest_turns = 0
@@ -396,7 +430,7 @@ class Admission:
         memory, and is not refused."""
         now_s = self.clock()
         ticket = self.queue.arrive(flow, body_bytes, now_s, is_new)
-        if self.queue.try_run(ticket, now_s):
+        if self.queue.try_run(ticket, now_s) or self.queue.try_overtake(ticket, now_s):
             self._schedule_turn()
         else:
             try:
@@ -566,6 +600,11 @@ async def in_thread(work: Callable[P, Result], *args: P.args, **kwargs: P.kwargs
         return await asyncio.to_thread(work, *args, **kwargs)
 
 
+async def in_thread_if(is_slow: bool, work: Callable[[], Result]) -> Result:
+    """The result of `work`. For quick work, a change to a thread and back would cost more."""
+    return await in_thread(work) if is_slow else work()
+
+
 def thread_job() -> AbstractAsyncContextManager[None]:
     """Hold this around work in a thread. Then no flow takes all threads, or starts requests faster
     than its threads finish them."""
@@ -599,8 +638,16 @@ async def reserve_memory(size: int) -> None:
 def hold_body(size: int) -> None:
     """Correct the size of this request's body, once it is read and decompressed."""
     if (request := _current()) is not None:
-        ticket = request.ticket
-        request.admission.queue.hold(ticket, size - ticket.body_bytes)
+        request.admission.queue.hold(request.ticket, size - request.body_bytes)
+
+
+async def wait_to_hold(size: int) -> None:
+    """`hold_body` for a response that has begun and cannot be refused: it waits for the memory."""
+    hold_body(0)
+    while size and (request := _current()):
+        if request.admission.queue.may_grow(request.ticket, size):
+            return hold_body(size)
+        await asyncio.sleep(POLL_S)
 
 
 def grow_body(size: int) -> None:

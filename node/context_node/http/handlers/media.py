@@ -22,7 +22,7 @@ from aiohttp import web
 from msgspec import UNSET
 
 from context_node import formats
-from context_node.admission.scheduler import hold_body, in_thread
+from context_node.admission.scheduler import COPIES, hold_body, in_thread, wait_to_hold
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.views import Page, TrialResult, WindowChange
 from context_node.contexts.window.items import FileRef
@@ -34,6 +34,7 @@ from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import SIGN, file_keys, inline_bytes, may_have_files
 from context_node.security.key_format import Scope
 from context_node.service.files.files import AHEAD_FILES_MAX, PIECE_BYTES, file_not_found
+from context_node.service.reads.reads import EXPORT_BYTES
 from context_node.service.service import Service
 from context_node.service.streams.subscriptions import shown
 
@@ -236,7 +237,10 @@ async def exported(
     has_omitted: bool = False,
 ) -> AsyncIterator[bytes]:
     """The chunks of `Service.export` as a client gets them. A piece may end within a line."""
+    # An export can last long, so its chunk and the files that it reads ahead count as its memory.
+    await wait_to_hold(COPIES * EXPORT_BYTES)
     async for chunk in service.reads.export(context_id, has_all, has_omitted):
+        hold_body(held := COPIES * len(chunk))
         if format == "parts" and not may_have_files(chunk):
             yield chunk
             continue
@@ -247,8 +251,7 @@ async def exported(
         if keys and media == "reference":
             lines = await in_thread(list, (for_clients(line, keys, context_id) for line in lines))
         chunk = b"".join([line + b"\n" for line in lines])
-        # An export can last long, so the files that it reads ahead count as its request's memory.
-        hold_body(min(inline_bytes(chunk, keys), AHEAD_FILES_MAX * PIECE_BYTES))
+        hold_body(held + min(inline_bytes(chunk, keys), AHEAD_FILES_MAX * PIECE_BYTES))
         async for piece in await with_media(service, context_id, chunk, keys, "inline"):
             yield piece
 
