@@ -1,16 +1,19 @@
 """The promises hold where features meet. `support.nodes.mixed_operations` has the operations."""
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import HealthCheck, Phase, example, given, settings
 from hypothesis import strategies as st
 
+from context_node.replication import replica
 from contextstore import AsyncStore
 from support.archive.postgres import postgres_server
 from support.machine.effort import EFFORT, seeds
@@ -20,6 +23,7 @@ from support.nodes.http_api import http_api
 from support.nodes.mixed_operations import POLICIES, Chats
 from support.nodes.restored_nodes import back_up, restore
 from support.nodes.running_nodes import NodeLife, life, run
+from support.raft.entry_tape import EntryTape
 
 pytestmark = pytest.mark.generated
 
@@ -69,6 +73,36 @@ async def live_and_move(folder: Path, seed: int) -> None:
 def test_w1_w2_w8_h8_hold_after_any_operation_and_after_a_restore(seed: int) -> None:
     with TemporaryDirectory() as folder:
         run(live_and_move(Path(folder), seed))
+
+
+@pytest.mark.parametrize("seed", seeds(4))
+def test_w5_commands_have_the_same_effect_on_a_copy_of_the_state_machine(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    """Every window counts as long here. The tape applies the same entries without a copy."""
+    small = {"LONG_ITEMS": 1, "STEP_ITEMS": 2, "CARRIED_BYTES_MAX": 0, "UNPREPARED_BYTES_MAX": 0}
+    for module in [each for name, each in sys.modules.items() if name.startswith("context_node.")]:
+        for name in small.keys() & vars(module).keys():
+            monkeypatch.setattr(module, name, small[name])
+    tape, adopted = EntryTape(), Mock(wraps=replica.adopt)
+    monkeypatch.setattr(replica, "adopt", adopted)
+
+    async def check() -> None:
+        with tape.running():
+            node = await life(tmp_path).start()
+            async with served(node, lambda: forget(node)) as chats:
+                await chats.begin(seed)
+                await take_steps(chats, Random(seed), STEPS)
+            await node.flush_all()
+            digests = {one.shard: one.store.digest() for one in node.replicas}
+            await node.stop()
+        assert {
+            shard: tape.digest(shard, own.applied_index) for shard, own in digests.items()
+        } == digests
+
+    run(check())
+
+    assert adopted.call_count > STEPS // 10
 
 
 def test_h8_recall_does_not_keep_an_erased_message_inside_a_providers_summary(

@@ -37,7 +37,7 @@ BUGS = {
     "a fork keeps the counts of an earlier model": Bug(
         "W1",
         1,
-        "to_extents(recounted_items(items, await self.recounts(context, items)))",
+        "to_extents(await in_thread_if(len(items) > LONG_ITEMS, recount))",
         "extents",
     ),
     "messages that return after an erasure keep the counts of an earlier model": Bug(

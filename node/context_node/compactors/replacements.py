@@ -24,6 +24,7 @@ from typing import Any
 import msgspec
 
 from context_node import formats, tokens
+from context_node.admission.scheduler import in_thread_if
 from context_node.compactors.calls import (
     RESPONSE_BYTES_MAX,
     HttpCalls,
@@ -34,7 +35,7 @@ from context_node.compactors.calls import (
     stop_child,
     time_limit,
 )
-from context_node.compactors.scheduler import CompactorRun, in_thread_if
+from context_node.compactors.scheduler import CompactorRun
 from context_node.contexts.api.errors import Overloaded
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.compaction.compactors import Plugin, Summarize, Webhook

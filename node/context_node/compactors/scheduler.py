@@ -23,6 +23,7 @@ from typing import TypeVar, cast
 import msgspec
 from msgspec.structs import asdict
 
+from context_node.admission.scheduler import in_thread_if
 from context_node.contexts.api.errors import ApiError, accepted
 from context_node.contexts.api.requests import TakeRanges
 from context_node.contexts.api.results import Begun
@@ -316,6 +317,7 @@ class Scheduler:
         if found is None:
             return None
         context, plan, compactor = found
+        await replica.load_window(context.id)
         version = context.meta.version
         # Items never change, but the window gets more of them.
         window = context.window.copy()
@@ -425,11 +427,6 @@ class Scheduler:
 def is_full(taken: Sequence[TakenRange], limit: int) -> bool:
     """Whether a worker has as many ranges as one response may have."""
     return len(taken) >= limit or sum(len(one.messages) for one in taken) >= TAKEN_BYTES_MAX
-
-
-async def in_thread_if(is_slow: bool, work: Callable[[], T]) -> T:
-    """The result of `work`. For quick work, a change to a thread and back would cost more."""
-    return await asyncio.to_thread(work) if is_slow else work()
 
 
 async def _read_run(

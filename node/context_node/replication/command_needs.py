@@ -1,10 +1,17 @@
 """What a command needs: free space before it is proposed, and stored data before it is applied."""
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Any
 
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.api.results import CommandResult
+from context_node.contexts.apply.references import (
+    Returning,
+    has_references,
+    referred,
+    with_messages,
+)
 from context_node.contexts.shard.audit import NoteCall
 from context_node.contexts.shard.changes import NOTHING_FOUND, REWRITES_MAX, Changes, Found, rowid
 from context_node.contexts.shard.cluster_state import ClusterCommand
@@ -33,6 +40,7 @@ from context_node.contexts.shard.commands import (
     SwitchBranch,
     Tombstone,
     UseArchive,
+    returning,
 )
 from context_node.contexts.shard.context import BodyInfoRow, Context, IdRow, Rows, read_context
 from context_node.contexts.shard.file_state import EndUpload, FileCommand, MoveFile, StoreChunk
@@ -118,9 +126,23 @@ def needs_stored_rows(command: Command, state: ShardState) -> bool:
     # After a reset, a pending deletion of old keys would take new ones.
     if isinstance(command, EraseMessage | FinishLoad | ResetClock):
         return True
+    if returning(command) and has_references(command):
+        return True
     # The contexts of a backup are only in the database.
     is_closed = state.restore.is_running
     return is_closed and bool(state.changes.loaded) and not isinstance(command, LoadRows)
+
+
+def without_references(
+    command: Command, context_of: Callable[[str], Context | None], store: StateStore
+) -> Command:
+    """The command with the messages that it refers to. Raises `RowsGone`."""
+    if isinstance(command, Returning) and has_references(command):
+        context = context_of(command.context_id)
+        if context is not None:
+            rows = partial(store.messages, context.ordinal)
+            return with_messages(command, list(referred(command, context, rows)))
+    return command
 
 
 def found_for(

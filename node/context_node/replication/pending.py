@@ -311,6 +311,8 @@ class ApplyPace:
         """The shard of that entry, during a pause."""
         self.on_pause: Callable[[], None] = lambda: None
         """Is called in each pause, to free memory."""
+        self.copying = asyncio.Lock()
+        """Held during `Replica.on_copy` for a long window, which takes much memory."""
         self._loop = loop
 
     def pause(self, shard: int, *, is_long: bool) -> None:

@@ -9,18 +9,21 @@ Invariant: `machine.changes` contains exactly the changes of the entries after `
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
+from contextvars import Context as TaskContext
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 import msgspec
 
-from context_node.admission.scheduler import room_bytes
+from context_node.admission.scheduler import next_slice, room_bytes
 from context_node.contexts.api.errors import Overloaded, StorageLimitExceeded, Unavailable
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.api.views import Totals
-from context_node.contexts.apply.machine import Machine
+from context_node.contexts.apply.long_windows import WindowCommand, has_long_window
+from context_node.contexts.apply.machine import CommandOutcome, Machine
+from context_node.contexts.apply.references import Returning, by_reference
 from context_node.contexts.shard.commands import (
     NEWEST,
     AppendMessages,
@@ -32,8 +35,16 @@ from context_node.contexts.shard.commands import (
     command_revision,
     decode_command,
     encode_command,
+    returning,
 )
-from context_node.contexts.shard.context import BodyInfoRow, Context, Rows, RowsGone
+from context_node.contexts.shard.context import (
+    LONG_ITEMS,
+    BodyInfoRow,
+    Context,
+    Rows,
+    RowsGone,
+    WindowLoad,
+)
 from context_node.contexts.shard.shard_state import Event
 from context_node.contexts.window.ranges import Range
 from context_node.raft import (
@@ -54,6 +65,14 @@ from context_node.replication.command_needs import (
     load_context,
     may_have_erased_text,
     needs_stored_rows,
+    without_references,
+)
+from context_node.replication.copies import (
+    MachineCopy,
+    Result,
+    adopt,
+    items_in_memory,
+    work_on_copy,
 )
 from context_node.replication.disk_room import DiskRoom
 from context_node.replication.pending import (
@@ -77,6 +96,9 @@ DEFER_S = 0.002
 
 LOADED_BYTES_MAX = 1 << 20
 """Size of the messages that entries may load in a row before other work has its turn."""
+
+FLUSH_PREPARATIONS = 3
+"""How often a flush is prepared while more changes arrive. Then it holds them up."""
 
 SCANNED_AT_ONCE = 200
 """Number of contexts that a scan yields before other tasks run."""
@@ -185,7 +207,11 @@ class Replica:
         """The mark of the `Compare` that was just applied."""
         self.deferred: Sequence[CommittedEntry] = ()
         """Committed entries that wait, because the first needs a flush and a worker uses the
-        database, or for the end of a pause (`ApplyPace`)."""
+        database, for the end of a pause (`ApplyPace`), or for `_applying`."""
+        self._waiting: Command | None = None
+        """The command of the first of them."""
+        self._applying: asyncio.Task[tuple[Machine, CommandOutcome] | None] | None = None
+        """Applies that command to a copy of the state machine."""
         self.ticks = 0
         """Ticks that this replica has received."""
         self.announced = SnapshotAnnouncements(group)
@@ -222,6 +248,8 @@ class Replica:
                 f"{type(command).__name__} is of revision {revision}, above the feature level"
                 f" {self.level()}"
             )
+        if returning(command) and isinstance(command, Returning):
+            command = by_reference(command, self.context(command.context_id))
         data = encode_command(command)
         if not isinstance(command, MakesRoom):
             self.room.check(command, len(data))
@@ -355,21 +383,26 @@ class Replica:
     def _apply_command(self, index: int, term: int, data: bytes, proposal: Proposal | None) -> bool:
         """Returns False, with nothing changed, if the command must wait."""
         is_own = proposal is not None and proposal.term == term
-        command = proposal.command if proposal is not None and is_own else self._decode(data)
-        after = None if self._pace is None else self._pace.pauses_after
-        if after is not None and (after == self.shard or type(command) is not AppendMessages):
-            return False
+        command = self._waiting or (proposal.command if proposal and is_own else self._decode(data))
         reads_rows = needs_stored_rows(command, self.machine)
-        if reads_rows:
-            if self.storing.locked():
-                return False
-            self.flush()
-        found = found_for(command, self.machine, self.context, self.store)
+        if self._must_wait(index, command, reads_rows=reads_rows):
+            self._waiting = command
+            return False
+        copied = None if self._applying is None else self._applying.result()
+        self._applying = self._waiting = None
         if not is_own:
             self.room.charge(command, len(data))
+        if reads_rows:
+            self.flush()
+        recorded = len(self.machine.changes.audit)
+        if copied is None:
+            whole = without_references(command, self.context, self.store) if reads_rows else command
+            found = found_for(whole, self.machine, self.context, self.store)
+            result, event = self.machine.apply(index, whole, found)
+        else:
+            adopt(self.machine, copied[0])
+            result, event = copied[1]
         audit = self.machine.changes.audit
-        recorded = len(audit)
-        result, event = self.machine.apply(index, command, found)
         if len(audit) > recorded and is_own and self.shard != SYSTEM_SHARD:
             for erasure in audit[recorded:]:
                 log_erasure(*erasure)
@@ -381,18 +414,49 @@ class Replica:
             self._on_event(self, Event("configured", command.context_id))
         elif type(command) is Compare:
             self._compared = command.mark
-        is_long = self._loaded_bytes > LOADED_BYTES_MAX
+        is_long = copied is not None or self._loaded_bytes > LOADED_BYTES_MAX
         if reads_rows or is_long:
             if self._pace is not None:
                 self._pace.pause(self.shard, is_long=is_long)
             # Readers take earlier messages and windows from the database. And only a window that
             # is stored can leave memory.
-            if not self.storing.locked():
+            if reads_rows or not (self.storing.locked() or self._flush_work()):
                 self.applied_index, self.applied_term = index, term
                 self.flush()
         if proposal is not None and is_own and not proposal.result.done():
             proposal.result.set_result(result)
         return True
+
+    def _must_wait(self, index: int, command: Command, *, reads_rows: bool) -> bool:
+        """Begins `_applying` if the command would hold the event loop."""
+        if self._pace is not None:
+            after = self._pace.pauses_after
+            if after is not None and (after == self.shard or type(command) is not AppendMessages):
+                return True
+            if self._applying is None and isinstance(command, WindowCommand):
+                context = self.context(command.context_id)
+                if has_long_window(self.machine, context, command) or (
+                    reads_rows and self._flush_work()
+                ):
+                    # It is no part of the request in whose callback the entry was committed.
+                    work = self._apply_to_copy(index, command)
+                    self._applying = self._loop.create_task(work, context=TaskContext())
+        is_applying = self._applying is not None and not self._applying.done()
+        return is_applying or (reads_rows and self.storing.locked())
+
+    async def _apply_to_copy(
+        self, index: int, command: WindowCommand
+    ) -> tuple[Machine, CommandOutcome] | None:
+        """None after any error. The command is then applied as usual, and meets it again. The task
+        is never cancelled: the database must stay open for its thread."""
+        try:
+            return await self.on_copy(
+                command.context_id,
+                lambda copy: (copy.machine, copy.apply(index, command)),
+                is_long=True,
+            )
+        except Exception:
+            return None
 
     def _decode(self, data: bytes) -> Command:
         """Decode the command of an entry. Raises `NewerRevision` for one that this version does not
@@ -517,6 +581,26 @@ class Replica:
             context = load_context(context_id, self.machine, self.store, self.rows)
         return context
 
+    async def load_window(self, context_id: str) -> None:
+        """Read the items of a long window in steps. Call this directly before work on all of them.
+        Raises `RowsGone`."""
+        load = WindowLoad()
+        while (context := self.context(context_id)) is not None and not load.step(context):
+            await next_slice()
+
+    async def on_copy(
+        self, context_id: str, job: Callable[[MachineCopy], Result], *, is_long: bool = False
+    ) -> Result:
+        """The result of a job that gets a copy of the state machine with this context. It runs in a
+        thread if it `is_long`, or the context is. Raises as `stored`, and what the job raises."""
+        context = self.context(context_id)
+        is_long |= context is not None and context.meta.last_seq > LONG_ITEMS
+        async with self._pace.copying if is_long and self._pace else nullcontext(), self.storing:
+            await self._store_all()
+            items = items_in_memory(self.context(context_id))
+            work = partial(work_on_copy, self.store, context_id, items, job)
+            return await asyncio.to_thread(work) if is_long else work()
+
     async def scan(self) -> AsyncIterator[Context | ContextRow]:
         """Each context at least once: from memory, or else its row. Other tasks run in between.
         Raises `StorageError`."""
@@ -579,18 +663,31 @@ class Replica:
         if self.failure is None and not self.has_changes:
             return
         async with self.storing:
-            if self.failure is not None:
-                raise Unavailable(self.failure)
-            try:
-                self.flush()
-            except StorageError as error:
-                self._on_storage_error(error)
-                if isinstance(error, StorageCorrupt):
-                    raise
-                raise Unavailable(
-                    "The disk refuses a write that this read needs; try again later.",
-                    retry_after_s=1,
-                ) from error
+            await self._store_all()
+
+    async def _store_all(self) -> None:
+        await self.prepare_flush()
+        if self.failure is not None:
+            raise Unavailable(self.failure)
+        try:
+            self.flush()
+        except StorageError as error:
+            self._on_storage_error(error)
+            if isinstance(error, StorageCorrupt):
+                raise
+            raise Unavailable(
+                "The disk refuses a write that this read needs; try again later.", retry_after_s=1
+            ) from error
+
+    async def prepare_flush(self) -> None:
+        """Do most of the work of a large flush in a thread. The caller holds `storing`."""
+        for _ in range(FLUSH_PREPARATIONS):
+            if (work := self._flush_work()) is None:
+                return
+            await asyncio.to_thread(work)
+
+    def _flush_work(self) -> Callable[[], None] | None:
+        return self.store.prepared.work_for(self.machine.changes)
 
     def flush(self) -> None:
         """Write applied changes to the state database, in one transaction with the applied index.

@@ -16,7 +16,7 @@ import msgspec
 from msgspec import UNSET
 
 from context_node import tokens
-from context_node.admission.scheduler import gather_all, reserve_memory, take_turn
+from context_node.admission.scheduler import gather_all, in_slices, reserve_memory, take_turn
 from context_node.contexts.api.errors import (
     ApiError,
     InvalidPolicy,
@@ -136,11 +136,11 @@ class NamedPolicies(Operations):
         system = self.shards.replica(SYSTEM_SHARD)
         await system.read_barrier()
         await reserve_memory(sum(one.record.size_bytes for one in system.machine.policies.values()))
-        return [
+        return await in_slices(
             _view(policy.record)
             for _, policy in sorted(system.machine.policies.items())
             if not policy.record.deleted
-        ]
+        )
 
     async def reconcile(self) -> None:
         """Copy every policy to the shards that lack it: the node may have stopped between a PUT and

@@ -221,9 +221,9 @@ MUTANTS = (
         (
             (
                 REPLICA,
-                "        found = found_for(command, self.machine, self.context, self.store)\n",
-                "        found = found_for(command, self.machine, self.context, self.store)\n"
-                "        found = found if self.group.is_leader else type(found)()\n",
+                "            found = found_for(whole, self.machine, self.context, self.store)\n",
+                "            found = found_for(whole, self.machine, self.context, self.store)\n"
+                "            found = found if self.group.is_leader else type(found)()\n",
             ),
         ),
     ),

@@ -28,6 +28,9 @@ class _Leader(HistoryReader):
     async def stored(self) -> None:
         self._shard.flush()
 
+    async def load_window(self, context_id: str) -> None:
+        """The machine loads a window when it needs it."""
+
     async def stored_messages(
         self, replica: object, context: Context, ranges: Iterable[Range]
     ) -> list[StoredMessage]:

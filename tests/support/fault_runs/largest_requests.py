@@ -77,7 +77,7 @@ class LargestRequests:
         self._items = options.window_items_max
         self._count = count
         self._message_bytes = self._limits.message_bytes_max - SLACK_BYTES
-        self._policy_count = POLICIES_BYTES_MAX // (2 * self._limits.message_bytes_max)
+        self._policy_count = POLICIES_BYTES_MAX // (2 * self._limits.preamble_bytes_max)
         self._wide_count = WINDOW_BYTES_MAX // self._limits.message_bytes_max - 1
 
     def cases(self) -> list[Case]:
@@ -131,7 +131,12 @@ class LargestRequests:
         add("putPolicy", "tools", "", body=policy, name=policy_name)
         add("getPolicy", "tools", "policies", name=policy_name)
         add("listPolicies", "tools", "policies")
-        add("deletePolicy", "tools", "policies", name=lambda n: policy_name(n) if n < 3 else "p-#")
+        add(
+            "deletePolicy",
+            "tools",
+            "policies",
+            name=lambda n: policy_name(n) if n < self._policy_count else "p-#",
+        )
 
         new = "create=true"
         add("appendMessages", "large", "", new, lambda _: self._large_batch, id="large-#")
@@ -156,9 +161,10 @@ class LargestRequests:
         add("resetClock", "", "many", body='{{"now_ms": {now_ms}}}', shard=0)
         add("getAudit", "", "many", "limit=1000")
 
-        for state in ("long", "wide"):
+        for state, last_seq in (("long", items - 100), ("wide", self._wide_count - 1)):
+            past = f"at_version={last_seq // (limits.batch_messages_max if state == 'long' else 3)}"
             add("getWindow", state, state, "format=anthropic", id=state)
-            add("getWindow", f"{state}, past", state, "at_version=2&explain=true", id=state)
+            add("getWindow", f"{state}, past", state, f"{past}&explain=true", id=state)
             add("getWindow", f"{state}, fitted", state, "model=gpt-4o&format=openai", id=state)
             add("appendMessages", f"{state}, step", state, body=step, id=state)
             add("compactContext", f"{state}, dry run", state, body=dry_run, id=state)
@@ -167,7 +173,7 @@ class LargestRequests:
             add("searchContext", state, state, f"q={words}&limit=100", id=state)
             add("exportContext", state, state, "format=openai", id=state)
             add("streamContext", state, state, id=state)
-            add("forkContext", state, state, body={"seq": 2}, id=state)
+            add("forkContext", state, state, body={"seq": last_seq}, id=state)
         add("getMessages", "", "deep", f"{page}&format=anthropic", id="deep")
         add("getTail", "", "deep", page, id="deep")
         add("getMessageById", "", "wide", "format=openai", id="wide", message_id="m1")
@@ -189,6 +195,7 @@ class LargestRequests:
             body=lambda n: {"head": self._wide_count - n % 2},
             id="wide",
         )
+        add("compactContext", "wide, rebuild", "wide", body={"rebuild": True}, id="wide")
         add("compactContext", "replace", "wide", body=lambda _: self._replacement, id="wide")
 
         add("getMessages", "branches", "branches", f"{page}&branch=all", id="branches")
@@ -202,10 +209,12 @@ class LargestRequests:
         add("reportUsage", "", "forks", body={"usage": {"input_tokens": WINDOW_TOKENS}}, id=fork)
         add("putContext", "recount", "forks", body={"recount": True}, id=fork)
         add("pinMessage", "each its own", "forks", id=fork, seq=items // 2)
+        add("putContext", "another model", "forks", body={"tokenizer": "cl100k_base"}, id=fork)
         add("switchBranch", "each its own", "forks", body={"head": items - 100}, id=fork)
         add("compactContext", "each its own", "forks", body={"rebuild": True}, id=fork)
         add("eraseMessage", "", "forks", id="long", seq=lambda n: items // 2 + n % 3)
         add("eraseMessageById", "", "forks", id=fork, message_id=f"m{items - 200}")
+        add("appendMessages", "evicting", "forks", body=lambda _: self._full_batch, id=fork)
         add("deleteContext", "", "forks", "purge=true", id=fork)
 
         add("restoreContext", "", "", body=lambda n: self._part(f"load-{n}", 1, None), id="old-#")
@@ -240,9 +249,9 @@ class LargestRequests:
                     yield _put(f"many-{n}", {"metadata": self._metadata})
             case "long":  # The most items. It stays a little below both triggers.
                 yield _put(name, {**huge, "token_budget": WINDOW_TOKENS})
-                size = WINDOW_TOKENS * 5 // self._items
+                size = WINDOW_TOKENS * 4 // self._items
                 texts = (self._text(size, n) for n in range(self._items - 99))
-                yield from self._appends(name, texts)
+                yield from self._appends(name, texts, has_tools=True)
             case "wide":  # The most bytes.
                 yield _put(name, huge)
                 yield from self._appends(name, (next(large) for _ in range(self._wide_count)))
@@ -266,7 +275,9 @@ class LargestRequests:
             case "restore":
                 yield Request("beginRestore", body=self._restore)
 
-    def _appends(self, context_id: str, texts: Iterator[str]) -> Iterator[Request]:
+    def _appends(
+        self, context_id: str, texts: Iterator[str], *, has_tools: bool = False
+    ) -> Iterator[Request]:
         """The texts in the largest batches, as messages with the ids m1, m2, …"""
         batch, size = list[object](), 0
         for seq, text in enumerate(texts, 1):
@@ -274,7 +285,7 @@ class LargestRequests:
             if size > self._limits.batch_bytes_max or len(batch) == self._limits.batch_messages_max:
                 yield _append(context_id, encode({"messages": batch}))
                 batch, size = [], len(text)
-            batch.append(_message(text, ("assistant", "user")[seq % 2], id=f"m{seq}"))
+            batch.append({**_turn_message(seq, text, has_tools=has_tools), "id": f"m{seq}"})
         yield _append(context_id, encode({"messages": batch}))
 
     def _text(self, size: int, number: int = 0) -> str:
@@ -294,9 +305,9 @@ class LargestRequests:
         schema = {"type": "object", "properties": {"order": {"type": "string"}}}
         tools = [
             {"name": f"tool_{n}", "description": self._text(150, n), "input_schema": schema}
-            for n in range(self._message_bytes // 280)
+            for n in range(self._limits.preamble_bytes_max // 280)
         ]
-        instructions = self._text(self._message_bytes)
+        instructions = self._text(self._limits.preamble_bytes_max - SLACK_BYTES)
         return {"instructions": instructions, "tools": tools, "token_budget": WINDOW_TOKENS}
 
     @cached_property
@@ -392,6 +403,17 @@ class LargestRequests:
 
 def _message(text: str, role: str = "user", **more: object) -> dict[str, Any]:
     return {"role": role, "content": text, **more}
+
+
+def _turn_message(seq: int, text: str, *, has_tools: bool) -> dict[str, Any]:
+    """Turns are a question and its answer. With tools, a call and its result are in between."""
+    call_id = f"call_{seq // 4}"
+    if has_tools and seq % 4 == 2:
+        call = {"id": call_id, "type": "function", "function": {"name": "look", "arguments": "{}"}}
+        return _message(text, "assistant", tool_calls=[call])
+    if has_tools and seq % 4 == 3:
+        return _message(text, "tool", tool_call_id=call_id)
+    return _message(text, ("assistant", "user")[seq % 2])
 
 
 def _parts(*texts: str) -> dict[str, Any]:

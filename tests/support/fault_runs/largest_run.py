@@ -2,9 +2,9 @@
 once, while another key sends small requests.
 
 A stall is the CPU time that a node spends while such a small request waits: on its event loop, or
-in its other threads, which may hold the interpreter's lock. So other programs on the machine do not
-lengthen it. For the same reason the election timeout is long: a node that keeps the bound on stalls
-cannot cause an election with the usual one either.
+in its other threads while the loop is blocked, as by the interpreter's lock. So other programs on
+the machine do not lengthen it. For the same reason the election timeout is long: a node that keeps
+the bound on stalls cannot cause an election with the usual one either.
 """
 
 import asyncio
@@ -278,11 +278,13 @@ class _Probe:
         with suppress(OSError), socket.create_connection((machine.address, machine.port)) as peer:
             while not self._is_over.wait(PROBE_S):
                 peer.sendall(request)
-                began = self._measure()
+                last, waited_s = self._measure(), (0.0, 0.0)
                 while not select.select([peer], [], [], 0.01)[0]:
                     # It counts only if the response is still missing afterwards: this thread may
                     # have had to wait for a processor.
-                    waited_s = tuple(map(sub, self._measure(), began))
+                    before, last = last, self._measure()
+                    loop_s, threads_s = map(sub, last, before)
+                    waited_s = waited_s[0] + loop_s, waited_s[1] + threads_s * self._is_blocked()
                     if not select.select([peer], [], [], 0)[0]:
                         row.stalls_s = tuple(map(max, row.stalls_s, waited_s))
                 response = b""
@@ -290,6 +292,11 @@ class _Probe:
                     response += piece
                 if b'"overloaded"' in response:
                     row.problems.append("the other key was refused")
+
+    def _is_blocked(self) -> bool:
+        """Whether the event loop neither runs nor waits for a processor."""
+        stat = (self._proc / "task" / self._proc.name / "stat").read_text()
+        return stat.rpartition(")")[2].split()[0] != "R"
 
     def _measure(self) -> tuple[float, float]:
         """Note the peak of the memory. Returns the CPU seconds of the event loop, and of all other

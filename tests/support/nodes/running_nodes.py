@@ -170,8 +170,7 @@ class NodeLife:
         """Store the changes of every replica. Like the node, it waits for a checkpoint that is
         under way, which has the database's write lock."""
         for replica in self.replicas:
-            async with replica.storing:
-                self.maintenance.flush(replica)
+            await self.maintenance.flush(replica)
 
 
 async def kill(node: Node) -> None:

@@ -48,7 +48,12 @@ from context_node.contexts.window.preambles import NO_PREAMBLE, encode_preamble
 from context_node.messages.file_stubs import find_stubs
 from context_node.messages.parts import TEXT, PartInfo, encode_json
 from context_node.raft import EntryKind, LoggedEntry
-from context_node.replication.command_needs import found_for, load_context, needs_stored_rows
+from context_node.replication.command_needs import (
+    found_for,
+    load_context,
+    needs_stored_rows,
+    without_references,
+)
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageCorrupt
 from context_node.storage.sqlite import connect
@@ -113,6 +118,7 @@ class Replay:
         machine = self.machine
         if reads_rows := needs_stored_rows(command, machine):
             self.flush()
+            command = without_references(command, self._context, self._store)
         found = found_for(command, machine, self._context, self._store)
         result, _ = machine.apply(index, command, found)
         is_full = (

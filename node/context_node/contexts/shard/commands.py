@@ -11,7 +11,7 @@ feature level is never proposed, so nodes of two versions apply the same log ali
 be downgraded until the level is raised.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from hashlib import blake2b
 from typing import Final
 
@@ -568,3 +568,12 @@ class NewerRevision(Exception):
 def command_revision(command: object) -> int:
     """The revision that introduced a command."""
     return SINCE.get(type(command), 1)
+
+
+def returning(command: Command) -> Sequence[StoredMessage]:
+    """The messages that a command brings back to a window, with or without their bodies."""
+    if type(command) is AppendMessages:
+        return () if command.parent is None else command.parent.messages
+    if type(command) is SwitchBranch:
+        return command.head.messages
+    return command.messages if type(command) is RebuildWindow else ()

@@ -40,6 +40,10 @@ from context_node.contexts.window.window import Totals, UnloadedPrefix, Window
 
 ACTIVE, TOMBSTONED = 0, 1
 
+LONG_ITEMS, STEP_ITEMS = 1_000, 200
+"""Number of items above which work on a window is done in steps or in a thread, and the size of a
+step. Reading one item takes 20 to 60 microseconds."""
+
 Status = Literal["active", "tombstoned"]
 STATUSES: tuple[Status, ...] = ("active", "tombstoned")
 
@@ -598,6 +602,32 @@ def read_context(context_id: str, ordinal: int, record: bytes, rows: Rows) -> Co
     )
     window.retotal()
     return Context(context_id, ordinal, meta, window, stored.rewritten, stored.rewritten_floor)
+
+
+class WindowLoad:
+    """Reads the unloaded items of one context's long window. The context may change between two
+    steps, or leave memory."""
+
+    def __init__(self) -> None:
+        self._epoch: Epoch | None = None
+        self._items: list[Item] = []
+        """The first ones of the window in that epoch."""
+
+    def step(self, context: Context) -> bool:
+        """Returns whether `context.window.items` has at most `LONG_ITEMS` left to read. Raises
+        `RowsGone`."""
+        window, unloaded = context.window, context.window.unloaded
+        if context.epoch != self._epoch:
+            self._epoch, self._items = context.epoch, []
+        if not self._items and unloaded.unread_count <= LONG_ITEMS:
+            return True
+        if (start := len(self._items)) < unloaded.unread_count:
+            assert unloaded.read is not None
+            self._items += unloaded.read(start, min(start + STEP_ITEMS, unloaded.unread_count))
+        if len(self._items) < unloaded.unread_count:
+            return False
+        window.unloaded = unloaded.with_first(self._items)
+        return True
 
 
 def _read_items(extents: Sequence[Extent], rows: Rows, start: int, stop: int) -> list[Item]:

@@ -165,6 +165,8 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
         return not self.is_plain and self._has_only(RESULT)
 
     def _has_only(self, kind: int) -> bool:
+        if not self.skipped and (first := self.parts[0]).kind != kind and not first.blank:
+            return False  # The usual case. It halves the time to link a window.
         for _, part in self.active_parts():
             if part.kind != kind and not part.is_unseen():
                 return False

@@ -69,9 +69,14 @@ class UnloadedPrefix(NamedTuple):
     read: ReadItems | None = None
     """Reads the others."""
 
+    @property
+    def unread_count(self) -> int:
+        """The number of first items that are not in memory."""
+        return self.totals.count - len(self.held)
+
     def items_from(self, position: int) -> list[Item]:
         """The items from this position on."""
-        first_held = self.totals.count - len(self.held)
+        first_held = self.unread_count
         if position >= first_held:
             return list(self.held[position - first_held :])
         assert self.read is not None
@@ -85,10 +90,16 @@ class UnloadedPrefix(NamedTuple):
 
     def released(self, count: int, read: ReadItems) -> "UnloadedPrefix":
         """The prefix without its first `count` items in memory. `read` reads them."""
-        if count <= self.totals.count - len(self.held):
+        if count <= self.unread_count:
             return self
         held = self.items_from(count)
         return UnloadedPrefix(self.totals, held, text_bytes(held), read)
+
+    def with_first(self, items: Sequence[Item]) -> "UnloadedPrefix":
+        """The prefix with all its items in memory. `items` begin with those that it lacks."""
+        first = items[: self.unread_count]
+        size = self.held_bytes + text_bytes(first)
+        return UnloadedPrefix(self.totals, [*first, *self.held], size, self.read)
 
 
 ALL_LOADED = UnloadedPrefix()

@@ -222,16 +222,18 @@ class Maintenance:
             # Checked again, because other tasks have run in between.
             if replica.failure is None and not replica.storing.locked():
                 self.dirty_bytes -= sizes[position]
-                self.flush(replica)
+                await self.flush(replica)
                 # A flush blocks the event loop, so let requests run before the next one.
                 # A request takes several turns, so after a long flush they get some time.
                 await asyncio.sleep(PAUSE_S if sizes[position] > LONG_FLUSH_BYTES else 0)
 
-    def flush(self, replica: Replica) -> None:
-        """Write a replica's changes to its database."""
-        if replica.has_changes:
-            self.flushes += 1
-            replica.flush()
+    async def flush(self, replica: Replica) -> None:
+        """Write a replica's changes to its database, unless it has stopped."""
+        async with replica.storing:
+            await replica.prepare_flush()
+            if replica.failure is None and replica.has_changes:
+                self.flushes += 1
+                replica.flush()
 
     async def _checkpoint_due(self) -> None:
         waiting = {
@@ -286,10 +288,7 @@ class Maintenance:
     async def checkpoint(self, replica: Replica, *, keeps_for_others: bool = True) -> bool:
         """Make a replica's state durable and truncate the log below it, except for entries that
         other members need. Returns whether the checkpoint was complete."""
-        async with replica.storing:
-            if replica.failure is not None:
-                return False
-            self.flush(replica)
+        await self.flush(replica)
         if not await self.make_durable(replica):
             return False
         if replica.failure is None:

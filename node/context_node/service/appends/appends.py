@@ -337,6 +337,7 @@ class Appends(Operations):
             tokens += command.recall.tokens_max
         if not may_overflow(context, plan, tokens, len(messages)):
             return command
+        await replica.load_window(context.id)
         order = await eviction_order(context, plan, messages, self.embeddings)
         return replace(command, eviction_order=order)
 

@@ -15,14 +15,19 @@ import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from context_node.admission.scheduler import in_thread, next_slice, reserve_memory
+from context_node.admission.scheduler import (
+    in_slices,
+    in_thread,
+    next_slice,
+    reserve_memory,
+)
 from context_node.compactors.scheduler import Scheduler, is_full
 from context_node.contexts.api.errors import ApiError, Overloaded, Unprocessable, accepted
 from context_node.contexts.api.requests import Compact, PreviewPolicy, TakeRanges
 from context_node.contexts.api.results import Rewritten
 from context_node.contexts.api.views import PolicyPreview, TakenRange, TrialResult, WindowChange
 from context_node.contexts.apply.checks import conflict, model_basis, window_basis
-from context_node.contexts.apply.machine import Machine
+from context_node.contexts.apply.switches import pinned_seqs
 from context_node.contexts.compaction.fitting import Replay
 from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX, Plan
 from context_node.contexts.render import render_window, window_metadata
@@ -56,8 +61,8 @@ from context_node.contexts.window.items import (
 )
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
 from context_node.contexts.window.ranges import Range, merged, without
-from context_node.contexts.window.window import Window
 from context_node.messages.parts import encode_json, shown_part
+from context_node.replication.copies import MachineCopy
 from context_node.replication.replica import Replica
 from context_node.service.contexts.writes import Writes
 from context_node.service.history import ROWS_PER_QUERY
@@ -194,18 +199,8 @@ class Compactions(Operations):
         self, context_id: str, request: Compact, has_window: bool
     ) -> WindowChange:
         replica, command = await self._rewrite_command(context_id, request)
-        context = require_context(replica, context_id)
-        after = _tried(replica.machine, context, command)
-        meta = after.meta
-        old, new = _messages(context.window.items), _messages(after.window.items)
+        after, change = await replica.on_copy(context_id, partial(_tried, command))
         view = present_view(replica, after, self.rules.window_items_max)
-        change = WindowChange(
-            version=context.meta.version,
-            tokens_before=max(0, context.window.tokens + extra_tokens(meta)),
-            tokens_after=max(0, after.window.tokens + extra_tokens(meta)),
-            leaves=without(old, new),
-            returns=without(new, old),
-        )
         return replace(change, window=await in_thread(view.render)) if has_window else change
 
     @read(On.SHARD_LEADER)
@@ -265,7 +260,7 @@ class Compactions(Operations):
     async def _newest(self, replica: Replica, context: Context) -> list[Item]:
         """The newest messages of the active branch, as they would join a window."""
         await replica.stored()
-        pinned = {item.seq for item in context.window.items if item.pinned}
+        pinned = pinned_seqs(context.window_extents())
         rows: list[StoredMessage] = []
         end, size = context.meta.head_seq + 1, 0
         newest = Branch(context.meta.branch.before(end, REPLAYED_MAX))
@@ -275,10 +270,10 @@ class Compactions(Operations):
             size += sum(len(row.body) for row in found)
             end = ranges[0][0]
             await next_slice()
-        return [
+        return await in_slices(
             live_item(row.seq, row.body, info_decoder.decode(row.info), row.seq in pinned)
             for row in rows
-        ]
+        )
 
     async def take_ranges(self, request: TakeRanges) -> list[TakenRange]:
         """At most `request.limit` ranges, from the leaders of all shards. Waits up to
@@ -328,30 +323,23 @@ async def _preamble(state: ShardState, config: Config, own: Preamble) -> Preambl
     return msgspec.structs.replace(preamble, sizes=await count_preamble(preamble, config.tokenizer))
 
 
-def _tried(state: ShardState, context: Context, command: RewriteWindow | RebuildWindow) -> Context:
-    """The context as the command would leave it. Changes nothing in `state`. Raises the `ApiError`
-    with which the command would be refused now."""
-    window = context.window
-    copy = Context(
-        context.id,
-        context.ordinal,
-        context.meta.copy(),
-        Window(
-            stable_seq=window.stable_seq,
-            stable_count=window.stable_count,
-            rewritten_version=window.rewritten_version,
-            forced=window.forced,
-        ),
-        list(context.rewritten),
-        context.rewritten_floor,
-        preamble=context.preamble,
+def _tried(
+    command: RewriteWindow | RebuildWindow, copy: MachineCopy
+) -> tuple[Context, WindowChange]:
+    """The context as the command would leave it. Raises the `ApiError` with which the command
+    would be refused now."""
+    context = copy.machine.existing(command)
+    version, tokens = context.meta.version, context.window.tokens
+    old = _messages(context.window.items)
+    accepted(copy.apply(0, replace(command, key=None)).result)
+    new, extra = _messages(context.window.items), extra_tokens(context.meta)
+    return context, WindowChange(
+        version=version,
+        tokens_before=max(0, tokens + extra),
+        tokens_after=max(0, context.window.tokens + extra),
+        leaves=without(old, new),
+        returns=without(new, old),
     )
-    copy.window.replace_items(window.items)
-    scratch = Machine(clock_ms=state.clock_ms)
-    scratch.contexts[context.id] = copy
-    scratch.policies = state.policies
-    accepted(scratch.apply(0, msgspec.structs.replace(command, key=None))[0])
-    return copy
 
 
 def _to_items(prepared_messages: Sequence[PreparedMessage]) -> list[Item]:

@@ -29,6 +29,7 @@ from context_node.contexts.api.views import ContextView, StoredContext
 from context_node.contexts.apply.checks import check_seq, model_basis, version_basis, window_basis
 from context_node.contexts.apply.pins import check_may_pin
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
+from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import (
     Basis,
     Defaults,
@@ -52,6 +53,7 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.shard.policies import changed_config, changed_metadata, first_config
 from context_node.contexts.shard.shard_state import not_found
+from context_node.contexts.window.extents import held_ranges
 from context_node.contexts.window.items import MARKER, Item
 from context_node.messages.parts import CALL_AND_RESULT, HOSTED, RESULT, PartInfo, encode_json
 from context_node.replication.replica import Replica
@@ -143,8 +145,9 @@ class Writes(Operations):
             if request.recount or _counts_differ(context.meta.config, config):
                 basis = version_basis(context)
                 await reserve_memory(window_bytes(context))
+                await replica.load_window(context.id)
                 context = require_context(replica, context.id)
-                items = [item for item in context.window.items if item.kind != MARKER]
+                items = [item for item in context.window.items_from(0) if item.kind != MARKER]
         await count_policy(replica, config.policy.ref, tokenizer, command.at_ms)
         preamble = await preamble_change(
             context, request.instructions, request.tools, tokenizer, recount=request.recount
@@ -298,7 +301,7 @@ class Writes(Operations):
         context = require_context(replica, context_id)
         check_may_pin(context.meta, seq)
         command = PinMessage(context_id, self.now_ms(), self.rules, seq, pinned)
-        if pinned and not any(item.is_message(seq) for item in context.window.items):
+        if pinned and seq not in Branch(held_ranges(context.window_extents())):
             basis = window_basis(context)
             unit = await self.loader.unit(replica, context, context.meta.branch, seq)
             command = replace(command, restored=unit, basis=basis)

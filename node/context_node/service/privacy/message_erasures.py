@@ -21,7 +21,6 @@ from context_node.contexts.api.errors import (
     ArchiveUnavailable,
     ContextNotFound,
     Overloaded,
-    Stale,
     Unavailable,
     Unprocessable,
     accepted,
@@ -37,7 +36,7 @@ from context_node.contexts.apply.erasures import (
 )
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
 from context_node.contexts.shard.branches import Branch, Lineage, ancestor_id, appender_id
-from context_node.contexts.shard.changes import REWRITES_MAX
+from context_node.contexts.shard.changes import REWRITES_MAX, Changes
 from context_node.contexts.shard.commands import (
     EraseMessage,
     HideCopies,
@@ -51,7 +50,9 @@ from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.list_filter import Family, ListFilter, family_of
 from context_node.contexts.shard.shard_state import has_copy, not_found
+from context_node.contexts.window.items import Item
 from context_node.replication.command_needs import AppliedRows
+from context_node.replication.copies import MachineCopy
 from context_node.replication.replica import Replica
 from context_node.replication.shards import shard_for
 from context_node.service.files.files import Files
@@ -278,19 +279,25 @@ class MessageErasures(Operations):
         leader makes the new window beforehand to count it."""
         if not context.meta.history.recounted_seq:
             return ()
-        await replica.stored()
-        if replica.context(context.id) is not context:
-            raise Stale("The context has left memory, and may have changed.")
-        if (scope := ErasureScope.of(context, seq).on(context.meta.branch)) is None:
-            return ()
-        plan = replica.machine.live_plan(context, self.rules.window_items_max)
-        rows = AppliedRows(replica.store, replica.machine.changes)
-        items = uncounted(context, redacted_window(context, scope, plan, rows, archived))
-        # The open message may grow before the command is applied.
-        sealed = [item for item in items if not item.is_message(context.meta.open_seq)]
+        find = partial(_uncounted, context.id, seq, archived, self.rules.window_items_max)
+        sealed = await replica.on_copy(context.id, find)
         with suppress(Overloaded):  # Without the vocabulary, they get upper bounds.
             return await self.loader.recounts(context, sealed)
         return ()
+
+
+def _uncounted(
+    context_id: str, seq: int, archived: Sequence[StoredMessage], items_max: int, copy: MachineCopy
+) -> list[Item]:
+    """The items that an erasure would return to the window with the counts of another model."""
+    if (context := copy.machine.contexts.get(context_id)) is None:
+        raise not_found(context_id)
+    if (scope := ErasureScope.of(context, seq).on(context.meta.branch)) is None:
+        return []
+    plan, rows = copy.machine.live_plan(context, items_max), AppliedRows(copy.store, Changes())
+    items = uncounted(context, redacted_window(context, scope, plan, rows, archived))
+    # The open message may grow before the command is applied.
+    return [item for item in items if not item.is_message(context.meta.open_seq)]
 
 
 async def _erase_past_windows(replica: Replica, context: Context, command: EraseMessage) -> int:

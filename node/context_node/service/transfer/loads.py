@@ -153,7 +153,7 @@ class _LoadChecker:
         _require(meta.last_seq == self._load.last_seq, "its record does not match its messages")
         await self._check_files(end)
         self._check_open_message(meta)
-        self._check_window(window)
+        await self._check_window(window)
         if preamble := parse_preamble(end.preamble):
             self.preambles.add((preamble, meta.config.tokenizer))
         self.clock_ms = max(self.clock_ms, meta.updated_at_ms)
@@ -190,12 +190,14 @@ class _LoadChecker:
                 "its open message has no id",
             )
 
-    def _check_window(self, window: WindowRecord) -> None:
+    async def _check_window(self, window: WindowRecord) -> None:
         """Unchanged messages are checked already."""
         others = [extent for extent in window.extents if type(extent) is not Unchanged]
-        if others:
-            seqs = [extent.seq for extent in others if isinstance(extent, Edited)]
-            checked_items(others, {seq: self._message(seq) for seq in seqs})
+        for start in range(0, len(others), STEP_MESSAGES):
+            some = others[start : start + STEP_MESSAGES]
+            seqs = [extent.seq for extent in some if isinstance(extent, Edited)]
+            checked_items(some, {seq: self._message(seq) for seq in seqs})
+            await next_slice()
 
     def _message(self, seq: int) -> BodyWithInfo:
         for batch in self._batches:

@@ -11,10 +11,15 @@ its seq is at most `HistoryMeta.recounted_seq`.
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 
 from msgspec.structs import replace
 
-from context_node.admission.scheduler import next_slice, reserve_memory
+from context_node.admission.scheduler import (
+    in_thread_if,
+    next_slice,
+    reserve_memory,
+)
 from context_node.contexts.api.errors import ArchiveUnavailable, ContextNotFound
 from context_node.contexts.apply.erasures import RETURNING_BYTES_MAX
 from context_node.contexts.apply.pins import UNIT_REACH, find_unit, newest_callers, with_unit
@@ -24,7 +29,7 @@ from context_node.contexts.apply.switches import pinned_seqs, whole_messages
 from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import FoundCall, NewHead, Recount, StoredMessage
-from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.context import LONG_ITEMS, Context
 from context_node.contexts.window.extents import Extent, restore_items, to_extents
 from context_node.contexts.window.items import LIVE, MARKER, Item, edited, info_encoder, recent_info
 from context_node.replication.replica import Replica
@@ -124,22 +129,21 @@ class WindowLoader:
         """What a command needs to make message `seq` the head: the window that the context had
         there, with its pins and token counts up to date. docs/design/branches.md has the
         reasons."""
+        if seq != context.meta.head_seq:
+            await replica.load_window(context.id)
         meta, past = context.meta, PastWindows(self.histories, replica, context)
         if seq == meta.head_seq:
             return NewHead(seq)
         branch = meta.tree.branch(seq)
         pins = {*meta.tree.pins, *pinned_seqs(context.window_extents())}
         pins = {each for each in pins if each in branch}
-        held = {
-            at: StoredMessage(at, body, info_encoder.encode(info))
-            for at, (body, info) in whole_messages(context.window.items).items()
-            if at in branch
-        }
+        items = context.window.items_from(0)
+        held = await in_thread_if(len(items) > LONG_ITEMS, partial(_as_stored, items, branch))
         prompt_seq = await past.prompt_seq(seq)
         base_version, extents, found = await past.at_message(seq, held)
         rows = {row.seq: row for row in found}
         if pins != pinned_seqs(extents):
-            items = _with_pins(_items_at(extents, rows), pins)
+            items = _with_pins(await _items_at(extents, rows), pins)
             for pin in sorted(pins - {item.seq for item in items if item.kind == LIVE}):
                 await replica.stored()
                 unit = await self.unit(replica, context, branch, pin)
@@ -156,8 +160,9 @@ class WindowLoader:
         """An earlier window with the counts of the present model. `rows` are its messages."""
         if not context.meta.history.recounted_seq:
             return extents
-        items = _items_at(extents, {row.seq: row for row in rows})
-        return to_extents(recounted_items(items, await self.recounts(context, items)))
+        items = await _items_at(extents, {row.seq: row for row in rows})
+        recount = partial(recounted_items, items, await self.recounts(context, items))
+        return to_extents(await in_thread_if(len(items) > LONG_ITEMS, recount))
 
     async def recounts(self, context: Context, items: Iterable[Item]) -> tuple[Recount, ...]:
         """New counts for those of the items that another model may have counted."""
@@ -177,13 +182,30 @@ class WindowLoader:
         return [replace(row, recount=recounts.get(row.seq)) for row in rows] if recounts else rows
 
 
-def _items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]) -> list[Item]:
+def _as_stored(items: Iterable[Item], branch: Branch) -> dict[int, StoredMessage]:
+    """By seq, the `whole_messages` of a window that a branch has."""
+    return {
+        at: StoredMessage(at, body, info_encoder.encode(info))
+        for at, (body, info) in whole_messages(items).items()
+        if at in branch
+    }
+
+
+async def _items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]) -> list[Item]:
     """The items of a window, from its extents and its messages by seq."""
-    return restore_items(
-        extents, {seq: (row.body, recent_info(row.info)) for seq, row in rows.items()}
-    )
+
+    def restore() -> list[Item]:
+        messages = {seq: (row.body, recent_info(row.info)) for seq, row in rows.items()}
+        return restore_items(extents, messages)
+
+    return await in_thread_if(len(rows) > LONG_ITEMS, restore)
 
 
 def _with_pins(items: Sequence[Item], pins: set[int]) -> list[Item]:
     """The items with exactly these messages pinned. A pin belongs to a message, on any branch."""
-    return [edited(item, pinned=item.seq in pins) if item.kind == LIVE else item for item in items]
+    return [
+        edited(item, pinned=not item.pinned)
+        if item.kind == LIVE and item.pinned != (item.seq in pins)
+        else item
+        for item in items
+    ]

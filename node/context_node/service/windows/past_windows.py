@@ -11,7 +11,7 @@ from functools import partial
 from itertools import count
 from typing import Literal, NamedTuple
 
-from context_node.admission.scheduler import in_thread, next_slice
+from context_node.admission.scheduler import in_thread, in_thread_if, next_slice
 from context_node.contexts.api.errors import VersionConflict, VersionGone
 from context_node.contexts.shard.branches import Branch, seqs_in
 from context_node.contexts.shard.commands import StoredMessage
@@ -167,10 +167,8 @@ class PastWindows:
         missing = without(wanted, merged((at, at) for at in rows))
         rows.update((row.seq, row) for row in await self._read(missing))
         rows = {at: rows[at] for at in seqs_in(wanted)}
-        if len(rows) > MESSAGES_AT_ONCE:
-            extents, held_seqs = await in_thread(_with_later, extents, later, returning, rows)
-        else:
-            extents, held_seqs = _with_later(extents, later, returning, rows)
+        join = partial(_with_later, extents, later, returning, rows)
+        extents, held_seqs = await in_thread_if(len(rows) > MESSAGES_AT_ONCE, join)
         return WindowAtMessage(base_version, extents, tuple(rows[at] for at in sorted(held_seqs)))
 
     async def version_at_message(self, seq: int) -> int:

@@ -19,7 +19,13 @@ from random import Random
 import msgspec
 from msgspec.structs import replace
 
-from context_node.admission.scheduler import LARGE_WORK_BYTES, in_thread, next_slice, reserve_memory
+from context_node.admission.scheduler import (
+    LARGE_WORK_BYTES,
+    in_slices,
+    in_thread,
+    next_slice,
+    reserve_memory,
+)
 from context_node.contexts.api.errors import (
     ContextNotFound,
     Unprocessable,
@@ -332,6 +338,8 @@ class WindowReads(Operations):
                 await reserve_memory(size)
             # Reads that wait here find the window rendered.
             async with entry.lock:
+                if size and _needs_items(entry, require_context(replica, context_id), request):
+                    await replica.load_window(context_id)
                 version = await self._render(replica, context_id, request, entry)
                 document = entry.rendered.document
                 assert document is not None
@@ -544,9 +552,9 @@ async def _recounted(
 ) -> list[Item]:
     counted = [item for item in items if item.kind != MARKER]
     recounts = iter(await preparer.recount(counted, wanted.tokenizer, wanted.model))
-    return [
+    return await in_slices(
         item if item.kind == MARKER else recounted_item(item, [next(recounts)]) for item in items
-    ]
+    )
 
 
 def _as_if(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMeta:
@@ -570,9 +578,14 @@ def _whole_window_bytes(entry: Entry, context: Context, request: ReadWindow) -> 
     size, document = window_bytes(context), entry.rendered.document
     if size < LARGE_WORK_BYTES:
         return 0
-    if document is None or entry.epoch != context.epoch or request.explain:
+    if document is None or _needs_items(entry, context, request):
         return size
     return 0 if request.etag == document.etag or document.continues(request.base) else size
+
+
+def _needs_items(entry: Entry, context: Context, request: ReadWindow) -> bool:
+    """Whether the read will probably render all items of the present window."""
+    return request.at_version is None and (entry.epoch != context.epoch or request.explain)
 
 
 def _checked_context(replica: Replica, context_id: str, if_version: int | None) -> Context:

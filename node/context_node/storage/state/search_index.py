@@ -23,11 +23,10 @@ from zlib import crc32
 import apsw
 import msgspec
 
-from context_node._native import change_block, hash_words
+from context_node._native import change_block
 from context_node.contexts.shard.changes import SEQ_BITS, SEQ_MASK, Changes, rowid
-from context_node.messages.texts import message_text
-from context_node.search.words import iter_stems
 from context_node.storage.state.packing import unpack
+from context_node.storage.state.prepared_rows import PreparedRows, Words, words_of
 
 SCHEMA: Final = """
 CREATE TABLE search_words(row_id INTEGER PRIMARY KEY, size INTEGER NOT NULL, hashes BLOB NOT NULL);
@@ -103,15 +102,18 @@ class SearchIndex:
         return found
 
 
-def write(connection: apsw.Connection, changes: Changes, *, is_on: bool) -> None:
+def write(
+    connection: apsw.Connection, changes: Changes, prepared: PreparedRows, *, is_on: bool
+) -> None:
     """Index the messages of a flush. Erased ones leave also if the index is off."""
     if is_on:
         loaded = (
-            (at, unpack(packed)[0])
+            (at, prepared.loaded_words(packed))
             for ordinal, batch, _ in changes.loaded
             for at, packed in enumerate(batch.messages, rowid(ordinal, batch.first_seq))
         )
-        new = ((row[0], row[1]) for row in chain(changes.never_stored, changes.messages))
+        rows = chain(changes.never_stored, changes.messages)
+        new = ((row[0], prepared.words(row[1])) for row in rows)
         _put(connection, dict(chain(new, loaded)))
     elif (
         changes.messages
@@ -137,7 +139,7 @@ def add_missing(connection: apsw.Connection, bytes_max: int) -> bool:
         bodies[at] = unpack(packed)[0]
         bytes_max -= len(bodies[at])
     cursor.close()
-    _put(connection, bodies)
+    _put(connection, {at: words_of(body) for at, body in bodies.items()})
     connection.execute("UPDATE search_state SET missing_from=?", (following,))
     return following is None
 
@@ -175,17 +177,17 @@ class _Block(NamedTuple):
         return _Block(self.number, sizes.tobytes(), *words)
 
 
-def _put(connection: apsw.Connection, bodies: dict[int, bytes]) -> None:
-    if not bodies:
+def _put(connection: apsw.Connection, words: dict[int, Words]) -> None:
+    if not words:
         return
-    rows = [(at, *hash_words(iter_stems(message_text(body)))) for at, body in bodies.items()]
+    rows = [(at, *each) for at, each in words.items()]
     connection.executemany("INSERT OR REPLACE INTO search_words VALUES(?,?,?)", rows)
     due = [
         at // BLOCK_ROWS - 1
-        for at in bodies
+        for at in words
         if at % BLOCK_ROWS == (at >> SEQ_BITS) % _STAGGER and at & SEQ_MASK >= BLOCK_ROWS
     ]
-    _update_blocks(connection, bodies, due)
+    _update_blocks(connection, words, due)
 
 
 def _update_blocks(

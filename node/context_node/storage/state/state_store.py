@@ -12,8 +12,8 @@ Invariants
   the calls that need a damaged page, and sets `corruption`.
 
 Threads: reads and `flush` run on the owner's thread, the event loop. `checkpoint`, `vacuum`,
-`shrink`, `scrub`, `backup`, `read` and `digest` are for a worker. They open a second connection
-during the call; with a single one, every read of the shard would wait for a checkpoint's fsync.
+`shrink`, `scrub`, `backup`, `read`, `reader` and `digest` are for a worker. They open a second
+connection; with a single one, every read of the shard would wait for a checkpoint's fsync.
 Reads continue in the meantime, but the owner must not flush during the first three. With
 `exclusive` (a disk without shared memory), all calls share one connection and must not overlap.
 """
@@ -23,6 +23,7 @@ import os
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from copy import copy as shallow_copy
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -63,7 +64,8 @@ from context_node.storage.state import files, search_index
 from context_node.storage.state import tables as sql
 from context_node.storage.state.audit import add_events
 from context_node.storage.state.listing import Listings, PrefixTotals
-from context_node.storage.state.packing import pack, unpack
+from context_node.storage.state.packing import unpack
+from context_node.storage.state.prepared_rows import PreparedRows
 from context_node.storage.state.rows import (
     NOTHING_APPLIED,
     Applied,
@@ -147,6 +149,8 @@ class StateStore:
         """Names of objects that may be deleted. A later search for orphans finds forgotten ones."""
         self.listings = Listings(self.query)
         self.search = search_index.SearchIndex(self.query)
+        self.prepared = PreparedRows(has_index=options.has_index)
+        """For the next flush."""
         try:
             self._applied = self._initialize()
             self.shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
@@ -281,10 +285,12 @@ class StateStore:
         changes = flush.changes
         sizes = ((row.ordinal, row.id, row.messages, row.size_bytes) for row in flush.contexts)
         growth = self.totals.growth(sizes, changes.purged)
+        has_index = self._options.has_index
+        prepared, self.prepared = self.prepared, PreparedRows(has_index=has_index)
         try:
             with self._transaction(self._database):
-                self._write(flush)
-                search_index.write(self._database, changes, is_on=self._options.has_index)
+                self._write(flush, prepared)
+                search_index.write(self._database, changes, prepared, is_on=has_index)
                 replaced = []
                 if changes.files or changes.purged:
                     replaced = files.write(self._database, changes.files, changes.purged)
@@ -435,6 +441,16 @@ class StateStore:
         with self._worker_connection("read", poisons=False) as connection:
             return job(connection)
 
+    @contextmanager
+    def reader(self) -> Iterator["StateStore"]:
+        """The store on a connection of its own, to read contexts with their rows."""
+        self._check_usable()
+        with self._worker_connection("read", poisons=False) as connection:
+            reader = shallow_copy(self)
+            reader._database, reader._execute = connection, connection.execute
+            reader.files = files.StoredFiles(reader.query)
+            yield reader
+
     def digest(self) -> StateDigest:
         """Hash all logical rows. Equal on replicas that applied the same log."""
         self._check_usable()
@@ -511,9 +527,9 @@ class StateStore:
             damage = StorageCorrupt(self.path, "read", f"a message is damaged: {error}")
             raise self._fail("read", damage) from error
 
-    def _write(self, flush: StateChanges) -> None:
+    def _write(self, flush: StateChanges, prepared: PreparedRows) -> None:
         many, changes = self._database.executemany, flush.changes
-        for statement, rows in _writes(flush):
+        for statement, rows in _writes(flush, prepared):
             if rows:
                 many(statement, rows)
         if changes.audit:
@@ -586,7 +602,7 @@ def name_hash(name: str) -> bytes:
     return hashlib.blake2b(name.encode(), digest_size=NAME_BYTES).digest()
 
 
-def _writes(flush: StateChanges) -> Iterator[tuple[str, Sequence[Any]]]:
+def _writes(flush: StateChanges, prepared: PreparedRows) -> Iterator[tuple[str, Sequence[Any]]]:
     """The statements of a flush in their order, each with its rows."""
     changes = flush.changes
     for statement in (sql.DELETE_CONTEXT, sql.DELETE_PREAMBLE, sql.ADD_PENDING_DELETION):
@@ -594,7 +610,10 @@ def _writes(flush: StateChanges) -> Iterator[tuple[str, Sequence[Any]]]:
     yield sql.PUT_CONTEXT, flush.contexts
     for ordinal, ranges in changes.trimmed.items():
         yield sql.TRIM, [(rowid(ordinal, first), rowid(ordinal, last)) for first, last in ranges]
-    yield sql.PUT_MESSAGE, [(at, pack(body, info)) for at, body, info in changes.messages]
+    yield (
+        sql.PUT_MESSAGE,
+        [(at, prepared.packed(body, info)) for at, body, info in changes.messages],
+    )
     ids = [
         (ordinal, name_hash(name), row.seq, row.version, row.estimate, row.digest)
         for ordinal, name, row in changes.message_ids

@@ -1,0 +1,51 @@
+"""Finds the commands that would hold the event loop, because they work on a long window (S1)."""
+
+from context_node.contexts.compaction.plan import free_tokens
+from context_node.contexts.shard.commands import (
+    AppendMessages,
+    EraseMessage,
+    FinishLoad,
+    PinMessage,
+    PutConfig,
+    RebuildWindow,
+    ReportUsage,
+    RewriteWindow,
+    SwitchBranch,
+    returning,
+)
+from context_node.contexts.shard.context import LONG_ITEMS, Context, messages_budget
+from context_node.contexts.shard.shard_state import ShardState
+
+WindowCommand = (
+    AppendMessages
+    | EraseMessage
+    | FinishLoad
+    | PinMessage
+    | PutConfig
+    | RebuildWindow
+    | ReportUsage
+    | RewriteWindow
+    | SwitchBranch
+)
+"""Commands that may work on a whole window."""
+
+
+def has_long_window(state: ShardState, context: Context | None, command: WindowCommand) -> bool:
+    """Whether the command may work on more than `LONG_ITEMS` items of its context."""
+    if context is None:
+        load = state.uploads.get(command.name.encode()) if type(command) is FinishLoad else None
+        return load is not None and load.last_seq > LONG_ITEMS
+    if context.meta.last_seq <= LONG_ITEMS:
+        return False
+    window = context.window
+    if type(command) is not AppendMessages:
+        return window.count + len(returning(command)) > LONG_ITEMS
+    if command.parent is not None and command.parent.seq != context.meta.head_seq:
+        return window.count + len(command.parent.messages) > LONG_ITEMS
+    if window.count <= LONG_ITEMS:
+        return False
+    messages, items_max = command.messages, command.rules.window_items_max
+    meta = context.meta
+    plan = context.plan or state.build_plan(meta.config, messages_budget(meta), items_max)
+    free = free_tokens(window, plan)
+    return window.count + len(messages) > items_max or sum([m.tokens for m in messages]) > free

@@ -1,0 +1,96 @@
+"""S1: work on a long window or a large batch leaves the event loop to other requests."""
+
+import asyncio
+import threading
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from context_node.contexts.shard.context import LONG_ITEMS
+from context_node.contexts.window import extents
+from context_node.storage.state import prepared_rows
+from support.nodes.running_nodes import BY_HAND, append
+from support.nodes.served_nodes import served
+from support.raft.entry_tape import EntryTape
+
+COUNT = 2 * LONG_ITEMS
+STEP = {"message": {"role": "user", "content": "word " * 30_000}}
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body"),
+    [
+        ("GET", "/context", None),
+        ("PUT", "", {"tokenizer": "cl100k_base"}),
+        ("PUT", "/messages/5/pin", None),
+        ("DELETE", "/messages/5", None),
+        ("PUT", "/branch", {"head": COUNT - 2}),
+        ("POST", "/compact", {"rebuild": True}),
+        ("POST", "/compact", {"rebuild": True, "dry_run": True}),
+        ("POST", "/fork", {}),
+        ("POST", "/messages", STEP),
+    ],
+    ids=["read", "recount", "pin", "erase", "switch", "rebuild", "dry run", "fork", "evict"],
+)
+async def test_s1_no_turn_of_the_event_loop_restores_a_long_window(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str, path: str, body: Any
+) -> None:
+    turn, by_turn, live_item = 0, Counter[int | None](), extents.live_item
+
+    def counted(*arguments: Any) -> Any:
+        by_turn[turn if threading.current_thread() is threading.main_thread() else None] += 1
+        return live_item(*arguments)
+
+    async with served(tmp_path, shards=1) as one:
+        await one.chat("chat", token_budget=40_000)
+        for _ in range(COUNT // 500):
+            await append(one.node.service, "chat", *["Hello."] * 500)
+        await one.node.flush_all()
+        one.node.forget_all()
+        monkeypatch.setattr(extents, "live_item", counted)
+
+        request = asyncio.create_task(one.ask(method, f"/contexts/chat{path}", body))
+        while not request.done():
+            await asyncio.sleep(0)
+            turn += 1
+        await request
+
+    assert by_turn.total() >= COUNT
+    assert all(count <= LONG_ITEMS for turn, count in by_turn.items() if turn is not None)
+
+
+async def test_s1_the_words_of_a_large_batch_are_hashed_in_a_thread(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    threads, words_of = set[threading.Thread](), prepared_rows.words_of
+    monkeypatch.setattr(
+        prepared_rows,
+        "words_of",
+        lambda body: threads.add(threading.current_thread()) or words_of(body),  # type: ignore[func-returns-value]
+    )
+    async with served(tmp_path, shards=1, maintenance=BY_HAND) as one:
+        await one.chat("chat")
+        await append(one.node.service, "chat", "hay " * 100_000, "hay " * 100_000 + "needle")
+
+        await one.node.flush_all()
+
+        assert threads and threading.main_thread() not in threads
+        found = await one.ask("GET", "/contexts/chat/search?q=needle")
+        assert [hit["seq"] for hit in found["results"]] == [2]
+
+
+async def test_s1_the_entry_of_a_switch_only_names_large_messages(tmp_path: Path) -> None:
+    texts, tape = [f"{number} " + "hay " * 100_000 for number in range(4)], EntryTape()
+    with tape.running():
+        async with served(tmp_path, shards=1) as one:
+            await one.chat("chat", "Hello.", token_budget=1_000_000)
+            await append(one.node.service, "chat", *texts)
+            await one.ask("PUT", "/contexts/chat/branch", {"head": 1})
+
+            await one.ask("PUT", "/contexts/chat/branch", {"head": 4})
+
+            window = await one.ask("GET", "/contexts/chat/context")
+    assert [message["parts"][0]["text"] for message in window["messages"]][1:] == texts[:3]
+    assert len(tape.entries[0][max(tape.entries[0])][3]) < 1_000
