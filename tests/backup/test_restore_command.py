@@ -136,3 +136,26 @@ def test_a_damaged_backup_and_a_cluster_with_contexts_are_refused(
         before = contents(new)
         assert b"nothing was changed" in run_command(*restore).stdout
         assert contents(new) == before
+
+
+def test_a_restore_without_a_name_never_guesses_among_clusters(
+    old: RunningNode, tmp_path: Path
+) -> None:
+    folder = str(tmp_path / "backups")
+    say(old, "chat", "Hello")
+    with running_node(tmp_path / "new", "--shards", "1") as new:
+        restore = ("backup", "restore", folder, "--optional", "--url", new.url)
+        assert json.loads(run_command(*restore, "--json").stdout) == {"has_backup": False}
+        for node, name in ((old, "good"), (new, "empty")):
+            run_command("backup", "create", folder, "--name", name, "--url", node.url)
+
+        others = run_command("backup", "erasures", folder, "--others", "--url", new.url)
+        refused = run_command(*restore)
+
+        assert (
+            b"(newest backup good, 1 contexts)" in others.stdout and b"empty" not in others.stdout
+        )
+        assert refused.returncode == 2
+        assert b"backup good, 1 contexts" in refused.stderr and b"backup empty, 0" in refused.stderr
+        cancel = run_command("backup", "cancel-restore", "--url", new.url)
+        assert cancel.stdout == b"No restore is under way.\n"

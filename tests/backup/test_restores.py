@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from context_node.backup.catalog import list_entries, newest_of_clusters
 from context_node.backup.destination import Destination
 from context_node.backup.format import Manifest
 from context_node.backup.resharding import plan_restore, restore_id
@@ -19,7 +20,9 @@ from context_node.contexts.api.requests import (
     PutPolicy,
     ReadWindow,
 )
+from context_node.contexts.shard.audit import Actor
 from context_node.contexts.shard.loads import EndRestore, LoadPart
+from context_node.service.transfer import backups
 from support.machine.effort import EFFORT
 from support.machine.waiting import until
 from support.nodes.restored_nodes import (
@@ -128,6 +131,60 @@ def test_b3_no_client_is_served_until_the_restore_is_complete(tmp_path: Path) ->
                     assert isinstance(result, Unavailable), result
             await both.new.service.backups.restore_part(0, last)
             assert await visible(both.new.service) == await visible(both.old.service)
+
+    run(check())
+
+
+def test_b3_a_cancelled_restore_leaves_nothing_and_erases_nothing_of_the_next(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backups, "REMOVED_AT_ONCE", 2)
+
+    async def check() -> None:
+        async with pair(tmp_path) as both:
+            for number in range(12):
+                await append(both.old.service, f"chat-{number}", "Hello")
+            manifest, restores = await both.back_up(), both.new.service.backups
+            plan = await plan_restore(both.destination, manifest, 2)
+            await restores.begin_restore(restore_id(manifest), plan.policies)
+            *parts, last = [each async for each in plan.parts()]
+            for shard, part in parts:  # One of the shards is complete afterwards.
+                await restores.restore_part(shard, part)
+
+            found = await restores.cancel_restore(Actor(cause="restore"))
+            with pytest.raises(Unprocessable):
+                await restores.restore_part(*last)
+            await both.new.restart(hard=True)
+            new = both.new.service
+            while any(shard.is_running for shard in found.shards):
+                found = await new.backups.cancel_restore(Actor(cause="restore"))
+
+            assert await list_ids(new) == []
+            assert not any(one.store.query("SELECT * FROM audit") for one in both.new.replicas)
+            await restore(new, both.destination, manifest)
+            await new.backups.cancel_restore(Actor(cause="restore"))
+            assert await visible(new) == await visible(both.old.service)
+
+    run(check())
+
+
+def test_a_restored_cluster_continues_its_origin_until_that_makes_another_backup(
+    tmp_path: Path,
+) -> None:
+    async def check() -> None:
+        async with pair(tmp_path) as both:
+
+            async def newest() -> list[Manifest]:
+                both.clock.now_ms += 2_000
+                return newest_of_clusters(await list_entries(both.destination))
+
+            await append(both.old.service, "chat", "Hello")
+            first = await both.move()
+            assert await newest() == [first]
+            second = await back_up(both.new.service, both.destination)
+            assert await newest() == [second]
+            third = await both.back_up()
+            assert await newest() == [second, third]
 
     run(check())
 

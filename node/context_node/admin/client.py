@@ -58,6 +58,15 @@ class TlsOptions:
     host: str | None = None
 
 
+class _ShardRestore(msgspec.Struct, frozen=True):
+    backup: str
+    is_running: bool
+
+
+class _RestoreResponse(msgspec.Struct, frozen=True):
+    shards: list[_ShardRestore]
+
+
 class _PoliciesResponse(msgspec.Struct, frozen=True):
     nodes: list[NodePolicies]
 
@@ -115,6 +124,12 @@ class AdminClient:
     async def begin(self, cluster_id: str) -> None:
         """See `POST /v1/cluster`."""
         await self._request("POST", "/cluster", {"cluster_id": cluster_id})
+
+    async def cancel_restore(self) -> list[tuple[str, bool]]:
+        """See `DELETE /v1/cluster/restore`. Returns, for each shard, the backup of its newest
+        restore, and whether that is still running."""
+        found = self._parse(_RestoreResponse, await self._request("DELETE", "/cluster/restore"))
+        return [(one.backup, one.is_running) for one in found.shards]
 
     async def node_policies(self) -> list[NodePolicies]:
         """The named policies that each node has."""

@@ -26,7 +26,13 @@ from typing import Final, NamedTuple
 from context_node.admission.scheduler import gather_all
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupDamaged, BackupError, BackupFailed, BackupRefused
-from context_node.backup.format import Manifest, StoredObject, check_versions, decode_manifest
+from context_node.backup.format import (
+    Manifest,
+    Restored,
+    StoredObject,
+    check_versions,
+    decode_manifest,
+)
 from context_node.backup.layers import OBJECTS, read_object
 
 LATEST: Final = "latest"
@@ -133,6 +139,31 @@ def oldest_first(entries: list[Entry]) -> list[Entry]:
             times[earlier] = min(times[earlier], entry.started_at_ms)
             counts[entry.id] += 1
     return sorted(entries, key=lambda entry: (times[entry.id], counts[entry.id], entry.id))
+
+
+def newest_of_clusters(entries: list[Entry], restored: Restored | None = None) -> list[Manifest]:
+    """The newest finished backup of each cluster that no other one continues, the oldest first.
+
+    A cluster continues the one from which it was restored, unless that one has made a backup since.
+    `restored` is that of a cluster which may have no backup yet."""
+    manifests = [entry.manifest for entry in entries if entry.is_finished and entry.manifest]
+    cluster_of = {one.id: one.cluster_id for one in manifests}
+    newest = {one.cluster_id: one for one in manifests}
+    for successor, start in {(None, restored), *((m.cluster_id, m.restored) for m in manifests)}:
+        if start is None or start.backup_id not in cluster_of:
+            continue
+        last = newest.get(cluster_of[start.backup_id])
+        if last and last.cluster_id != successor and last.started_at_ms <= start.at_ms:
+            del newest[last.cluster_id]
+    return [one for one in manifests if newest.get(one.cluster_id) is one]
+
+
+def clusters_text(newest: Iterable[Manifest]) -> str:
+    """Clusters with their newest backups, as part of a sentence."""
+    return "; ".join(
+        f"{one.cluster_id[:8]} (newest backup {one.name}, {one.contexts:,} contexts)"
+        for one in newest
+    )
 
 
 async def list_entries(destination: Destination, hints: Iterable[str] = ()) -> list[Entry]:

@@ -125,6 +125,7 @@ class Creation:
             id=backup_id,
             name=catalog.name_in(backup_id),
             cluster_id=origin.cluster_id,
+            restored=origin.restored,
             versions=origin.versions,
             started_at_ms=origin.now_ms,
             warnings=list(warnings),

@@ -43,6 +43,10 @@ _SECRET_NAME: Final = re.compile(r"(AWS|AZURE|GOOGLE)_.*(KEY|SECRET|TOKEN).*")
 _URL_SECRET: Final = re.compile(r"(?<=://)[^/\s]*@|\?[^\s)\"]*=[^\s)\"]*")
 
 
+class NoFolder(BackupRefused):
+    """The folder of a destination does not exist."""
+
+
 class FileInfo(NamedTuple):
     """A file of a destination."""
 
@@ -206,7 +210,7 @@ def _folder(root: Path, create: bool) -> Folder:
     except OSError as error:
         raise BackupRefused(f"Cannot create the folder {root}: {error.strerror}.") from None
     if not root.is_dir():
-        raise BackupRefused(f"There is no folder {root}.")
+        raise NoFolder(f"There is no folder {root}.")
     return Folder(root)
 
 

@@ -100,6 +100,13 @@ class Versions(msgspec.Struct, frozen=True):
     """Of the dictionary that packed messages need."""
 
 
+class Restored(msgspec.Struct, frozen=True):
+    """The restore with which a cluster began. `at_ms` is its time, in Unix milliseconds."""
+
+    backup_id: str
+    at_ms: int
+
+
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     """A backup, or the progress of one that is not finished."""
 
@@ -107,6 +114,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     """Unique. It begins with the time of the start, and ends with the name if one was given."""
     name: str
     cluster_id: str
+    restored: Restored | None = None
     versions: Versions
     started_at_ms: int
     finished_at_ms: int | None = None

@@ -17,7 +17,14 @@ import apsw
 import msgspec
 
 from context_node.backup.errors import BackupRefused
-from context_node.backup.format import BackupBatch, BackupCursor, Header, PackedMessage, Versions
+from context_node.backup.format import (
+    BackupBatch,
+    BackupCursor,
+    Header,
+    PackedMessage,
+    Restored,
+    Versions,
+)
 from context_node.contexts.api.patched_metadata import PatchedRow, row_bytes
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.context import ContextMeta, read_meta
@@ -344,6 +351,7 @@ class Origin(msgspec.Struct, frozen=True):
     shards: int
     now_ms: int
     versions: Versions = Versions()
+    restored: Restored | None = None
 
 
 class BackupInput(Protocol):

@@ -222,6 +222,7 @@ class LargestRequests:
         add("restorePart", "", "restore", body=lambda n: self._part("backup", 1 + n, 0))
         erasures = [(f"erased-{n}", 0) for n in range(1_000)]
         add("repeatErasures", "", "restore", body=rows((0, "backup", erasures)))
+        add("cancelRestore", "", "restore")
         return cases
 
     def state(self, name: str) -> Iterator[Request]:

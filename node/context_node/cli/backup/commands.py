@@ -10,7 +10,15 @@ from typing import Any
 import click
 import msgspec
 
-from context_node.backup.catalog import Entry, check_backup, find_backup, survey
+from context_node.backup.catalog import (
+    Entry,
+    check_backup,
+    clusters_text,
+    find_backup,
+    list_entries,
+    newest_of_clusters,
+    survey,
+)
 from context_node.backup.destination import open_destination
 from context_node.backup.erasures import save_erasures
 from context_node.backup.errors import BackupDamaged, BackupFailed, BackupRefused
@@ -23,7 +31,7 @@ from context_node.cli.backup.creation import (
     back_up_directories,
     node_errors,
 )
-from context_node.cli.backup.restorer import restore_backup
+from context_node.cli.backup.restorer import cancel_restore, has_backup, restore_backup
 from context_node.cli.cluster.text import table
 from context_node.cli.remote.client import open_client
 from context_node.cli.remote.options import (
@@ -40,6 +48,8 @@ from context_node.server.exits import CannotStart, WorkFailed
 
 LACKS_FILES = 3
 """Exit code for a backup that is stored and can be restored, but lacks corrupt files."""
+
+OTHERS_NAMED_MAX = 5
 
 COLUMNS = ("NAME", "STATE", "STARTED", "CLUSTER", "CONTEXTS", "MESSAGES", "SIZE", "SENT")
 SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
@@ -154,6 +164,7 @@ async def create_command(
 @backup.command("restore")
 @destination_argument
 @click.option("--name", metavar="NAME", help="Name of the backup. Default: the newest.")
+@click.option("--optional", is_flag=True, help="Succeed if the destination has no backup yet.")
 @no_erasures_option
 @archive_options
 @node_options
@@ -163,6 +174,7 @@ async def create_command(
 async def restore_command(
     destination_url: str,
     name: str | None,
+    optional: bool,
     no_erasures: bool,
     archive_postgres_file: Path | None,
     archive_schema: str,
@@ -176,6 +188,9 @@ async def restore_command(
     The cluster may have any number of nodes and shards. The whole backup is verified before
     anything is written. Until the restore is complete, requests for contexts get 503.
 
+    If several clusters back up to DESTINATION, --name is required. A cluster and the one that was
+    restored from it count as one.
+
     What was erased after the backup is erased again before any client can read it. The records
     come from DESTINATION, and from the old cluster's archive if you name it.
 
@@ -188,12 +203,16 @@ async def restore_command(
         contextstore backup restore s3://backups/chat --url http://new:4000
         contextstore backup restore /var/backups/contextstore --name before-upgrade
     """
+    if optional and name is not None:
+        raise click.UsageError("Give either --name or --optional.")
     with node_errors():
-        destination = open_destination(destination_url, os.environ)
         async with open_client(url, key) as client:
+            if optional and not await has_backup(destination_url, client):
+                sentence = f"{destination_url} has no backup; nothing was restored."
+                return _print_result({"has_backup": False}, sentence, as_json=as_json)
             manifest, was_restored = await restore_backup(
                 client,
-                destination,
+                open_destination(destination_url, os.environ),
                 name,
                 archive=(archive_postgres_file, archive_schema),
                 repeats_erasures=not no_erasures,
@@ -204,12 +223,36 @@ async def restore_command(
     _print_result(_summary(manifest), sentence, as_json=as_json)
 
 
+@backup.command("cancel-restore")
+@node_options
+@quiet_option
+@resumable
+async def cancel_command(url: str, key: str | None, quiet: bool) -> None:
+    """Cancel a restore that is not complete, and remove the contexts that it has loaded. Needs a
+    key with scope admin.
+
+    The cluster then serves, empty, and takes another restore. The backup is not changed.
+
+    Example:
+
+    \b
+        contextstore backup cancel-restore --url http://new:4000
+    """
+    with node_errors():
+        async with open_client(url, key) as client:
+            was_running = await cancel_restore(client, quiet=quiet)
+    click.echo("The restore is cancelled." if was_running else "No restore is under way.")
+
+
 @backup.command("erasures")
 @destination_argument
+@click.option("--others", is_flag=True, help="Also name other clusters that have backups there.")
 @node_options
 @json_option()
 @interruptible()
-async def erasures_command(destination_url: str, url: str, key: str | None, as_json: bool) -> None:
+async def erasures_command(
+    destination_url: str, others: bool, url: str, key: str | None, as_json: bool
+) -> None:
     """Save the cluster's new records of erasures, so that a restore of any backup repeats them.
     Needs a key with scope admin.
 
@@ -228,7 +271,14 @@ async def erasures_command(destination_url: str, url: str, key: str | None, as_j
             count = await save_erasures(
                 destination, source, origin, lambda sentence: click.echo(sentence, err=True)
             )
-    _print_result({"erasures": count}, f"Saved {count:,} new records of erasures.", as_json=as_json)
+    result: dict[str, object] = {"erasures": count}
+    sentence = f"Saved {count:,} new records of erasures."
+    if others:
+        newest = newest_of_clusters(await list_entries(destination), origin.restored)
+        found = [one for one in newest if one.cluster_id != origin.cluster_id]
+        result["other_clusters"] = text = clusters_text(found[-OTHERS_NAMED_MAX:])
+        sentence += f" Other clusters with backups there: {text or 'none'}."
+    _print_result(result, sentence, as_json=as_json)
 
 
 @backup.command("list")

@@ -12,8 +12,14 @@ from pathlib import Path
 import click
 import msgspec
 
-from context_node.backup.catalog import check_backup, find_backup, list_entries
-from context_node.backup.destination import Destination
+from context_node.backup.catalog import (
+    check_backup,
+    clusters_text,
+    find_backup,
+    list_entries,
+    newest_of_clusters,
+)
+from context_node.backup.destination import Destination, NoFolder, open_destination
 from context_node.backup.erasures import KnownErasures, load_erasures, shard_erasures
 from context_node.backup.errors import BackupDamaged, BackupRefused
 from context_node.backup.format import Manifest
@@ -44,7 +50,8 @@ async def restore_backup(
     quiet: bool,
 ) -> tuple[Manifest, bool]:
     """Restore the backup of this name. Without a name it is the one that the cluster has begun to
-    restore, or else the newest. Returns the backup, and whether the cluster had it already.
+    restore, or else the newest of the only cluster. Returns the backup, and whether the cluster
+    had it already.
 
     `archive` is the file and the schema of an archive with further records of erasures. Raises
     `BackupError`, `ContextStoreError`, and as `open_archive`."""
@@ -74,6 +81,32 @@ async def restore_backup(
     return manifest, False
 
 
+async def cancel_restore(client: AsyncStore, *, quiet: bool) -> bool:
+    """Undo a restore that is not complete. Returns whether there was one. Raises
+    `ContextStoreError`."""
+    found = await _call(client, "GET")
+    if not any(shard.is_running for shard in found.shards):
+        return False
+    with ProgressBar("cancel", len(found.shards), unit=" shards", quiet=quiet) as progress:
+        while any(shard.is_running for shard in found.shards):
+            found = await _call(client, "DELETE")
+            empty = sum(not shard.has_contexts for shard in found.shards)
+            progress.reached(empty, f"{empty} shards are empty")
+    return not any(shard.backup for shard in found.shards)
+
+
+async def has_backup(url: str, client: AsyncStore) -> bool:
+    """Whether the destination has a finished backup, or the cluster has begun to restore one. A
+    missing folder has none, but a missing bucket is an error. Raises `BackupError`."""
+    if any(shard.backup for shard in (await _call(client, "GET")).shards):
+        return True
+    try:
+        entries = await list_entries(open_destination(url, os.environ))
+    except NoFolder:
+        return False
+    return any(entry.is_finished for entry in entries)
+
+
 async def _choose(destination: Destination, name: str | None, found: ClusterRestore) -> Manifest:
     begun = [shard.backup for shard in found.shards if shard.is_running]
     if any(shard.has_contexts for shard in found.shards):
@@ -81,6 +114,11 @@ async def _choose(destination: Destination, name: str | None, found: ClusterRest
     if name is None and begun:
         with suppress(BackupRefused):  # It is in another destination.
             return await find_backup(destination, backup_id_in(begun[0]))
+    if name is None and len(newest := newest_of_clusters(await list_entries(destination))) > 1:
+        raise BackupRefused(
+            f"{destination.url} has backups of {len(newest)} clusters, so name the backup to"
+            f" restore. The clusters: {clusters_text(newest)}."
+        )
     return await find_backup(destination, name)
 
 

@@ -36,6 +36,7 @@ from context_node.contexts.shard.commands import (
 from context_node.contexts.shard.context import Config, Context, read_context, read_meta
 from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.loads import (
+    CANCELLED,
     BeginRestore,
     ClusterRestore,
     ContextEnd,
@@ -229,6 +230,11 @@ def begin_restore(state: ShardState, index: int, command: BeginRestore) -> Comma
     runs."""
     if state.restore.backup == command.backup:
         return Done()
+    if command.backup == CANCELLED:
+        end_upload(state, state.restore.backup.encode())
+        state.restore = replace(state.restore, backup=CANCELLED, is_running=True)
+        state.uploads[CANCELLED.encode()] = Upload("")
+        return Done()
     if state.restore.is_running:
         raise _other_restore(state.restore.backup)
     if state.next_ordinal != command.next_ordinal:
@@ -273,11 +279,10 @@ def check_can_restore(found: ClusterRestore, backup: str) -> None:
 def _other_restore(backup: str) -> Unprocessable:
     """The error of a shard that is in the middle of another restore."""
     name = backup.partition("/")[0]  # as `--name` takes it
-    return Unprocessable(
-        f"The restore of {name} into this cluster is not complete. Repeat that one, or restore"
-        " into a new cluster.",
-        backup=backup,
-    )
+    text = f"The restore of {name} into this cluster is not complete. Repeat that one, or run"
+    if backup == CANCELLED:
+        text = "A cancelled restore into this cluster is not undone yet. Repeat"
+    return Unprocessable(f"{text} `contextstore backup cancel-restore`.", backup=backup)
 
 
 def restore_policies(state: ShardState, command: RestorePolicies) -> CommandResult:

@@ -88,7 +88,7 @@ from context_node.contexts.shard.context import (
     messages_budget,
 )
 from context_node.contexts.shard.file_state import EndUpload, MoveFile, StoreChunk
-from context_node.contexts.shard.loads import BeginRestore, EndRestore, LoadRows
+from context_node.contexts.shard.loads import CANCELLED, BeginRestore, EndRestore, LoadRows
 from context_node.contexts.shard.policies import (
     changed_config,
     changed_metadata,
@@ -351,7 +351,8 @@ class Machine(ShardState):
                 raise Unavailable("The clock has jumped.")
             if not self.has_expired(context.meta, command.at_ms):
                 raise conflict(context, "The context has not expired.")
-        self.record_erasure(context, command.actor)
+        if self.restore.backup != CANCELLED:  # The next restore of the backup would repeat it.
+            self.record_erasure(context, command.actor)
         if command.is_archived:
             self.erasures[context.id, context.meta.incarnation] = None
         self.follow(context.meta.config.tokenizer, context.meta.config.policy.ref, None)

@@ -115,6 +115,10 @@ class LoadRows(msgspec.Struct, frozen=True, array_like=True, tag="load/1"):
     """Begins the load of one context with part 1. `BeginRestore` begins that of a backup."""
 
 
+CANCELLED = "cancelled"
+"""The `backup` of a shard while the contexts of a cancelled restore are removed."""
+
+
 class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
     """The newest restore of a group. The system group has only `backup`."""
 
@@ -126,7 +130,8 @@ class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BeginRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-begin/1"):
-    """Close a shard to clients. It had no context when `next_ordinal` was its next ordinal."""
+    """Close a shard to clients. It had no context when `next_ordinal` was its next ordinal. With
+    `CANCELLED` it begins to undo the shard's restore instead."""
 
     at_ms: int
     backup: str

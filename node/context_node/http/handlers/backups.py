@@ -11,7 +11,7 @@ from context_node.backup.pages import Origin, PageRequest
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.shard.cluster_state import BackupRecord
 from context_node.contexts.shard.commands import PolicyRecord
-from context_node.contexts.shard.loads import ClusterRestore, Completion, LoadPart
+from context_node.contexts.shard.loads import CANCELLED, ClusterRestore, Completion, LoadPart
 from context_node.http.calls import Call, valid_id
 from context_node.http.routing import ADMIN, CONTEXT, MSGPACK, Routes
 from context_node.http.schema.bodies import BackupBody
@@ -78,13 +78,21 @@ async def begin_restore(call: Call, body: tuple[str, list[PolicyRecord], bool]) 
 
     The binary format of the body changes with the command. May be repeated."""
     backup, policies, is_backup = body
-    if not 0 < len(backup) <= BACKUP_CHARACTERS_MAX:
-        raise InvalidRequest("The name of the backup is empty or too long.", field="body")
+    if not 0 < len(backup) <= BACKUP_CHARACTERS_MAX or backup == CANCELLED:
+        raise InvalidRequest("The name of the backup is not valid.", field="body")
     for record in policies:
         valid_id(record.name, ID_BYTES_MAX, "policy name")
     restores = call.service.backups
     # The shards stay open during a restore from the archive, which loads one context at a time.
     return await (restores.begin_restore if is_backup else restores.add_policies)(backup, policies)
+
+
+@restore_routes.add("DELETE", RESTORE, ADMIN, errors=())
+async def cancel_restore(call: Call) -> ClusterRestore:
+    """Cancel a restore that is not complete, and remove its contexts.
+
+    Each call removes some. Repeat it until no shard `is_running`. A complete restore stays."""
+    return await call.service.backups.cancel_restore(call.actor("restore"))
 
 
 @restore_routes.add("POST", RESTORE, ADMIN, is_repeated=True)

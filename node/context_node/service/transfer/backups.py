@@ -18,7 +18,9 @@ from typing import TypeVar
 from context_node.admission.scheduler import gather_all
 from context_node.backup import catalog, pages
 from context_node.backup.errors import BackupRefused
+from context_node.backup.format import Restored
 from context_node.backup.pages import Origin
+from context_node.backup.resharding import backup_id_in
 from context_node.backup.row_checks import check_policy
 from context_node.contexts.api.errors import (
     ApiError,
@@ -34,6 +36,7 @@ from context_node.contexts.shard.clock_resets import SKEW_MS
 from context_node.contexts.shard.cluster_state import BackupRecord, NoteBackup
 from context_node.contexts.shard.commands import PolicyRecord, RestorePolicies
 from context_node.contexts.shard.loads import (
+    CANCELLED,
     BeginRestore,
     ClusterRestore,
     EndRestore,
@@ -61,6 +64,9 @@ PAUSE_S_MAX = 0.25
 
 SHARDS_AT_ONCE = 32
 
+REMOVED_AT_ONCE = 100
+"""Number of contexts that one call removes from each shard, to cancel a restore."""
+
 
 Result = TypeVar("Result")
 
@@ -85,7 +91,18 @@ class Backups(Operations):
     async def backup_origin(self) -> Origin:
         """What a backup says about this cluster. Raises `Unavailable`."""
         self.shards.replicas()  # A node that does not serve may not know its cluster yet.
-        return Origin(self.cluster_id(), self.shards.count, self.now_ms())
+        restored = await self.shard_origin(0)
+        return Origin(self.cluster_id(), self.shards.count, self.now_ms(), restored=restored)
+
+    @read(On.SHARD_REPLICA)
+    async def shard_origin(self, shard: int) -> Restored | None:
+        """The complete restore with which a shard began."""
+        replica = self.shards.replica(shard)
+        await replica.read_barrier()
+        progress = replica.machine.restore
+        if progress.is_running or not progress.backup:
+            return None
+        return Restored(backup_id_in(progress.backup), progress.incarnation_base)
 
     def has_shard(self, shard: int) -> bool:
         return shard < self.shards.count or shard == SYSTEM_SHARD
@@ -191,6 +208,40 @@ class Backups(Operations):
                 await self._on_all_shards(partial(self.reopen_shard, backup=backup))
             raise
         return await self.add_policies(backup, policies)
+
+    async def cancel_restore(self, actor: Actor) -> ClusterRestore:
+        """Undo a part of a restore that is not complete: remove its contexts, and then open the
+        shards. Call it until no shard `is_running`. Its policies stay."""
+        found = await self.get_restore()
+        if not any(one.is_running for one in found.shards):
+            return found
+        # All shards first, so that the restore cannot go on with some of its contexts gone.
+        await self._on_all_shards(self.cancel_shard)
+        if not any(await self._on_all_shards(partial(self.remove_restored, actor=actor))):
+            await self._on_all_shards(partial(self.reopen_shard, backup=CANCELLED))
+        return await self.get_restore()
+
+    @write(On.SHARD_LEADER)
+    async def cancel_shard(self, shard: int) -> None:
+        """Close a shard that has begun or ended a restore, for `remove_restored`."""
+        replica = await stored_replica(self.shards, shard)
+        if replica.machine.restore.backup not in ("", CANCELLED):
+            accepted(await replica.propose(BeginRestore(self.now_ms(), CANCELLED, 0)))
+
+    @write(On.SHARD_LEADER)
+    async def remove_restored(self, shard: int, actor: Actor) -> bool:
+        """Remove some contexts of a cancelled restore. Returns whether there were any. Those that
+        clients have created since the shard was opened stay."""
+        replica = await stored_replica(self.shards, shard)
+        progress, after = replica.machine.restore, ""
+        while progress.backup == CANCELLED and (
+            rows := replica.store.list_contexts(after=after, limit=REMOVED_AT_ONCE)
+        ):
+            base, after = progress.incarnation_base, rows[-1].id
+            purges = [self.writes.purge_command(replica, row.id, actor, base) for row in rows]
+            if await purge_all(replica, purges):
+                return True
+        return False
 
     async def add_policies(self, name: str, policies: list[PolicyRecord]) -> ClusterRestore:
         """Give all shards the policies of the backup or archive with this name, once."""
