@@ -55,8 +55,8 @@ spec:
                 == (has(oldSelf.spec.storage.storageClassName) ? oldSelf.spec.storage.storageClassName : '')
                 || !has(oldSelf.status.storage) || oldSelf.status.storage.bound < oldSelf.spec.replicas
               message: storage.storageClassName cannot be changed once every pod has a volume; restore a backup into a new cluster
-            - rule: "!has(self.spec.bootstrap) || has(oldSelf.spec.bootstrap) || (has(oldSelf.status) && has(oldSelf.status.restore))"
-              message: bootstrap cannot be added to an existing cluster, because a restore needs an empty one; create a new cluster with it
+            - rule: "!has(self.spec.bootstrap) || self.spec.bootstrap.fromBackup.optional || has(oldSelf.spec.bootstrap) || (has(oldSelf.status) && has(oldSelf.status.restore))"
+              message: bootstrap cannot be added to an existing cluster unless it is optional, because a restore needs an empty one; create a new cluster with it
           properties:
             apiVersion: {type: string}
             kind: {type: string}
@@ -69,6 +69,8 @@ spec:
                   message: replicas must not be below shards.replicationFactor, because every replica of a shard needs its own node
                 - rule: "!(has(self.image) && has(self.version))"
                   message: set image or version, not both; version is a tag of the operator's own image
+                - rule: "!has(self.bootstrap) || has(self.backup) || has(self.bootstrap.fromBackup.backupRef) || has(self.bootstrap.fromBackup.destination)"
+                  message: bootstrap.fromBackup needs either backupRef or destination, unless spec.backup has the destination
               properties:
                 replicas:
                   description: Number of nodes. `kubectl scale` changes it. The cluster keeps the nodes that its replication factor needs.
@@ -271,6 +273,12 @@ spec:
                       x-kubernetes-validations:
                         - rule: "self.matches('^(@[a-z]+( [0-9hms]+)?|[0-9A-Za-z*?,/-]+( +[0-9A-Za-z*?,/-]+){4})$')"
                           message: backup.schedule must have five fields, from minute to weekday, such as "0 3 * * *"
+                    erasuresSchedule:
+                      description: Times at which the records of erasures are saved to the destination, so that a restore repeats them. Each backup saves them too.
+                      type: string
+                      default: "*/5 * * * *"
+                      maxLength: 128
+                      pattern: '^(@[a-z]+( [0-9hms]+)?|[0-9A-Za-z*?,/-]+( +[0-9A-Za-z*?,/-]+){4})$'
                     timeZone: {type: string, default: Etc/UTC, minLength: 1, maxLength: 64, description: "Time zone of the schedule, such as Europe/Berlin."}
                     suspend: {type: boolean, default: false, description: "If true, the schedule starts no backups."}
                     retention:
@@ -285,24 +293,26 @@ spec:
                       default: 6h
                       pattern: '^[1-9][0-9]{0,4}[hms]$'
                     resources: &job_resources
-                      description: Resources of the Job's container. By default it requests 100m and 256Mi.
+                      description: Resources of the Jobs' containers. Those of `backup` and `bootstrap.fromBackup` stand in for each other. By default they request 100m and 256Mi.
                       type: object
                       properties:
                         requests: {type: object, additionalProperties: {x-kubernetes-int-or-string: true}, description: Reserved resources.}
                         limits: {type: object, additionalProperties: {x-kubernetes-int-or-string: true}, description: Maximum resources.}
                 bootstrap:
-                  description: The first data of the cluster. It cannot be added later, and is ignored on kept volumes.
+                  description: The first data of the cluster. It is ignored on kept volumes. Removing it cancels a restore that is not complete.
                   type: object
                   required: [fromBackup]
                   properties:
                     fromBackup:
-                      description: A backup to restore, once. Until then the cluster is not Ready and its Service has no pods. The numbers of nodes and shards may differ.
+                      description: A backup to restore, once, by default from `backup.destination`. Until then the cluster is not Ready and its Service has no pods. The numbers of nodes and shards may differ.
                       type: object
                       x-kubernetes-validations:
-                        - rule: has(self.backupRef) != has(self.destination)
-                          message: bootstrap.fromBackup needs either backupRef or destination
-                        - rule: "!has(self.name) || has(self.destination)"
+                        - rule: "!(has(self.backupRef) && has(self.destination))"
+                          message: bootstrap.fromBackup needs either backupRef or destination, not both
+                        - rule: "!(has(self.name) && has(self.backupRef))"
                           message: bootstrap.fromBackup.name needs destination; for a ContextBackup, use backupRef.name
+                        - rule: "!self.optional || !(has(self.name) || has(self.backupRef))"
+                          message: bootstrap.fromBackup.optional takes the newest backup, so it cannot have name or backupRef
                       properties:
                         backupRef:
                           description: A ContextBackup in the cluster's namespace.
@@ -311,7 +321,8 @@ spec:
                           properties:
                             name: {type: string, minLength: 1, maxLength: 253}
                         destination: *destination
-                        name: {type: string, maxLength: 256, pattern: '^[A-Za-z0-9][A-Za-z0-9._-]*$', description: Name of a backup in `destination`; by default the newest.}
+                        name: {type: string, maxLength: 256, pattern: '^[A-Za-z0-9][A-Za-z0-9._-]*$', description: "Name of a backup; by default the newest. It is required if several clusters back up to the destination."}
+                        optional: {type: boolean, default: false, description: "If true, the cluster starts empty if the destination has no backup. So one manifest serves the first day and a recovery."}
                         resources: *job_resources
                 files:
                   description: Where the files of messages are; by default on the nodes' volumes. A change restarts the nodes one by one.
@@ -772,11 +783,15 @@ spec:
                     lastSuccessName: {type: string, description: Its name in the destination.}
                     lastFailureAt: {type: string, format: date-time, description: End of the last backup that failed.}
                     lastFailure: {type: string, description: Its ContextBackup and the cause.}
+                    erasuresTriedAt: {type: string, format: date-time, description: Start of the last Job that has saved the records of erasures or has failed to.}
+                    erasuresFailure: {type: string, description: Why it has failed.}
+                    checkedDestination: {type: string, description: The destination in which such a Job has looked for other clusters.}
+                    otherClusters: {type: string, description: "The other clusters with backups there, without those that this one continues."}
                 restore:
                   description: The restore of `bootstrap.fromBackup`.
                   type: object
                   properties:
-                    phase: {type: string, enum: [Pending, Running, Completed, Failed, Skipped], description: Skipped means that kept volumes held a cluster.}
+                    phase: {type: string, enum: [Pending, Running, Completed, Failed, Skipped, Cancelled], description: "Skipped means that kept volumes held a cluster, or that there was no backup."}
                     message: {type: string, description: "The state as a sentence, with the cause of a failure."}
                     backupName: {type: string, description: Name of the restored backup.}
                     contexts: {type: integer, format: int64, description: Number of restored contexts.}

@@ -5,6 +5,8 @@ import json
 import re
 import subprocess
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +20,7 @@ from drivers.store_cluster import Cluster
 
 CONTENTS = (Path(__file__).parent / "drivers" / "contents.py").read_text()
 PLUGIN = str(ROOT / "operator" / "kubectl-contextstore")
+KEY_LABELS: dict[str, str] = {}
 Another = Callable[..., Cluster]
 
 
@@ -221,6 +224,127 @@ def test_a_deleted_namespace_returns_with_other_nodes_and_shards(
     assert new.ask("GET", "/contexts", key=key)[0] == 200
     until("the Service has all pods", lambda: len(endpoints(new)) == replicas)
     assert ended(new, "early")["messages"] == status["messages"]
+
+
+def as_velero_restores(namespace: str) -> list[dict[str, Any]]:
+    """The objects of a namespace in Velero's order, without uid, owners, status and what binds
+    them to volumes, machines and addresses."""
+    kinds = "pvc,secrets,configmaps,serviceaccounts,pods,services,ctxb,ctxc,ctxk,cronjobs"
+    kinds += ",networkpolicies,poddisruptionbudgets,statefulsets"
+    objects = []
+    for one in json.loads(kubectl("-n", namespace, "get", kinds, "-o", "json"))["items"]:
+        meta, spec = one["metadata"], one.get("spec", {})
+        is_node = meta.get("labels", {}).get("app.kubernetes.io/component") == "node"
+        if meta["name"] in ("default", "kube-root-ca.crt") or (
+            one["kind"] == "Pod" and not is_node
+        ):
+            continue
+        for field in ("volumeName", "nodeName", "clusterIPs"):
+            spec.pop(field, None)
+        if spec.get("clusterIP", "None") != "None":
+            del spec["clusterIP"]
+        notes = meta.get("annotations", {})
+        notes = {name: text for name, text in notes.items() if "kubernetes.io/" not in name}
+        kept = {"name": meta["name"], "labels": meta.get("labels", {}), "annotations": notes}
+        objects.append({**one, "metadata": kept, "status": None})
+    return [{name: value for name, value in one.items() if value is not None} for one in objects]
+
+
+@pytest.mark.parametrize(
+    ("way", "replicas"),
+    [pytest.param("manifest", 1, marks=pytest.mark.core), ("manifest", 3), ("velero", 3)],
+)
+def test_one_manifest_starts_empty_and_brings_a_lost_namespace_back(
+    namespace: str, minio: MinioPod, image: str, way: str, replicas: int
+) -> None:
+    """Nobody helps: the backup is a scheduled one, and only the same objects are applied again."""
+    backup = {"destination": minio.destination(namespace), "schedule": "* * * * *"}
+    spec = {
+        "replicas": replicas,
+        "shards": {"count": 4},
+        "storage": {"size": "1Gi"},
+        "backup": backup,
+        "bootstrap": {"fromBackup": {"optional": True}},
+    }
+    cluster, own_key = Cluster(namespace, "chats", image, spec), "cs_shop_" + "k" * 43
+    key_spec: dict[str, Any] = {"clusterRef": {"name": "chats"}}
+    key_spec |= {"keySecretRef": {"name": "shop-key"}} if way == "manifest" else {}
+    head = {"apiVersion": "contextstore.dev/v1alpha1", "kind": "ContextKey"}
+
+    def apply_manifest() -> None:
+        minio.admit(namespace)
+        secret = {"apiVersion": "v1", "kind": "Secret", "stringData": {"api-key": own_key}}
+        secret["metadata"] = {"name": "shop-key", "labels": KEY_LABELS}
+        apply(secret, {**head, "metadata": {"name": "shop"}, "spec": key_spec}, namespace=namespace)
+        cluster.apply()
+
+    def key_is_ready() -> bool:
+        return condition(get("ctxk", "shop", namespace), "Ready").get("status") == "True"
+
+    apply_manifest()
+    cluster.wait_ready(replicas)
+    assert cluster.get()["status"]["restore"]["phase"] == "Skipped"
+    until("the key is ready", key_is_ready)
+    key = base64.b64decode(
+        get("secret", "shop", namespace)["data"]["CONTEXTSTORE_API_KEY"]
+    ).decode()
+    cluster.start_app("load")
+    contents(cluster, "fill", "6")
+    contents(cluster, "photo")
+    before = contents(cluster, "read")
+    read_at = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
+    until("a later backup", lambda: cluster.get()["status"]["backup"]["lastSuccessAt"] > read_at)
+    saved = as_velero_restores(namespace)
+
+    kubectl("delete", "namespace", namespace, "--timeout=240s", timeout_s=270)
+    create_namespace(namespace)
+    if way == "manifest":
+        apply_manifest()
+    else:
+        for one in saved:
+            with suppress(Failed):  # The operator may have been faster; Velero then skips it.
+                kubectl("-n", namespace, "create", "-f", "-", stdin=json.dumps(one))
+
+    until("the restore", lambda: cluster.get()["status"]["restore"]["phase"] == "Completed", 300)
+    cluster.wait_ready(replicas)
+    assert_equal(cluster, before)
+    until("the key is ready again", key_is_ready)
+    assert cluster.ask("GET", "/contexts/photo", key=key)[0] == 200
+    listing = run(PLUGIN, "backups", "chats", "-n", namespace, timeout_s=180)
+    assert cluster.get()["status"]["restore"]["backupName"] in listing
+
+
+def test_an_empty_cluster_names_the_backups_of_another_and_a_restore_does_not_guess(
+    namespace: str, minio: MinioPod, another: Another
+) -> None:
+    minio.admit(namespace)
+    backup = {"destination": minio.destination(namespace), "erasuresSchedule": "* * * * *"}
+    old = another("old", namespace, replicas=1, backup=backup)
+    old.wait_ready(1)
+    contents(old, "fill", "2")
+    request_backup(old, "good")
+    good = ended(old, "good")["backupName"]
+    assert old.ask("DELETE", "/contexts/chat-1?purge=true")[0] == 204
+    until("the erasure is saved", lambda: minio.objects(f"{namespace}/erasures"))
+    old.delete()
+
+    empty = another("empty", namespace, replicas=1, backup=backup)
+    assert good in empty.wait_condition("BackupHealthy", "False", 240)["message"]
+    request_backup(empty, "nothing")
+    ended(empty, "nothing")
+    source = {"destination": backup["destination"]}
+    new = another("new", namespace, replicas=1, bootstrap={"fromBackup": source})
+    stalled(new, "has backups of 2 clusters")
+    new.apply(bootstrap={"fromBackup": {**source, "name": good}})
+    restored(new, 1)
+    assert [new.ask("GET", f"/contexts/chat-{n}")[0] for n in (0, 1)] == [200, 404]
+
+    other = another("other", namespace, replicas=1, bootstrap={"fromBackup": source})
+    stalled(other, "has backups of 2 clusters")
+    del other.spec["bootstrap"]
+    other.apply()
+    other.wait_ready(1)
+    assert other.get()["status"]["restore"]["phase"] == "Cancelled"
 
 
 def test_a_schedule_keeps_two_backups_on_a_volume_and_a_restore_happens_once(

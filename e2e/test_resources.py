@@ -50,6 +50,10 @@ BAD: list[tuple[dict[str, Any], str]] = [
     ({"backup": {"destination": {"url": "/backups"}}}, "spec.backup.destination.url"),
     ({"backup": {"destination": {"url": "s3://b"}, "schedule": "0 0 3 * * *"}}, "five fields"),
     ({"bootstrap": {"fromBackup": {"name": "a"}}}, "either backupRef or destination"),
+    (
+        {"bootstrap": {"fromBackup": {"backupRef": {"name": "a"}, "optional": True}}},
+        "cannot have name or backupRef",
+    ),
     ({"archive": {"tailKeep": 100}}, "needs archive.postgres"),
     (
         {"archive": {"postgres": {"secretRef": {"name": "pg"}}, "tailKeep": -1}},

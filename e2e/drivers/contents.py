@@ -1,10 +1,12 @@
 """Runs in a node's pod: fills a cluster, and reads all that a restore must bring back.
 
 python3 -c SOURCE KEY fill CONTEXTS    # writes contexts of many kinds
+python3 -c SOURCE KEY photo            # writes the context `photo`, with a file of 2 MB
 python3 -c SOURCE KEY read             # prints {path: response} for all that is there
 python3 -c SOURCE KEY read-again       # the same for the paths on standard input
 """
 
+import base64
 import http.client
 import json
 import os
@@ -69,6 +71,13 @@ def fill(contexts: int) -> None:
             must("POST", f"{path}/compact", {"replacement": summary})
 
 
+def add_photo() -> None:
+    picture = b"\xff\xd8\xff" + random.randbytes(2_000_000)
+    url = "data:image/jpeg;base64," + base64.b64encode(picture).decode()
+    message = {"role": "user", "content": [{"type": "image_url", "image_url": {"url": url}}]}
+    must("POST", "/contexts/photo/messages?create=true", {"message": message})
+
+
 def paths() -> list[str]:
     found = ["/policies"]
     page = must("GET", "/contexts?limit=200")
@@ -100,6 +109,8 @@ def read(path: str) -> tuple[int, Any]:
 
 if COMMAND == "fill":
     fill(int(ARGUMENTS[0]))
+elif COMMAND == "photo":
+    add_photo()
 else:
     wanted = paths() if COMMAND == "read" else json.load(sys.stdin)
     print(json.dumps({path: read(path) for path in wanted}))

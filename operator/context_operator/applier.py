@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from typing import Protocol
 
 from context_operator.kube_client import KubeClient, KubeError
-from context_operator.planning.observed import Observed
+from context_operator.planning.observed import Observed, offers_tls, working_image
 from context_operator.planning.plan import may_lose
 from context_operator.planning.storage import has_outdated_template
 from context_operator.pull_secrets import read_copy
@@ -104,9 +104,13 @@ class Applier:
             (spec.monitoring.prometheus_rule, monitors.rules(cluster)),
             (spec.monitoring.grafana_dashboard, dashboard.config_map(cluster)),
         ]
-        is_scheduled = spec.backup is not None and spec.backup.schedule is not None
-        schedule = backup_jobs.schedule(cluster, image, assigns_user=self._assigns_user)
-        wished.append((is_scheduled, schedule))
+        wished += backup_jobs.cron_jobs(
+            cluster,
+            working_image(observed, image),
+            is_tls=offers_tls(cluster, observed),
+            is_serving=observed.is_bootstrapped and not observed.is_restoring,
+            assigns_user=self._assigns_user,
+        )
         if stateful_set is not None and observed.set_replicas is not None:
             wished.append(
                 (True, self._stateful_set(cluster, observed.set_replicas, image, stateful_set))

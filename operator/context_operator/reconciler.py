@@ -201,7 +201,7 @@ class ClusterReconciler:
                 errors.append(self._refused(problem))
         try:
             if kept is not None:
-                outcome = await self._restorer.keep(cluster, known, observed, outcome)
+                outcome = await self._restorer.keep(cluster, known, observed, admin, outcome)
             outcome = replace(outcome, backups=await self._backups.keep(cluster, observed, image))
         except KubeError as problem:
             errors.append(self._refused(problem))

@@ -20,6 +20,7 @@ from context_operator.planning.steps import (
     RemoveNodes,
 )
 from context_operator.resources import names
+from context_operator.resources.alerts import FOREIGN_BACKUPS
 from context_operator.resources.spec import GROUP, VERSION, Cluster, Meta, Object
 
 logger = logging.getLogger("contextstore.operator")
@@ -116,10 +117,13 @@ class Reporter:
             await self.event(cluster, "Warning", machine_status.MAJORITY, new[0])
 
     async def _report_backups(self, cluster: Cluster, status: Object) -> None:
-        """A warning for each failed backup."""
+        """A warning for each failed backup, and for other clusters in the destination."""
         before, after = cluster.status.get("backup") or {}, status.get("backup") or {}
         if after.get("lastFailure") not in (None, before.get("lastFailure")):
             await self.event(cluster, "Warning", "BackupFailed", after["lastFailure"])
+        if after.get("otherClusters") and not before.get("otherClusters"):
+            sentence = f"The destination has backups of other clusters: {after['otherClusters']}."
+            await self.event(cluster, "Warning", FOREIGN_BACKUPS, sentence)
 
     async def _report_step(self, cluster: Cluster, decision: Decision) -> None:
         """An event when a pod, volume or member is removed, and for a repair."""

@@ -15,6 +15,7 @@ from support.kubernetes.emulated_jobs import (
     fail,
     request_backup,
     succeed,
+    succeed_with,
     tick,
     variables,
 )
@@ -188,7 +189,7 @@ def test_the_schedule_makes_resources_which_end_with_their_backups(run: Run) -> 
         assert [name[-1] for name in backup_states(operator)] == ["2", "5", "6", "7"]
         operator.wish(backup={"schedule": None})
         await operator.reconcile()
-        assert operator.kubernetes.all("CronJob") == []
+        assert ("CronJob", "apps", "demo-backup") not in operator.kubernetes.objects
 
     run(check)
 
@@ -256,5 +257,67 @@ def test_a_backup_fits_the_running_pods_while_they_lack_the_spec(run: Run) -> No
         (job,) = active_jobs(operator)
         assert job["spec"]["template"]["spec"]["containers"][0]["image"] == "image:1"
         assert variables(job)["CONTEXTSTORE_URL"] == "http://demo.apps.svc:4000"
+
+    run(check)
+
+
+def test_the_job_that_saves_erasures_reports_other_clusters_and_its_failures(run: Run) -> None:
+    async def save(operator: Operator, number: int) -> list[str]:
+        """Begin the next Job. Returns its options."""
+        await operator.reconcile_for(20)
+        tick(operator, number, "demo-erasures")
+        (job,) = active_jobs(operator)
+        return job["spec"]["template"]["spec"]["containers"][0]["command"][4:]
+
+    async def check(operator: Operator) -> None:
+        await started(operator)
+        assert await save(operator, 1) == ["--others"]
+        succeed_with(operator, {"erasures": 0, "other_clusters": "1234abcd (newest backup a)"})
+        assert await save(operator, 2) == ["--others"]
+        assert health(operator) == ("False", "ForeignBackups")
+        assert [reason for reason, _ in operator.events("Warning")] == ["ForeignBackups"]
+        cluster = parse_cluster(operator.kubernetes.get("ContextCluster", "apps", "demo"))
+        assert "ContextStoreForeignBackups" in json.dumps(monitors.rules(cluster))
+
+        succeed_with(operator, {"erasures": 0, "other_clusters": ""})
+        assert await save(operator, 3) == []
+        assert health(operator) == ("Unknown", "NoBackupYet")
+        fail(operator, 2, "Error: access is denied.")
+        await save(operator, 4)
+        assert health(operator) == ("False", "ErasuresNotSaved")
+        succeed_with(operator, {"erasures": 2})
+        await operator.reconcile()
+        assert health(operator) == ("Unknown", "NoBackupYet")
+
+    run(check)
+
+
+def test_every_job_and_cron_job_has_the_resources_of_the_backups() -> None:
+    resources = {"limits": {"cpu": "1", "memory": "1Gi"}}
+    backup = {**BACKUP, "schedule": "@daily", "resources": resources}
+    spec = {"backup": backup, "bootstrap": {"fromBackup": {"optional": True}}}
+    cluster = parse_cluster({"metadata": {"name": "demo", "namespace": "apps"}, "spec": spec})
+    source = backup_jobs.restore_source(cluster)
+    assert source is not None
+
+    made = backup_jobs.cron_jobs(cluster, "i", is_tls=False, is_serving=True, assigns_user=False)
+    jobs = [body["spec"]["jobTemplate"]["spec"] for _, body in made]
+    jobs.append(backup_jobs.restore(cluster, source, "", "i", assigns_user=False))
+
+    assert [job["template"]["spec"]["containers"][0]["resources"] for job in jobs] == [
+        resources
+    ] * 4
+
+
+def test_scheduled_backups_that_return_without_their_status_do_not_run_again(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        await started(operator)
+        request_backup(operator, "copy")
+        found = operator.kubernetes.get("ContextBackup", "apps", "copy")
+        found["metadata"]["annotations"] = {names.SCHEDULED_FOR: "the uid of an earlier cluster"}
+
+        await operator.reconcile()
+
+        assert operator.kubernetes.all("ContextBackup") == active_jobs(operator) == []
 
     run(check)

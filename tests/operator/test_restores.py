@@ -4,13 +4,15 @@ from typing import Any
 
 import pytest
 
-from context_operator.resources import identity
+from context_operator.resources import identity, monitors
+from context_operator.resources.spec import parse_cluster
 from support.kubernetes.emulated_jobs import (
     active_jobs,
     backup_states,
     fail,
     request_backup,
     succeed,
+    succeed_with,
     variables,
 )
 from support.kubernetes.emulated_kubernetes import is_selected
@@ -34,6 +36,12 @@ async def until_job(operator: Operator) -> dict[str, Any]:
 
     await operator.until(has_job, "the Job of the restore")
     return active_jobs(operator)[0]
+
+
+def alerts(operator: Operator) -> set[str]:
+    """The alerts that the cluster's rules have only because of its status."""
+    cluster = parse_cluster(operator.kubernetes.get("ContextCluster", "apps", "demo"))
+    return set(monitors.target(cluster).problems)
 
 
 async def create_again(operator: Operator, **spec: Any) -> None:
@@ -81,8 +89,6 @@ def test_kept_volumes_remember_an_unfinished_and_a_complete_restore(run: Run) ->
     async def check(operator: Operator) -> None:
         operator.wish(replicas=1, bootstrap=SOURCE)
         await until_job(operator)
-        await create_again(operator)
-        assert operator.stall().startswith("RestoreUnfinished") and not is_served(operator)
         await create_again(operator, bootstrap=SOURCE)
         succeed(operator)
         await operator.rest(1)
@@ -121,7 +127,7 @@ def test_a_refused_restore_stalls_until_its_secret_or_source_changes(run: Run) -
         fail(operator, 2, "Error: access is denied.")
         await operator.reconcile_for(20)
         assert operator.stall().startswith("RestoreFailed: The restore failed: access is denied.")
-        assert active_jobs(operator) == []
+        assert active_jobs(operator) == [] and alerts(operator) == {"RestoreFailed"}
         operator.kubernetes.put(put_secret("right"))
         await until_job(operator)
         assert operator.stall() == ""
@@ -157,5 +163,53 @@ def test_apps_that_know_the_pods_cannot_write_before_the_restore(run: Run) -> No
         succeed(operator)
         await operator.rest(1)
         assert key_ids(operator) >= of_apps and key["status"]["conditions"][0]["status"] == "True"
+
+    run(check)
+
+
+OPTIONAL: dict[str, Any] = {
+    "backup": {"destination": DESTINATION},
+    "bootstrap": {"fromBackup": {"optional": True}},
+}
+
+
+def test_an_optional_restore_starts_empty_and_restores_an_identity_without_its_volumes(
+    run: Run,
+) -> None:
+    async def check(operator: Operator) -> None:
+        operator.wish(replicas=1, **OPTIONAL)
+        job = await until_job(operator)
+        assert variables(job)["DESTINATION"] == DESTINATION["url"]
+        assert job["spec"]["template"]["spec"]["containers"][0]["command"][-1] == "--optional"
+        succeed_with(operator, {"has_backup": False})
+        await operator.rest(1)
+        assert operator.status["restore"]["phase"] == "Skipped" and is_served(operator)
+        assert operator.events("Warning") == []
+
+        world = operator.cluster.world
+        world.stores, world.shards, world.numbers = {}, {}, {}
+        await operator.reconcile_for(20)
+        assert operator.stall().startswith("DataMissing"), "a running cluster waits for a person"
+
+        await create_again(operator, **OPTIONAL)
+        await until_job(operator)
+        succeed(operator)
+        await operator.rest(1)
+        assert operator.status["restore"]["phase"] == "Completed"
+
+    run(check)
+
+
+def test_removing_bootstrap_cancels_a_restore(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        operator.wish(replicas=1, bootstrap=SOURCE)
+        await until_job(operator)
+        assert alerts(operator) == {"RestoreSlow"}
+
+        operator.wish(bootstrap=None)
+        await operator.rest(1)
+
+        assert operator.status["restore"]["phase"] == "Cancelled" and is_served(operator)
+        assert operator.kubernetes.all("Job") == [] and alerts(operator) == set()
 
     run(check)

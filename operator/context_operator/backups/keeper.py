@@ -46,6 +46,7 @@ class BackupKeeper:
         if cluster.spec.backup is not None or not all(map(backup_status.has_ended, backups)):
             found = await self._kube.list("Job", meta.namespace, names.job_selector(meta.name))
         by_name = {job["metadata"]["name"]: job for job in found}
+        backups = await self._without_copies(cluster, backups)
         backups = [await self._follow(one, by_name, backups) for one in backups]
         for at, backup in enumerate(backups):
             if phase(backup) != PENDING:
@@ -58,13 +59,42 @@ class BackupKeeper:
             await self._follow_schedule(cluster, found, backups)
             await self._forget_surplus(backups)
         own = [one for one in backups if one.status.get("clusterId") == observed.cluster_id]
-        summary = backup_status.summarize(cluster, own, observed)
+        summary = backup_status.summarize(
+            cluster, own, observed, await self._erasures(cluster, found)
+        )
         return summary._replace(
             is_busy=any(
                 phase(one) == RUNNING or backup_status.ready(one).get("reason") == "Queued"
                 for one in backups
             )
         )
+
+    async def _without_copies(self, cluster: Cluster, backups: list[Backup]) -> list[Backup]:
+        """Delete the scheduled backups of an earlier cluster that have lost their status, as when
+        Velero restores them. They would all run again."""
+        uid = cluster.metadata.uid
+        copies = [
+            one
+            for one in backups
+            if phase(one) == PENDING
+            and one.metadata.annotations.get(names.SCHEDULED_FOR, uid) != uid
+        ]
+        for one in copies:
+            await self._delete(one)
+        return [one for one in backups if one not in copies]
+
+    async def _erasures(self, cluster: Cluster, found: Sequence[Object]) -> Object:
+        """New fields of `status.backup`, from the Jobs that have saved erasures since the last one
+        that it has."""
+        fields: Object = {}
+        seen = (cluster.status.get("backup") or {}).get("erasuresTriedAt", "")
+        for job in sorted(found, key=lambda job: job["metadata"]["creationTimestamp"]):
+            meta = job["metadata"]
+            where = (meta.get("annotations") or {}).get(names.ERASURES_TO)
+            if where is not None and meta["creationTimestamp"] > seen:
+                state = await jobs.read_state(self._kube, job, self._now())
+                fields |= backup_status.erasure_fields(state, meta["creationTimestamp"], where)
+        return fields
 
     async def _start(
         self, cluster: Cluster, observed: Observed, backup: Backup, image: str
@@ -182,7 +212,12 @@ class BackupKeeper:
             {
                 "apiVersion": f"{GROUP}/{VERSION}",
                 "kind": "ContextBackup",
-                "metadata": {"name": name, "namespace": meta.namespace, "labels": labels},
+                "metadata": {
+                    "name": name,
+                    "namespace": meta.namespace,
+                    "labels": labels,
+                    "annotations": {names.SCHEDULED_FOR: meta.uid},
+                },
                 "spec": {"clusterRef": {"name": meta.name}},
             }
         )

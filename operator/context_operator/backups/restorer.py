@@ -2,7 +2,7 @@
 
 The ConfigMap NAME-identity, which is kept with the volumes, records the restore: as pending before
 the cluster starts, and as completed after the Job. While it is pending, the clients' Service has no
-pods, and neither policies nor backups are made.
+pods, and neither policies nor backups are made. Removing `bootstrap` then cancels the restore.
 """
 
 import json
@@ -11,20 +11,24 @@ from dataclasses import replace
 
 import msgspec
 
+from context_node.admin.client import AdminError
 from context_operator.backups import jobs
 from context_operator.kube_client import KubeClient
+from context_operator.node_client import OperatorAdmin
 from context_operator.planning import backup_status, job_state
 from context_operator.planning.backup_status import COMPLETED, FAILED, PENDING, RUNNING
 from context_operator.planning.observed import Observed, is_complete
-from context_operator.planning.steps import STALL_S, ReconcileOutcome
+from context_operator.planning.steps import STALL_S, Decision, ReconcileOutcome, Wait
 from context_operator.reporter import create_event
 from context_operator.resources import backup_jobs, identity, names
 from context_operator.resources.spec import Backup, Cluster, Destination, Object
 
-SKIPPED = "Skipped"
+SKIPPED, CANCELLED = "Skipped", "Cancelled"
+OPENING = "Opening the Service for clients."
+"""The next reconcile does that, and only then reports the end."""
 AGAIN = (
     "The restore starts again when you change bootstrap.fromBackup or its Secrets, or run: kubectl"
-    " delete job {}"
+    " delete job {}. To cancel it and start empty, remove bootstrap."
 )
 
 
@@ -55,10 +59,21 @@ class Restorer:
         return {**known, "data": {**data, names.RESTORE: wish}}
 
     async def keep(
-        self, cluster: Cluster, known: Object, observed: Observed, outcome: ReconcileOutcome
+        self,
+        cluster: Cluster,
+        known: Object,
+        observed: Observed,
+        admin: OperatorAdmin | None,
+        outcome: ReconcileOutcome,
     ) -> ReconcileOutcome:
         """Start and follow the Job. Returns the outcome with `status.restore`, and with a stall if
         only a person can help."""
+        if await self._begins_again(cluster, known, observed, outcome):
+            sentence = "All volumes are empty, so the cluster starts again from its last backup."
+            about = "ContextCluster", cluster.metadata
+            await create_event(self._kube, about, "Warning", "Recovery", sentence, self._now())
+            decision = Decision(Wait(), "Bootstrap", sentence=sentence)
+            return _with(replace(outcome, decision=decision), PENDING, sentence)
         if not observed.is_restoring:
             return replace(outcome, restore=await self._after(cluster, known))
         meta, name = cluster.metadata, names.restore_job(cluster.metadata.name)
@@ -68,12 +83,14 @@ class Restorer:
         state = None if job is None else await jobs.read_state(self._kube, job, self._now())
         match state:
             case job_state.Succeeded(result):
-                fields = {**backup_status.result_fields(result), "finishedAt": self._now()}
-                await self._record(cluster, json.dumps(fields))
+                is_empty = result.get("has_backup") is False
+                fields = {"phase": SKIPPED} if is_empty else backup_status.result_fields(result)
+                await self._finish(cluster, fields)
                 body = {"spec": {"ttlSecondsAfterFinished": backup_jobs.KEPT_S}}
                 await self._kube.patch("Job", meta.namespace, name, body)
-                # The next reconcile opens the Service, and only then reports the end.
-                return _with(outcome, RUNNING, "Opening the Service for clients.")
+                return _with(outcome, RUNNING, OPENING)
+            case _ if cluster.spec.bootstrap.from_backup is None:
+                return _with(outcome, RUNNING, await self._cancel(cluster, job, admin))
             case job_state.Active(""):
                 sentence = f"Restoring. See the progress with: kubectl logs --follow job/{name}"
                 return _with(outcome, RUNNING, sentence)
@@ -101,6 +118,55 @@ class Restorer:
         sentence = f"The restore failed: {state.cause} {AGAIN.format(name)}"
         return _with(outcome, FAILED, sentence, "RestoreFailed")
 
+    async def _begins_again(
+        self, cluster: Cluster, known: Object, observed: Observed, outcome: ReconcileOutcome
+    ) -> bool:
+        """Make the identity that of a new cluster if it has come back without its volumes, as from
+        Velero. If they vanish under a running cluster, they may still exist: a person decides."""
+        meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
+        if wished is None or not wished.optional or known["data"].get(names.SERVED_UID) == meta.uid:
+            return False
+        rejection = outcome.decision.rejection
+        if is_empty := rejection is not None and rejection.reason == "DataMissing":
+            data = {names.BOOTSTRAPPED: "false", names.RESTORE: names.RESTORE_PENDING}
+            # The Job of the first restore would pass for that of this one.
+            await self._kube.delete("Job", meta.namespace, names.restore_job(meta.name))
+        elif observed.view is not None:
+            data = {names.SERVED_UID: meta.uid}
+        else:
+            return False
+        await self._kube.patch(
+            "ConfigMap", meta.namespace, names.identity(meta.name), {"data": data}
+        )
+        return is_empty
+
+    async def _cancel(
+        self, cluster: Cluster, job: Object | None, admin: OperatorAdmin | None
+    ) -> str:
+        """Take the next step to cancel the restore. Returns it as a sentence."""
+        meta, name = cluster.metadata, names.restore_job(cluster.metadata.name)
+        if job is not None:
+            await self._kube.delete("Job", meta.namespace, name, job["metadata"]["uid"])
+        pods = await self._kube.list("Pod", meta.namespace, names.job_selector(meta.name))
+        if job or any(
+            jobs.name_of(p) == name and job_state.is_working(p, self._now()) for p in pods
+        ):
+            return "Cancelling the restore: its Job is being stopped."
+        if admin is None:
+            return "Cancelling the restore: waiting for the nodes."
+        try:
+            shards = await admin.cancel_restore()
+        except AdminError as problem:
+            return f"Cancelling the restore: {problem}"
+        if any(is_running for _, is_running in shards):
+            return "Cancelling the restore: its contexts are being removed."
+        # It may have been complete just before its Job was stopped.
+        await self._finish(cluster, {} if any(one for one, _ in shards) else {"phase": CANCELLED})
+        return OPENING
+
+    async def _finish(self, cluster: Cluster, fields: Object) -> None:
+        await self._record(cluster, json.dumps({**fields, "finishedAt": self._now()}))
+
     async def _job(self, cluster: Cluster, known: Object, image: str) -> Object:
         """The Job for the present spec. Raises `NoSource`."""
         meta = cluster.metadata
@@ -119,15 +185,10 @@ class Restorer:
     async def _source(self, cluster: Cluster) -> tuple[Destination, str]:
         """The destination and the name of the backup. Raises `NoSource`."""
         meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
-        if wished is None:
-            raise NoSource(
-                "RestoreUnfinished",
-                "The volumes hold an unfinished restore. Set bootstrap.fromBackup again, or delete"
-                f" the cluster, its volumes and ConfigMap {names.identity(meta.name)}.",
-            )
-        if wished.backup_ref is None:
-            assert wished.destination is not None  # a rule of the CRD
-            return wished.destination, wished.name or ""
+        assert wished is not None
+        if (source := backup_jobs.restore_source(cluster)) is not None:
+            return source, wished.name or ""
+        assert wished.backup_ref is not None  # a rule of the CRD
         name = wished.backup_ref.name
         found = await self._kube.get("ContextBackup", meta.namespace, name)
         if found is None:
@@ -147,15 +208,21 @@ class Restorer:
 
     async def _after(self, cluster: Cluster, known: Object) -> Object:
         """`status.restore` if no restore is pending, with an event when it changes."""
-        meta = cluster.metadata
+        meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
         if recorded := known["data"].get(names.RESTORE):
-            fields = json.loads(recorded)
-            sentence = (
-                f"Restored {backup_status.contents(fields)} from"
-                f" {fields.get('backupName', 'the backup')}."
-            )
-            kind, status = "Normal", {**fields, "phase": COMPLETED, "message": sentence}
-        elif cluster.spec.bootstrap.from_backup is not None:
+            fields = {"phase": COMPLETED, **json.loads(recorded)}
+            sentence = {
+                COMPLETED: f"Restored {backup_status.contents(fields)} from"
+                f" {fields.get('backupName', 'the backup')}.",
+                SKIPPED: "The destination had no backup, so the cluster has started empty.",
+                CANCELLED: "The restore was cancelled, so the cluster has started empty.",
+            }[fields["phase"]]
+            kind = "Warning" if fields["phase"] == CANCELLED else "Normal"
+            status = {**fields, "message": sentence}
+        elif wished is not None and wished.optional:
+            sentence = "The volumes hold a cluster, so nothing is restored."
+            kind, status = "Normal", {"phase": SKIPPED, "message": sentence}
+        elif wished is not None:
             sentence = (
                 "bootstrap.fromBackup is ignored, because the kept volumes hold a cluster. To"
                 " restore, choose another name, or first delete the cluster, its volumes and"

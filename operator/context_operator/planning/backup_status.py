@@ -4,10 +4,12 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from context_node.health.cluster_view import bytes_text
-from context_operator.planning import wording
+from context_operator.planning import job_state, wording
 from context_operator.planning.observed import Observed
 from context_operator.planning.status import merged
 from context_operator.planning.steps import BackupSummary
+from context_operator.resources.alerts import ERASURES_NOT_SAVED, FOREIGN_BACKUPS, FOREIGN_SECTION
+from context_operator.resources.backup_jobs import location
 from context_operator.resources.spec import Backup, Cluster, Object
 
 PENDING, RUNNING, COMPLETED, FAILED = "Pending", "Running", "Completed", "Failed"
@@ -102,13 +104,31 @@ def to_seconds(time: str) -> str:
     return f"{datetime.fromisoformat(time):%Y-%m-%dT%H:%M:%SZ}"
 
 
-def summarize(cluster: Cluster, backups: Sequence[Backup], observed: Observed) -> BackupSummary:
+def erasure_fields(state: job_state.JobState, created_at: str, destination: str) -> Object:
+    """The fields of `status.backup` for a Job that saves erasures; none until it has ended."""
+    tried = {"erasuresTriedAt": created_at}
+    match state:
+        case job_state.Succeeded({"other_clusters": others}):
+            checked = {"checkedDestination": destination, "otherClusters": others}
+            return {**tried, "erasuresFailure": "", **checked}
+        case job_state.Succeeded():
+            return {**tried, "erasuresFailure": ""}
+        case job_state.Failed("TimedOut"):
+            return {**tried, "erasuresFailure": "The Job has not ended in time."}
+        case job_state.Failed(_, cause):
+            return {**tried, "erasuresFailure": cause}
+    return {}
+
+
+def summarize(
+    cluster: Cluster, backups: Sequence[Backup], observed: Observed, erasures: Object
+) -> BackupSummary:
     """`status.backup` and the condition BackupHealthy.
 
     `backups`: those of this cluster id. The nodes also know of backups by hand. Deleting a resource
-    changes nothing here.
+    changes nothing here. `erasures` are new `erasure_fields`.
     """
-    fields: Object = dict(cluster.status.get("backup") or {})
+    fields: Object = {**(cluster.status.get("backup") or {}), **erasures}
     news: list[Object] = []
     if observed.view is not None and (last := observed.view.last_backup) is not None:
         news.append({"lastSuccessAt": to_seconds(last.started_at), "lastSuccessName": last.name})
@@ -135,6 +155,22 @@ def _condition(
         return None, "NotConfigured", "There are no backups: spec.backup is not set."
     if fields.get("lastFailureAt", "") > fields.get("lastSuccessAt", ""):
         return False, "LastBackupFailed", fields["lastFailure"]
+    where = location(cluster.spec.backup.destination)
+    if fields.get("otherClusters") and fields.get("checkedDestination") == where:
+        return (
+            False,
+            FOREIGN_BACKUPS,
+            f"{where} has backups of other clusters: {fields['otherClusters']}. If this cluster"
+            " should have their data, create it again with bootstrap.fromBackup. Otherwise give it"
+            " a destination of its own."
+            f" Runbook: docs/operating/troubleshooting.md#{FOREIGN_SECTION}",
+        )
+    # A backup saves the erasures too.
+    if fields.get("erasuresFailure") and fields["erasuresTriedAt"] > fields.get(
+        "lastSuccessAt", ""
+    ):
+        sentence = f"A restore would bring back what was erased lately: {fields['erasuresFailure']}"
+        return False, ERASURES_NOT_SAVED, sentence
     if "lastSuccessAt" not in fields:
         return None, "NoBackupYet", "No backup is complete yet."
     for backup in backups:

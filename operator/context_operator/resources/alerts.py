@@ -31,6 +31,24 @@ BACKUP_AGE_MAX = "contextstore:backup_age_max_seconds"
 BACKUP_AGE_S_DEFAULT = 26 * 3600
 """That age without a known schedule: a day, and two hours for the backup."""
 
+RESTORE_FAILED, RESTORE_SLOW = "RestoreFailed", "RestoreSlow"
+FOREIGN_BACKUPS, ERASURES_NOT_SAVED = "ForeignBackups", "ErasuresNotSaved"
+FOREIGN_SECTION = "the-destination-has-backups-of-another-cluster"
+STATUS_ALERTS = {
+    RESTORE_FAILED: ("5m", "critical", "The restore has failed.", "a-restore-is-not-complete"),
+    RESTORE_SLOW: ("1h", "warning", "The restore is not complete.", "a-restore-is-not-complete"),
+    FOREIGN_BACKUPS: (
+        *("1m", "warning", "The destination of backups has those of another cluster."),
+        FOREIGN_SECTION,
+    ),
+    ERASURES_NOT_SAVED: (
+        *("30m", "warning", "Erasures are not recorded at the destination of backups."),
+        "erasures-are-not-saved",
+    ),
+}
+"""Time, severity, summary and section of the alerts for what only the operator knows. A cluster has
+such a rule only while its status has the problem."""
+
 
 @dataclass(frozen=True, slots=True)
 class Target:
@@ -44,6 +62,8 @@ class Target:
     """None without a schedule."""
     labels: Mapping[str, str] = field(default_factory=dict)
     """The user's labels for its alerts."""
+    problems: tuple[str, ...] = ()
+    """Names of `STATUS_ALERTS`."""
 
     @property
     def matchers(self) -> str:
@@ -285,6 +305,10 @@ def _of_copies(target: Target | None) -> Iterator[Alert]:
         "More than archive_lag_warn_bytes of history wait for Postgres and fill the disks.",
         conditions.ARCHIVE,
     )
+    for name in target.problems if target else ():
+        yield Alert(
+            name, f"group by ({CLUSTER}) ({_series(target, 'ready')})", *STATUS_ALERTS[name]
+        )
     last, section = _highest(target, "last_backup_timestamp_seconds"), "the-last-backup-is-too-old"
     own = f'{{context_cluster="{target.name}"}}' if target else ""
     yield Alert(

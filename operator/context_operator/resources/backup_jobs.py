@@ -1,4 +1,4 @@
-"""The Jobs that run `contextstore backup` for a cluster, and the CronJob of its schedule.
+"""The Jobs that run `contextstore backup` for a cluster, and its CronJobs.
 
 A command's result goes to the termination message of its container, so the operator needs no access
 to logs. `planning/job_state.py` reads it.
@@ -36,33 +36,109 @@ contextstore backup prune "$DESTINATION" "$@" --json 2>&1 | tee /tmp/pruned
 tail -n 1 /tmp/pruned | tail -c 3000 >> /dev/termination-log
 """
 RESTORE = """\
-exec contextstore backup restore "$DESTINATION" ${NAME:+--name "$NAME"} --json \\
+exec contextstore backup restore "$DESTINATION" ${NAME:+--name "$NAME"} "$@" --json \\
   > /dev/termination-log
 """
+ERASURES = 'exec contextstore backup erasures "$DESTINATION" "$@" --json > /dev/termination-log'
+LIST = 'exec contextstore backup list "$DESTINATION"'
+
+SHORT_S = 600
+"""Time after which a Job fails that saves erasures or lists backups."""
+
+RESOURCES: Object = {"requests": {"cpu": "100m", "memory": "256Mi"}}
+"""Those of a Job for which the spec has none."""
 
 
-def schedule(cluster: Cluster, image: str, *, assigns_user: bool) -> Object:
-    """CronJob NAME-backup. Its Jobs are suspended and never run: the operator replaces each by a
-    ContextBackup, which then waits in one queue with those of the user."""
-    name, wished = cluster.metadata.name, cluster.spec.backup
-    container = {"name": CONTAINER, "image": image, "args": ["--version"]}
+def cron_jobs(
+    cluster: Cluster, image: str, *, is_tls: bool, is_serving: bool, assigns_user: bool
+) -> list[tuple[bool, Object]]:
+    """All CronJobs, each with whether the cluster needs it. `is_tls`: as the pods serve now."""
+    wished, source = cluster.spec.backup, restore_source(cluster)
+    own = None if wished is None else wished.destination
+    listed = (own or source) if is_serving else (source or own)
+    erasures = _erasures(cluster, wished, image, is_tls, assigns_user) if wished else {}
+    listing = _listing(cluster, listed, image, assigns_user) if listed else {}
+    name = cluster.metadata.name
+    schedule = _schedule(cluster, wished, image, assigns_user) if wished and wished.schedule else {}
+    specs = {
+        names.backup_schedule(name): schedule,
+        names.erasures_schedule(name): erasures and {**erasures, "suspend": not is_serving},
+        names.backup_listing(name): listing,
+    }
+    head = {"apiVersion": "batch/v1", "kind": "CronJob"}
+    return [
+        (bool(spec), {**head, "metadata": names.metadata(cluster, own), "spec": spec})
+        for own, spec in specs.items()
+    ]
+
+
+def restore_source(cluster: Cluster) -> Destination | None:
+    """The destination of `bootstrap.fromBackup`; None also if it names a ContextBackup."""
+    wished, own = cluster.spec.bootstrap.from_backup, cluster.spec.backup
+    if wished is None or wished.backup_ref is not None:
+        return None
+    return wished.destination or (None if own is None else own.destination)
+
+
+def _schedule(cluster: Cluster, wished: BackupSpec, image: str, assigns_user: bool) -> Object:
+    """Its Jobs are suspended and never run: the operator replaces each by a ContextBackup, which
+    then waits in one queue with those of the user. Admission rules still check their pods."""
+    resources = _resources(cluster)
+    container = {"name": CONTAINER, "image": image, "args": ["--version"], "resources": resources}
     template = _template(cluster, container, {}, {}, assigns_user=assigns_user)
-    timing = (
-        {}
-        if wished is None
-        else {"schedule": wished.schedule, "timeZone": wished.time_zone, "suspend": wished.suspend}
-    )
+    labels = {**names.job_selector(cluster.metadata.name), names.SCHEDULED: "true"}
     return {
-        "apiVersion": "batch/v1",
-        "kind": "CronJob",
-        "metadata": names.metadata(cluster, names.backup_schedule(name)),
-        "spec": {
-            **timing,
-            "concurrencyPolicy": "Forbid",
-            "jobTemplate": {
-                "metadata": {"labels": {**names.job_selector(name), names.SCHEDULED: "true"}},
-                "spec": {"suspend": True, "template": template},
+        "schedule": wished.schedule,
+        "timeZone": wished.time_zone,
+        "suspend": wished.suspend,
+        "concurrencyPolicy": "Forbid",
+        "jobTemplate": {
+            "metadata": {"labels": labels},
+            "spec": {"suspend": True, "template": template},
+        },
+    }
+
+
+def _erasures(
+    cluster: Cluster, wished: BackupSpec, image: str, is_tls: bool, assigns_user: bool
+) -> Object:
+    """Its Jobs also look for other clusters in the destination, until they have found none. That
+    reads all manifests."""
+    meta, where = cluster.metadata, location(wished.destination)
+    status = cluster.status.get("backup") or {}
+    is_alone = status.get("checkedDestination") == where and not status.get("otherClusters")
+    words = [ERASURES] if is_alone else [ERASURES, "--others"]
+    host = f"{meta.name}.{meta.namespace}.svc"
+    container = _container(cluster, wished.destination, host, "", words, is_tls=is_tls)
+    container["image"] = image
+    spec = _job_spec(cluster, wished.destination, container, assigns_user, is_read_only=False)
+    return {
+        "schedule": wished.erasures_schedule,
+        "timeZone": wished.time_zone,
+        "concurrencyPolicy": "Forbid",
+        "successfulJobsHistoryLimit": 1,
+        "jobTemplate": {
+            "metadata": {
+                "labels": names.job_selector(meta.name),
+                "annotations": {names.ERASURES_TO: where},
             },
+            "spec": {**spec, "backoffLimit": 3, "activeDeadlineSeconds": SHORT_S},
+        },
+    }
+
+
+def _listing(cluster: Cluster, destination: Destination, image: str, assigns_user: bool) -> Object:
+    """It is suspended: only `kubectl contextstore backups` makes Jobs from it."""
+    container = _container(cluster, destination, "localhost", "", [LIST], is_tls=False)
+    container["image"] = image
+    spec = _job_spec(cluster, destination, container, assigns_user, is_read_only=True)
+    limits = {"activeDeadlineSeconds": SHORT_S, "ttlSecondsAfterFinished": SHORT_S}
+    return {
+        "schedule": "@yearly",
+        "suspend": True,
+        "jobTemplate": {
+            "metadata": {"labels": names.job_selector(cluster.metadata.name)},
+            "spec": {**spec, **limits, "backoffLimit": 0},
         },
     }
 
@@ -89,7 +165,7 @@ def backup(
         [BACKUP, *_prune_options(wished.retention, cluster_id)],
         is_tls=is_tls,
     )
-    container.update(image=image, **({"resources": wished.resources} if wished.resources else {}))
+    container["image"] = image
     return {
         **_job_spec(cluster, wished.destination, container, assigns_user, is_read_only=False),
         "activeDeadlineSeconds": parse_duration_s(wished.timeout),
@@ -104,7 +180,8 @@ def restore(
     meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
     # The clients' Service has no pods yet, and certificates lack the name of the headless one.
     host = names.host(meta.name, meta.namespace, 0)
-    container = _container(cluster, source, host, name, [RESTORE], is_tls=cluster.spec.is_tls)
+    words = [RESTORE, "--optional"] if wished is not None and wished.optional else [RESTORE]
+    container = _container(cluster, source, host, name, words, is_tls=cluster.spec.is_tls)
     resources = None if wished is None else wished.resources
     container.update(image=image, **({"resources": resources} if resources else {}))
     return _job_spec(cluster, source, container, assigns_user, is_read_only=True)
@@ -123,6 +200,11 @@ def location(destination: Destination) -> str:
     if claim is None:
         return destination.url or ""
     return f"volume claim {claim.claim_name}/{claim.path}".rstrip("/")
+
+
+def _resources(cluster: Cluster) -> Object:
+    given = cluster.spec.backup, cluster.spec.bootstrap.from_backup
+    return next((one.resources for one in given if one and one.resources), RESOURCES)
 
 
 def _prune_options(retention: Retention, cluster_id: str) -> list[str]:
@@ -163,7 +245,7 @@ def _container(
             *({"name": variable, "valueFrom": source} for variable, source in sources.items()),
         ],
         "envFrom": buckets.credentials(destination),
-        "resources": {"requests": {"cpu": "100m", "memory": "256Mi"}},
+        "resources": _resources(cluster),
         "terminationMessagePolicy": "FallbackToLogsOnError",
     }
 

@@ -73,9 +73,19 @@ def target(cluster: Cluster) -> alerts.Target:
     # Also while it is suspended, which is easily forgotten.
     schedule = spec.backup and spec.backup.schedule
     age_s_max = backup_age_s_max(schedule) if schedule else None
+    labels = spec.monitoring.alert_labels
     return alerts.Target(
-        meta.namespace, meta.name, spec.replicas, age_s_max, spec.monitoring.alert_labels
+        meta.namespace, meta.name, spec.replicas, age_s_max, labels, problems=_problems(cluster)
     )
+
+
+def _problems(cluster: Cluster) -> tuple[str, ...]:
+    """Those of `alerts.STATUS_ALERTS` that the status has."""
+    phase = (cluster.status.get("restore") or {}).get("phase")
+    found = [one.get("reason") for one in cluster.status.get("conditions") or []]
+    if phase in ("Pending", "Running", "Failed"):
+        found.append(alerts.RESTORE_FAILED if phase == "Failed" else alerts.RESTORE_SLOW)
+    return tuple(name for name in alerts.STATUS_ALERTS if name in found)
 
 
 def _metadata(cluster: Cluster) -> Object:

@@ -50,6 +50,10 @@ ROTATE_SECRET = f"{GROUP}/rotateSecret"
 other. On the Secret: the last value that was handled."""
 SCHEDULED = f"{GROUP}/scheduled"
 """Label of the CronJob's Jobs, and of the ContextBackups that replace them."""
+SCHEDULED_FOR = f"{GROUP}/scheduled-for"
+"""Annotation of a scheduled ContextBackup: the uid of its cluster."""
+ERASURES_TO = f"{GROUP}/erasures-to"
+"""Annotation of a Job that saves the records of erasures: its destination."""
 RESTORE_INTO, RESTORE_FROM = f"{GROUP}/restore-into", f"{GROUP}/restore-from"
 """Annotations of the Job that restores: the uid of the cluster's identity, and a hash of the
 settings and Secrets that the Job was created with."""
@@ -60,6 +64,8 @@ DEFAULT_IMAGE = "defaultImage"
 """Entry of the identity, and field of the status: the image for a spec that names none."""
 RESTORE, RESTORE_PENDING = "restore", "pending"
 """Entry of the identity of a cluster from a backup: pending, and later the result as JSON."""
+SERVED_UID = "servedUid"
+"""Entry of the identity: the uid of the last ContextCluster whose nodes had the data."""
 
 
 def peers(cluster: str) -> str:
@@ -151,6 +157,16 @@ def backup_key(cluster: str) -> str:
 def backup_schedule(cluster: str) -> str:
     """The CronJob."""
     return f"{cluster}-backup"
+
+
+def erasures_schedule(cluster: str) -> str:
+    """The CronJob that saves the records of erasures."""
+    return f"{cluster}-erasures"
+
+
+def backup_listing(cluster: str) -> str:
+    """The CronJob from which the plugin makes a Job that lists the backups."""
+    return f"{cluster}-listing"
 
 
 def backup_job(cluster: str, digest: str) -> str:

@@ -89,6 +89,7 @@ class BackupSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     schedule: str | None = None
     time_zone: str = "Etc/UTC"
     suspend: bool = False
+    erasures_schedule: str = "*/5 * * * *"
     retention: Retention = Retention()
     timeout: str = "6h"
     resources: Object | None = None
@@ -98,6 +99,7 @@ class FromBackup(_SpecPart, frozen=True, rename="camel", kw_only=True):
     backup_ref: NameRef | None = None
     destination: Destination | None = None
     name: str | None = None
+    optional: bool = False
     resources: Object | None = None
 
 

@@ -23,10 +23,10 @@ def backup_states(operator: Operator) -> dict[str, str]:
     }
 
 
-def tick(operator: Operator, number: int) -> None:
-    """Create the Job of a time of the schedule."""
-    template = operator.kubernetes.get("CronJob", "apps", "demo-backup")["spec"]["jobTemplate"]
-    metadata = {**template["metadata"], "name": f"demo-backup-{number}", "namespace": "apps"}
+def tick(operator: Operator, number: int, cron_job: str = "demo-backup") -> None:
+    """Create the Job of a time of a schedule."""
+    template = operator.kubernetes.get("CronJob", "apps", cron_job)["spec"]["jobTemplate"]
+    metadata = {**template["metadata"], "name": f"{cron_job}-{number}", "namespace": "apps"}
     operator.kubernetes.put({"kind": "Job", "metadata": metadata, "spec": template["spec"]})
 
 
@@ -80,6 +80,12 @@ def succeed(operator: Operator, pruned: str = "", **more: int) -> None:
         "sent_bytes": 1024,
         **more,
     }
+    succeed_with(operator, result, pruned)
+
+
+def succeed_with(operator: Operator, result: Object, pruned: str = "") -> None:
+    """End the only active Job with this JSON."""
+    (job,) = active_jobs(operator)
     message = f"{json.dumps(result)}\n{pruned}"
     add_pod(operator, {"terminated": {"exitCode": 0, "message": message}}, "Succeeded")
     job["status"] = {"succeeded": 1}

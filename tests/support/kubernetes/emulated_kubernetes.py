@@ -488,6 +488,8 @@ class EmulatedCluster:
                 return None
             case "GET", ["cluster"]:
                 return self._view(ordinal)
+            case "DELETE", ["cluster", "restore"]:
+                return {"shards": [{"backup": "", "is_running": False}]}
             case "PATCH", ["cluster"]:
                 world.factor = body.get("replication_factor", world.factor)
                 world.level = body.get("feature_level", world.level)
