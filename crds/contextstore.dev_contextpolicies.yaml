@@ -170,7 +170,10 @@ spec:
                 retention:
                   description: Time without a write after which contexts without their own retention are purged, such as 30d, or forever. A change reaches existing contexts. The default is that of the cluster.
                   type: string
-                  pattern: '^(forever|([1-9][0-9]{0,8}[smhdw]){1,5})$'
+                  maxLength: 64
+                  x-kubernetes-validations:
+                    - rule: "self.matches('^(forever|([1-9][0-9]{0,8}(s|min|h|d|w)){1,5})$')"
+                      message: "retention is forever or a number with s, min, h, d or w. There is no unit m: write 6min for six minutes, or 180d for six months"
                 instructions:
                   description: System prompt of contexts without their own. A change reaches existing contexts.
                   type: string

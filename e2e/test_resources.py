@@ -54,6 +54,10 @@ BAD: list[tuple[dict[str, Any], str]] = [
         {"bootstrap": {"fromBackup": {"backupRef": {"name": "a"}, "optional": True}}},
         "cannot have name or backupRef",
     ),
+    ({"retention": "6m"}, "6min for six minutes"),
+    ({"backup": {"destination": {"url": "s3://b"}, "retention": {"keepFor": "6m"}}}, "6min"),
+    ({"resources": {"limits": {"memory": "64Mi"}}}, "at least 256Mi"),
+    ({"resources": {"limits": {"memory": 512}}}, "at least 256Mi"),
     ({"archive": {"tailKeep": 100}}, "needs archive.postgres"),
     (
         {"archive": {"postgres": {"secretRef": {"name": "pg"}}, "tailKeep": -1}},
@@ -72,6 +76,7 @@ BAD_POLICIES: list[tuple[dict[str, Any], str]] = [
     ),
     ({"clusterRef": {"name": "demo"}, "strategy": "manual", "tokenBudget": -1}, "tokenBudget"),
     ({"clusterRef": {"name": "demo"}, "strategy": "manual", "config": 3}, "config"),
+    ({"clusterRef": {"name": "demo"}, "strategy": "manual", "retention": "6m"}, "6min"),
 ]
 
 

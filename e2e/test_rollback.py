@@ -53,13 +53,21 @@ VOLUME = {
     "volumeMounts": [{"name": "extra", "mountPath": "/extra"}],
 }
 INVALID = {"requests": {"memory": "2Gi"}, "limits": {"memory": "1Gi"}}
+HUNGRY = {
+    "name": "hungry",
+    "image": "IMAGE",
+    "command": ["python3", "-c", "data = b'x' * 10**8"],
+    "resources": {"limits": {"memory": "24Mi"}},
+    "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
+}
+"""A sidecar, because the CRD refuses a limit that is too low for the node."""
 
 MISTAKES: dict[str, tuple[dict[str, Any], str, str]] = {
     "invalid": ({"resources": INVALID}, "NotReconciled", "less than or equal to memory limit"),
     "priority": ({"priorityClassName": "absent"}, "FailedCreate", "no PriorityClass"),
     "secret": ({"podTemplate": VOLUME}, "FailedMount", 'secret "absent" not found'),
     "setting": ({"config": {"request_timeout_s": "soon"}}, "CrashLoopBackOff", "soon"),
-    "memory": ({"resources": {"limits": {"memory": "24Mi"}}}, "OOMKilled", "limits.memory"),
+    "memory": ({"podTemplate": {"containers": [HUNGRY]}}, "OOMKilled", "limits.memory"),
     "selector": ({"nodeSelector": {"disk": "none"}}, "Unschedulable", "node affinity/selector"),
 }
 """By the name of a cluster: the change, and the reason and some words of its stall."""
@@ -75,7 +83,8 @@ def test_the_previous_spec_undoes_each_mistake(another: Callable[..., Cluster]) 
         assert cluster.ask("PUT", "/contexts/kept", {})[0] in (200, 201)
     untouched = clusters[0].pods()
     for cluster in clusters:
-        cluster.apply(**MISTAKES[cluster.name][0])
+        change = json.dumps(MISTAKES[cluster.name][0]).replace("IMAGE", cluster.image)
+        cluster.apply(**json.loads(change))
     for cluster in clusters:
         _, reason, words = MISTAKES[cluster.name]
         assert words in cluster.wait_stalled(reason)

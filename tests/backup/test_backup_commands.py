@@ -98,6 +98,7 @@ def test_backups_to_a_folder_are_made_recorded_listed_verified_and_pruned(tmp_pa
         (("list", ""), "A destination is a folder, s3://"),
         (("list", "s3://user:hunter2@bucket"), "come from the environment"),
         (("prune", ".", "--keep-for", "7"), "such as 12h or 30d"),
+        (("prune", ".", "--keep-for", "6m"), "6min"),
         (("prune", ".", "--name", "a", "--keep-last", "1"), "Give either"),
     ],
 )

@@ -114,6 +114,7 @@ def test_a_setting_reaches_the_class_of_its_part() -> None:
         ("OPEN", "maybe", "'maybe' is not true or false"),
         ("DEFAULT_TOKENIZER", "p50k_base", "'p50k_base' must be one of o200k_base, cl100k_base"),
         ("NODE_NAME", "Node 1", "'Node 1' must match"),
+        ("RETENTION", "6m", "write 6min for six minutes"),
         ("DATA_DIR", "a\0b", "contains a NUL character"),
     ],
 )

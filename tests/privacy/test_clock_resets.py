@@ -58,7 +58,7 @@ async def test_s7_a_reset_brings_back_order_expiry_and_keys(
         for name in ("a", "b", "gone"):
             await one.chat(name, "Hello")
         await one.purge("gone")
-        await one.chat("temporary", "Hello", retention="1m")
+        await one.chat("temporary", "Hello", retention="1min")
 
         assert "had a later one: 4." in await reset(one)
 

@@ -98,7 +98,7 @@ async def test_a_changed_policy_reaches_contexts_that_were_passed_over(tmp_path:
 
 async def test_an_append_before_the_expiry_in_the_log_keeps_the_context(tmp_path: Path) -> None:
     async with served(tmp_path, shards=1) as one:
-        await one.chat("chat", "Hello", retention="10m")
+        await one.chat("chat", "Hello", retention="10min")
         await sweep(one)
         one.clock.now_ms += WATCH_MS
         purge = Purge("chat", one.clock(), Rules(), if_expired=True)
@@ -138,10 +138,11 @@ async def test_after_a_long_outage_contexts_expire_a_day_later(tmp_path: Path) -
 
 async def test_an_invalid_retention_is_refused_with_an_example(tmp_path: Path) -> None:
     async with served(tmp_path, shards=1) as one:
-        for retention in ("0d", "30", "30 days", "", "1d\n", "-1d"):
+        for retention in ("0d", "30", "30 days", "", "1d\n", "-1d", "6m", "1h30m"):
             for path, body in (("contexts/c", {}), ("policies/p", POLICY)):
                 refused = await one.api.call("PUT", f"/v1/{path}", {**body, "retention": retention})
                 assert refused.field == "retention" and "30d" in refused.json["message"]
+                assert "6min" in refused.json["message"]
 
 
 async def test_expired_keys_leave_the_disk_without_a_further_write(

@@ -29,7 +29,7 @@ def test_w5_quiesced_shards_expire_alike_and_no_erasure_ends_without_quorum(
     async def check() -> None:
         clock = Clock()
         cluster = TestCluster(
-            tmp_path, clock=clock, shards=2, retention="10m", idempotency_ttl_s=600
+            tmp_path, clock=clock, shards=2, retention="10min", idempotency_ttl_s=600
         )
         await cluster.start(3)
         service = cluster.nodes[1].service

@@ -23,7 +23,7 @@ from support.nodes.stored_files import command, digest, readable
 if TYPE_CHECKING:
     from simulation.clients import Clients
 
-RETENTION = "15m"
+RETENTION = "15min"
 """Longer than a run, and shorter than the jumps of a clock."""
 
 CHATS_MAX = 4

@@ -286,7 +286,13 @@ spec:
                       type: object
                       properties:
                         keepLast: {type: integer, format: int32, minimum: 1, maximum: 100000, description: Number of the newest backups that stay.}
-                        keepFor: {type: string, pattern: '^[1-9][0-9]{0,5}[mhd]$', description: "Age up to which backups stay, such as 12h or 30d. The newest always stays."}
+                        keepFor:
+                          description: Age up to which backups stay, such as 12h or 30d. The newest always stays.
+                          type: string
+                          maxLength: 16
+                          x-kubernetes-validations:
+                            - rule: "self.matches('^[1-9][0-9]{0,5}(min|h|d)$')"
+                              message: "keepFor is a number with min, h or d. There is no unit m: write 6min for six minutes, or 180d for six months"
                     timeout:
                       description: Time after which a backup fails, such as 30m.
                       type: string
@@ -448,7 +454,10 @@ spec:
                 retention:
                   description: Time without a write after which a context is purged, such as 90d, unless it or its policy has a retention. It also applies to existing contexts. By default they stay. A change restarts the nodes one by one.
                   type: string
-                  pattern: '^(forever|([1-9][0-9]{0,8}[smhdw]){1,5})$'
+                  maxLength: 64
+                  x-kubernetes-validations:
+                    - rule: "self.matches('^(forever|([1-9][0-9]{0,8}(s|min|h|d|w)){1,5})$')"
+                      message: "retention is forever or a number with s, min, h, d or w. There is no unit m: write 6min for six minutes, or 180d for six months"
                 limits:
                   description: Limits for requests. A change restarts the nodes one by one.
                   type: object
@@ -629,7 +638,17 @@ spec:
                   type: object
                   properties:
                     requests: {type: object, additionalProperties: {x-kubernetes-int-or-string: true}, description: Reserved resources.}
-                    limits: {type: object, additionalProperties: {x-kubernetes-int-or-string: true}, description: Maximum resources.}
+                    limits:
+                      description: Maximum resources.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                      properties:
+                        memory:
+                          description: At least 256Mi.
+                          x-kubernetes-int-or-string: true
+                          x-kubernetes-validations:
+                            - rule: "type(self) == int ? self >= 268435456 : isQuantity(self) && !quantity(self).isLessThan(quantity('256Mi'))"
+                              message: resources.limits.memory must be at least 256Mi, which a node needs for its code, a vocabulary and its log
                 nodeSelector:
                   description: Labels of the machines that may run the pods.
                   type: object

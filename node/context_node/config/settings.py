@@ -557,7 +557,8 @@ class Settings:
         "without it",
     )
     retention: str | None = setting(
-        None, group=CONTEXTS, pattern="forever|([1-9][0-9]{0,8}[smhdw]){1,5}", advanced=False,
+        None, group=CONTEXTS, pattern="forever|([1-9][0-9]{0,8}(s|min|h|d|w)){1,5}", advanced=False,
+        hint="There is no unit m: write 6min for six minutes, or 180d for six months",
         reason="time without a write after which a context is purged, such as `90d`, unless it or "
         "its policy has a retention. It also applies to existing contexts. If not set, they stay",
     )

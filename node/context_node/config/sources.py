@@ -153,7 +153,7 @@ def checked(row: Spec, raw: object) -> object:
     if row.choices and value not in row.choices:
         raise ValueError(f"{shown} must be one of {', '.join(row.choices)}")
     if row.pattern and isinstance(value, str) and not re.fullmatch(row.pattern, value):
-        raise ValueError(f"{shown} must match {row.pattern}")
+        raise ValueError(f"{shown} must match {row.pattern}{row.hint and '. '}{row.hint}")
     if not in_range(row, value):
         raise ValueError(
             f"{shown} is outside {range_text(row)}{' ' + row.unit if row.unit else ''}"

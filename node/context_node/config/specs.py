@@ -39,6 +39,8 @@ class Spec:
     choices: tuple[str, ...] = ()
     pattern: str = ""
     """A regular expression that a string must match."""
+    hint: str = ""
+    """Advice for a string that does not match."""
     secret: bool = False
     """Whether the value is never printed and has no flag, because the process list shows flags."""
     advanced: bool = True

@@ -42,6 +42,8 @@ from context_node.cli.remote.options import (
     resumable,
 )
 from context_node.cli.remote.progress import ProgressBar
+from context_node.contexts.api.fields import RETENTION_UNITS
+from context_node.contexts.shard.retention import parse_duration_s
 from context_node.contexts.window.items import timestamp
 from context_node.health.cluster_view import bytes_text
 from context_node.server.exits import CannotStart, WorkFailed
@@ -52,18 +54,17 @@ LACKS_FILES = 3
 OTHERS_NAMED_MAX = 5
 
 COLUMNS = ("NAME", "STATE", "STARTED", "CLUSTER", "CONTEXTS", "MESSAGES", "SIZE", "SENT")
-SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
 destination_argument = click.argument("destination_url", metavar="DESTINATION")
 
 
 def duration_s(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
-    """Parse a duration such as `30d` or `1h30m`."""
+    """Parse a duration such as `30d` or `1h30min`."""
     if text is None:
         return None
-    if not re.fullmatch(r"([0-9]{1,9}[smhdw])+", text):
-        raise click.BadParameter("use a number with s, m, h, d or w, such as 12h or 30d.")
-    return sum(int(number) * SECONDS[unit] for number, unit in re.findall(r"(\d+)(\D)", text))
+    if not re.fullmatch(r"([0-9]{1,9}(s|min|h|d|w))+", text):
+        raise click.BadParameter(f"use {RETENTION_UNITS}.")
+    return parse_duration_s(text)
 
 
 class _BackupGroup(click.Group):

@@ -7,7 +7,12 @@ from msgspec import Meta
 SEQ_MAX = 2**53 - 1
 """Largest integer that every JSON parser preserves. No seq or version gets close to it."""
 
-RETENTION_PATTERN = r"^(forever|([1-9][0-9]{0,8}[smhdw]){1,5})$"
+RETENTION_PATTERN = r"^(forever|([1-9][0-9]{0,8}(s|min|h|d|w)){1,5})$"
+RETENTION_UNITS = (
+    "a number with s, min, h, d or w, such as 12h or 30d. There is no unit m: write 6min for six"
+    " minutes, or 180d for six months"
+)
+"""For errors. Someone who took `m` for months would lose all data."""
 
 Seq = Annotated[
     int,
@@ -135,7 +140,7 @@ Retention = Annotated[
     str,
     Meta(
         description="Time without a write after which a context is purged, such as `12h` or `30d`,"
-        " or `forever`.",
+        " or `forever`. The units are `s`, `min`, `h`, `d` and `w`.",
         examples=["30d"],
         extra_json_schema={"pattern": RETENTION_PATTERN},
     ),

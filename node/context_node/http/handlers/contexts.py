@@ -12,7 +12,7 @@ from msgspec import UNSET
 
 from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import InvalidRequest, TooLarge, Unavailable
-from context_node.contexts.api.fields import RETENTION_PATTERN
+from context_node.contexts.api.fields import RETENTION_PATTERN, RETENTION_UNITS
 from context_node.contexts.api.requests import (
     ChooseBranch,
     Fork,
@@ -196,8 +196,7 @@ def valid_retention(given: str | None) -> str:
     """The retention of a request; empty for null. Raises `InvalidRequest`."""
     if given is not None and not re.fullmatch(RETENTION_PATTERN, given):
         raise InvalidRequest(
-            'retention is a positive number with s, m, h, d or w, such as "12h" or "30d", or'
-            ' "forever". null removes it.',
+            f'retention is "forever" or {RETENTION_UNITS}. null removes it.',
             field="retention",
         )
     return given or ""
