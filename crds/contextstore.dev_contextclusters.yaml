@@ -671,6 +671,26 @@ spec:
                   description: Priority class of the pods.
                   type: string
                   maxLength: 253
+                inheritedMetadata:
+                  description: >-
+                    Labels and annotations for every object of the cluster, including pods and volume
+                    claims. A change restarts no node. The operator's own keys have priority.
+                  type: object
+                  properties:
+                    labels:
+                      description: "Labels, such as `team: ai`."
+                      type: object
+                      maxProperties: 64
+                      additionalProperties: {type: string, maxLength: 63, pattern: '^([A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?)?$'}
+                      x-kubernetes-validations: &metadata_keys
+                        - rule: "self.all(key, key.matches('^([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?$'))"
+                          message: a key of inheritedMetadata is a name of up to 63 letters, digits, dots, dashes and underscores, with an optional prefix such as example.com/
+                    annotations:
+                      description: Annotations.
+                      type: object
+                      maxProperties: 64
+                      additionalProperties: {type: string}
+                      x-kubernetes-validations: *metadata_keys
                 podTemplate:
                   description: Additions to the pods. A change restarts the nodes one by one.
                   type: object

@@ -54,6 +54,8 @@ BAD: list[tuple[dict[str, Any], str]] = [
         {"bootstrap": {"fromBackup": {"backupRef": {"name": "a"}, "optional": True}}},
         "cannot have name or backupRef",
     ),
+    ({"inheritedMetadata": {"labels": {"my team": "ai"}}}, "a key of inheritedMetadata"),
+    ({"inheritedMetadata": {"labels": {"team": "a i"}}}, "spec.inheritedMetadata.labels"),
     ({"retention": "6m"}, "6min for six minutes"),
     ({"backup": {"destination": {"url": "s3://b"}, "retention": {"keepFor": "6m"}}}, "6min"),
     ({"resources": {"limits": {"memory": "64Mi"}}}, "at least 256Mi"),

@@ -19,6 +19,7 @@ from context_operator.credentials.context_keys import Delivery, report_delay
 from context_operator.credentials.entries import Unusable
 from context_operator.credentials.keeper import CredentialKeeper, Kept, Known
 from context_operator.executor import Executor
+from context_operator.inheritance import Inheritance
 from context_operator.investigator import Investigator
 from context_operator.kube_client import KubeClient, KubeError
 from context_operator.machine_probe import MachineProbe
@@ -109,6 +110,7 @@ class ClusterReconciler:
         self._backups = BackupKeeper(self._kube, now, assigns_user=environment.assigns_user)
         self._restorer = Restorer(self._kube, now, assigns_user=environment.assigns_user)
         self._executor = Executor(self._kube, self._applier, clock, now, environment.crash)
+        self._inheritance = Inheritance(self._kube, clock)
         self._probe = MachineProbe(self._kube)
         self._reporter = Reporter(self._kube, clock, now)
         self._known: Known | None = None
@@ -138,7 +140,9 @@ class ClusterReconciler:
         inherited = () if cluster.spec.image_pull_secrets else self._environment.pull_secrets
         cluster = pull_secrets.with_pull_secrets(cluster, inherited)
         pods = await self._kube.list("Pod", self._namespace, names.selector(self._name))
+        unpatched = await self._inherit(cluster, pods)
         known, kept, errors = await self._prepare(cluster, stateful_set, pods)
+        errors += unpatched
         if kept is not None and kept.lacks_certificate:
             cluster = without_tls(cluster)
         pinned = identity.default_image(cluster, known)
@@ -222,6 +226,15 @@ class ClusterReconciler:
         outcome = self._stalls.assess(cluster, outcome, cause, errors, lack)
         await self._reporter.report(cluster, desired, observed, outcome)
         return Result(_pause(outcome, is_lacking=lack is not None))
+
+    async def _inherit(self, cluster: Cluster, pods: list[Object]) -> list[str]:
+        """Returns problems as sentences."""
+        try:
+            if not cluster.spec.paused:
+                await self._inheritance.keep(cluster, pods)
+        except KubeError as problem:
+            return [self._refused(problem)]
+        return []
 
     async def _prepare(
         self, cluster: Cluster, stateful_set: Object | None, pods: list[Object]
@@ -412,12 +425,13 @@ class ClusterReconciler:
             late = await self._nodes.nodes_rejecting(addresses, kept.probe)
         is_tls = offers_tls(cluster, observed)
         await keys.publish(
+            cluster,
             Delivery(
                 names.client_url(cluster, is_tls=is_tls),
                 kept.known.trust if is_tls else "",
                 late=sorted({*late, *(range(observed.set_replicas or 0) - addresses.keys())}),
                 ready=[pod.ordinal for pod in observed.pods if pod.is_ready],
-            )
+            ),
         )
         if kept.pending:
             return " ".join(kept.pending)

@@ -205,19 +205,15 @@ class BackupKeeper:
         due = next((job for job in found if names.SCHEDULED in job["metadata"]["labels"]), None)
         if due is None:
             return
-        labels = {"app.kubernetes.io/instance": meta.name, names.SCHEDULED: "true"}
+        labels, marks = names.scheduled_selector(meta.name), {names.SCHEDULED_FOR: meta.uid}
+        inherited = names.inherit(cluster, labels, marks, is_owned=False)
         name = due["metadata"]["name"]
         # Without an owner: it must outlive the cluster, for `bootstrap.fromBackup`.
         await self._kube.create(
             {
                 "apiVersion": f"{GROUP}/{VERSION}",
                 "kind": "ContextBackup",
-                "metadata": {
-                    "name": name,
-                    "namespace": meta.namespace,
-                    "labels": labels,
-                    "annotations": {names.SCHEDULED_FOR: meta.uid},
-                },
+                "metadata": {"name": name, "namespace": meta.namespace, **inherited},
                 "spec": {"clusterRef": {"name": meta.name}},
             }
         )

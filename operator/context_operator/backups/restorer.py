@@ -176,7 +176,7 @@ class Restorer:
             raise NoSource("RestoreBlocked", f"The restore cannot start: {missing}")
         spec = backup_jobs.restore(cluster, source, name, image, assigns_user=self._assigns_user)
         job = backup_jobs.job(cluster, names.restore_job(meta.name), spec, names.owner(cluster))
-        job["metadata"]["annotations"] = {
+        job["metadata"]["annotations"] |= {
             names.RESTORE_INTO: known["metadata"]["uid"],
             names.RESTORE_FROM: identity.short_hash(json.dumps(spec, sort_keys=True), entries),
         }

@@ -104,14 +104,14 @@ class ContextKeyKeeper:
         """In place of `lines`: the key file has none of them, so nothing is published."""
         self._issued = []
 
-    async def publish(self, delivery: Delivery) -> None:
+    async def publish(self, cluster: Cluster, delivery: Delivery) -> None:
         """Write the Secrets whose keys work on all nodes that get requests, and each status."""
         is_usable = bool(delivery.ready) and not set(delivery.ready) & set(delivery.late)
         for one in self._issued:
             key, state = one.key, one.problem
             is_held = _entries(one.secret).get(API_KEY) == one.plain
             if state is None and (is_usable or is_held or one.was_accepted):
-                state = await self._write_secret(one, delivery)
+                state = await self._write_secret(cluster, one, delivery)
                 is_held = state is None
             status = key.status
             if state is None and is_held:
@@ -148,7 +148,9 @@ class ContextKeyKeeper:
             self._secrets[at] = secret, self._now()
         return secret
 
-    async def _write_secret(self, one: _Issued, delivery: Delivery) -> Diagnosis | None:
+    async def _write_secret(
+        self, cluster: Cluster, one: _Issued, delivery: Delivery
+    ) -> Diagnosis | None:
         """Returns why the Secret was not written."""
         key, held = one.key, _entries(one.secret)
         wanted = {
@@ -164,7 +166,8 @@ class ContextKeyKeeper:
         changed = Diagnosis("SecretChanged", f"Secret {key.secret_name} was changed a moment ago.")
         try:
             if one.secret is None:
-                return None if await self._kube.create(context_key.secret(key, given)) else changed
+                secret = context_key.secret(cluster, key, given)
+                return None if await self._kube.create(secret) else changed
             body = {
                 # Kubernetes refuses the patch if the name now belongs to another Secret.
                 "metadata": {"uid": one.secret["metadata"]["uid"]},

@@ -93,7 +93,7 @@ def _schedule(cluster: Cluster, wished: BackupSpec, image: str, assigns_user: bo
         "suspend": wished.suspend,
         "concurrencyPolicy": "Forbid",
         "jobTemplate": {
-            "metadata": {"labels": labels},
+            "metadata": names.inherit(cluster, labels),
             "spec": {"suspend": True, "template": template},
         },
     }
@@ -118,10 +118,9 @@ def _erasures(
         "concurrencyPolicy": "Forbid",
         "successfulJobsHistoryLimit": 1,
         "jobTemplate": {
-            "metadata": {
-                "labels": names.job_selector(meta.name),
-                "annotations": {names.ERASURES_TO: where},
-            },
+            "metadata": names.inherit(
+                cluster, names.job_selector(meta.name), {names.ERASURES_TO: where}
+            ),
             "spec": {**spec, "backoffLimit": 3, "activeDeadlineSeconds": SHORT_S},
         },
     }
@@ -137,7 +136,7 @@ def _listing(cluster: Cluster, destination: Destination, image: str, assigns_use
         "schedule": "@yearly",
         "suspend": True,
         "jobTemplate": {
-            "metadata": {"labels": names.job_selector(cluster.metadata.name)},
+            "metadata": names.inherit(cluster, names.job_selector(cluster.metadata.name)),
             "spec": {**spec, **limits, "backoffLimit": 0},
         },
     }
@@ -190,7 +189,8 @@ def restore(
 def job(cluster: Cluster, name: str, spec: Object, owner: Object) -> Object:
     """A Job that is deleted with `owner`."""
     labels = {**names.labels(cluster.metadata.name), **names.job_selector(cluster.metadata.name)}
-    metadata = {**names.metadata(cluster, name), "labels": labels, "ownerReferences": [owner]}
+    metadata = names.metadata(cluster, name) | names.inherit(cluster, labels)
+    metadata["ownerReferences"] = [owner]
     return {"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec}
 
 
@@ -319,4 +319,4 @@ def _template(
         **more,
     }
     labels = {**given.labels, **labels, **names.labels(name), **names.job_selector(name)}
-    return {"metadata": {"labels": labels, "annotations": given.annotations}, "spec": pod}
+    return {"metadata": names.inherit(cluster, labels, given.annotations), "spec": pod}

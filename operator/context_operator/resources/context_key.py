@@ -16,6 +16,7 @@ from context_operator.resources import identity, names
 from context_operator.resources.spec import (
     GROUP,
     VERSION,
+    Cluster,
     Meta,
     NameRef,
     Object,
@@ -125,7 +126,7 @@ def line(key: ContextKey, key_id: str, secret_hash: str) -> str:
     return json.dumps(msgspec.to_builtins(stored))
 
 
-def secret(key: ContextKey, entries: dict[str, str]) -> Object:
+def secret(cluster: Cluster, key: ContextKey, entries: dict[str, str]) -> Object:
     """The Secret for apps. Kubernetes deletes it with the resource."""
     meta = key.metadata
     owner = {"apiVersion": f"{GROUP}/{VERSION}", "kind": KIND, "name": meta.name, "uid": meta.uid}
@@ -136,7 +137,7 @@ def secret(key: ContextKey, entries: dict[str, str]) -> Object:
             "name": key.secret_name,
             "namespace": meta.namespace,
             # Without the cluster's labels, so that no cluster takes it for one of its own.
-            "labels": {"app.kubernetes.io/managed-by": names.MANAGER},
+            **names.inherit(cluster, {"app.kubernetes.io/managed-by": names.MANAGER}),
             "ownerReferences": [{**owner, "controller": True}],
         },
         "stringData": entries,

@@ -27,8 +27,8 @@ BACKUP_AGE_MAX = (
 def config_map(cluster: Cluster) -> Object:
     """ConfigMap NAME-dashboard."""
     meta = cluster.metadata
-    body = names.metadata(cluster, names.dashboard(meta.name))
-    body["labels"] = {**LABEL, **cluster.spec.monitoring.labels, **body["labels"]}
+    labels = {**LABEL, **cluster.spec.monitoring.labels}
+    body = names.metadata(cluster, names.dashboard(meta.name), more_labels=labels)
     target = monitors.target(cluster)
     age_max_s = target.backup_age_s_max or alerts.BACKUP_AGE_S_DEFAULT
     text = _shown(f"{target.namespace}/{target.name}", target.matchers, age_max_s)

@@ -89,5 +89,5 @@ def _problems(cluster: Cluster) -> tuple[str, ...]:
 
 
 def _metadata(cluster: Cluster) -> Object:
-    found = names.metadata(cluster, cluster.metadata.name)
-    return {**found, "labels": {**cluster.spec.monitoring.labels, **found["labels"]}}
+    labels = cluster.spec.monitoring.labels
+    return names.metadata(cluster, cluster.metadata.name, more_labels=labels)

@@ -1,6 +1,7 @@
 """Names and labels of a cluster's objects. They all include the cluster's name, so that clusters
 can share a namespace."""
 
+from collections.abc import Mapping
 from typing import Any
 
 from context_operator.resources.spec import GROUP, VERSION, Cluster
@@ -59,6 +60,15 @@ RESTORE_INTO, RESTORE_FROM = f"{GROUP}/restore-into", f"{GROUP}/restore-from"
 settings and Secrets that the Job was created with."""
 RESTORED = f"{GROUP}/restored"
 """A label that no pod has. The clients' Service selects it until the restore is complete."""
+INHERITED = f"{GROUP}/inherited"
+"""Annotation of any object: the keys that it has from `spec.inheritedMetadata`, such as
+`labels:team`, so that they can be removed again."""
+NOT_PRUNED = {
+    "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+    "argocd.argoproj.io/compare-options": "IgnoreExtraneous",
+}
+"""Annotations of an object without an owner. If Argo CD tracks by the label
+`app.kubernetes.io/instance`, it takes such an object for one that was removed from Git."""
 BOOTSTRAPPED = "bootstrapped"
 DEFAULT_IMAGE = "defaultImage"
 """Entry of the identity, and field of the status: the image for a spec that names none."""
@@ -228,6 +238,11 @@ def job_selector(cluster: str) -> dict[str, str]:
     return {**selector(cluster), "app.kubernetes.io/component": "backup"}
 
 
+def scheduled_selector(cluster: str) -> dict[str, str]:
+    """Labels that select the ContextBackups of this cluster's schedule."""
+    return {"app.kubernetes.io/instance": cluster, SCHEDULED: "true"}
+
+
 def labels(cluster: str) -> dict[str, str]:
     return {
         **selector(cluster),
@@ -246,15 +261,42 @@ def is_ours(found: dict[str, Any], cluster: str) -> bool:
 
 
 def metadata(
-    cluster: Cluster, name: str, *, is_owned: bool = True, annotations: dict[str, str] | None = None
+    cluster: Cluster,
+    name: str,
+    *,
+    is_owned: bool = True,
+    more_labels: Mapping[str, str] = {},
+    annotations: Mapping[str, str] = {},
 ) -> dict[str, Any]:
     """Metadata of an object. Owned objects are deleted with the cluster."""
     meta = cluster.metadata
-    found: dict[str, Any] = {"name": name, "namespace": meta.namespace, "labels": labels(meta.name)}
-    if annotations:
-        found["annotations"] = annotations
+    found = inherit(cluster, {**more_labels, **labels(meta.name)}, annotations, is_owned=is_owned)
     if is_owned:
         found["ownerReferences"] = [owner(cluster)]
+    return {"name": name, "namespace": meta.namespace, **found}
+
+
+def inherit(
+    cluster: Cluster,
+    own_labels: Mapping[str, str] = {},
+    own_annotations: Mapping[str, str] = {},
+    *,
+    is_owned: bool = True,
+) -> dict[str, Any]:
+    """`labels` and `annotations` of an object or a template: its own over those of
+    `spec.inheritedMetadata`. A key that has a meaning for the operator is never inherited."""
+    given, reserved = cluster.spec.inherited_metadata, labels(cluster.metadata.name)
+    found: dict[str, Any] = {}
+    record = []
+    for part, entries, own in (
+        ("labels", given.labels, own_labels),
+        ("annotations", given.annotations, {**own_annotations, **({} if is_owned else NOT_PRUNED)}),
+    ):
+        keys = sorted(key for key in entries.keys() - reserved if not key.startswith(f"{GROUP}/"))
+        found[part] = {**{key: entries[key] for key in keys}, **own}
+        record += [f"{part}:{key}" for key in keys]
+    if record:
+        found["annotations"][INHERITED] = " ".join(record)
     return found
 
 

@@ -25,6 +25,7 @@ def probe_pod(cluster: Cluster, template: Object) -> Object:
         "metadata": {
             **names.metadata(cluster, names.probe(name)),
             "labels": {
+                **names.inherit(cluster)["labels"],
                 **cluster.spec.pod_template.labels,
                 "app.kubernetes.io/name": "contextstore-probe",
                 "app.kubernetes.io/managed-by": names.MANAGER,

@@ -220,6 +220,11 @@ class Monitoring(_SpecPart, frozen=True, rename="camel", kw_only=True):
     alert_labels: dict[str, str] = {}
 
 
+class InheritedMetadata(_SpecPart, frozen=True, rename="camel", kw_only=True):
+    labels: dict[str, str] = {}
+    annotations: dict[str, str] = {}
+
+
 class PodTemplate(_SpecPart, frozen=True, rename="camel", kw_only=True):
     labels: dict[str, str] = {}
     annotations: dict[str, str] = {}
@@ -273,6 +278,7 @@ class ClusterSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     topology_spread_constraints: list[Object] | None = None
     priority_class_name: str | None = None
     pod_template: PodTemplate = PodTemplate()
+    inherited_metadata: InheritedMetadata = InheritedMetadata()
 
     @property
     def is_tls(self) -> bool:

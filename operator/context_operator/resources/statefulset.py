@@ -38,6 +38,8 @@ def stateful_set(cluster: Cluster, chosen: Chosen) -> Object:
     }
     if spec.storage.storage_class_name is not None:
         claim["storageClassName"] = spec.storage.storage_class_name
+    made_for = {names.STORAGE_CLASS: spec.storage.storage_class_name or ""}
+    of_claims = names.inherit(cluster, names.selector(meta.name), made_for, is_owned=False)
     template = pod_template(cluster, chosen.image, assigns_user=chosen.assigns_user)
     if chosen.replicas > spec.replicas:
         template = during_scale_down(cluster, template, chosen.replicas)
@@ -57,14 +59,7 @@ def stateful_set(cluster: Cluster, chosen: Chosen) -> Object:
             "selector": {"matchLabels": names.selector(meta.name)},
             "template": template,
             "volumeClaimTemplates": [
-                {
-                    "metadata": {
-                        "name": names.DATA_VOLUME,
-                        "labels": names.selector(meta.name),
-                        "annotations": {names.STORAGE_CLASS: spec.storage.storage_class_name or ""},
-                    },
-                    "spec": claim,
-                }
+                {"metadata": {"name": names.DATA_VOLUME, **of_claims}, "spec": claim}
             ],
         },
     }
@@ -209,17 +204,13 @@ def pod_template(cluster: Cluster, image: str, *, assigns_user: bool = False) ->
         "initContainers": template.init_containers,
     }
     pod.update({name: value for name, value in optional.items() if value})
-    return {
-        "metadata": {
-            "labels": {**template.labels, **names.labels(meta.name)},
-            "annotations": {
-                **template.annotations,
-                names.SCHEME: "https" if spec.is_tls else "http",
-                names.RESTART_HASH: restart_hash(cluster, image),
-            },
-        },
-        "spec": pod,
+    labels = {**template.labels, **names.labels(meta.name)}
+    annotations = {
+        **template.annotations,
+        names.SCHEME: "https" if spec.is_tls else "http",
+        names.RESTART_HASH: restart_hash(cluster, image),
     }
+    return {"metadata": names.inherit(cluster, labels, annotations), "spec": pod}
 
 
 def secret_source(cluster: str) -> Object:

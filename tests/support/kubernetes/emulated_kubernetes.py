@@ -53,6 +53,11 @@ PLURALS = {
 PATH = re.compile(
     r"/apis?/[a-z0-9./]*?v[a-z0-9]+/namespaces/([^/]+)/([a-z]+)(?:/([^/]+))?(/status)?"
 )
+APPLIED_MAPS = ["data"] + [
+    f"{at}metadata.{part}"
+    for at in ("", "spec.template.", "spec.jobTemplate.", "spec.jobTemplate.spec.template.")
+    for part in ("labels", "annotations")
+]
 LIST_ALL = re.compile(r"/apis?/[a-z0-9./]*?v[a-z0-9]+/([a-z]+)")
 
 
@@ -97,7 +102,7 @@ class EmulatedKubernetes:
         self.is_controller_late = False
         """Whether an applied StatefulSet keeps its old `observedGeneration`."""
         self.now: Callable[[], str] = lambda: "2030-01-01T00:00:00Z"
-        self._applied: dict[Key, set[str]] = {}
+        self._applied: dict[Key, set[tuple[str, str]]] = {}
         self._numbers = itertools.count(1)
 
     # --- objects ------------------------------------------------------------------------------
@@ -130,12 +135,12 @@ class EmulatedKubernetes:
         return old
 
     def apply(self, body: Object) -> Object:
-        """As `put`, without the entries of `data` and the selector of an earlier apply."""
+        """As `put`, without the data, labels, annotations and selector of an earlier apply."""
         body = with_data(body)
         key = body["kind"], body["metadata"]["namespace"], body["metadata"]["name"]
-        entries = set(body.get("data") or ())
-        for gone in self._applied.get(key, set()) - entries:
-            self.objects.get(key, {}).get("data", {}).pop(gone, None)
+        entries = {(path, name) for path in APPLIED_MAPS for name in _map_at(body, path)}
+        for path, gone in self._applied.get(key, set()) - entries:
+            _map_at(self.objects.get(key, {}), path).pop(gone, None)
         self._applied[key] = entries
         if key[0] == "StatefulSet" and key in self.objects:
             old = self.objects[key]["spec"]
@@ -258,6 +263,12 @@ def with_data(body: Object) -> Object:
             for name, text in body.pop("stringData").items()
         }
         body.setdefault("data", {}).update(data)
+    return body
+
+
+def _map_at(body: Object, path: str) -> Object:
+    for name in path.split("."):
+        body = body.get(name) or {}
     return body
 
 

@@ -1,0 +1,82 @@
+"""Brings changes of `spec.inheritedMetadata` to the objects that exist already.
+
+New objects get it from `names.inherit`. Claims, pods, Jobs, backups and most Secrets are never
+applied again, so they are patched. No pod restarts for that.
+"""
+
+from collections.abc import AsyncIterator, Callable
+
+from context_operator.applier import APPLY_AGAIN_S, suppress_missing
+from context_operator.credentials.context_keys import list_keys
+from context_operator.kube_client import KubeClient
+from context_operator.resources import names
+from context_operator.resources.spec import Cluster, Object
+
+
+class Inheritance:
+    """Keeps the metadata of one cluster's objects. `clock` is monotonic."""
+
+    def __init__(self, kube: KubeClient, clock: Callable[[], float]) -> None:
+        self._kube, self._clock = kube, clock
+        self._done_for: object = None
+        self._due = 0.0
+
+    async def keep(self, cluster: Cluster, pods: list[Object]) -> None:
+        """Patch the objects after a change, and every `APPLY_AGAIN_S`. Raises `KubeError`.
+
+        Call it before any object is applied. Applying replaces the record of the inherited keys,
+        but does not remove a key that a patch has set.
+        """
+        # A new pod may have a new claim, from a template that cannot change.
+        state = cluster.metadata.generation, [pod["metadata"]["uid"] for pod in pods]
+        if state == self._done_for and self._clock() < self._due:
+            return
+        async for kind, meta in self._objects(cluster):
+            if changes := _changes(cluster, kind, meta):
+                with suppress_missing():
+                    body = {"metadata": changes}
+                    await self._kube.patch(kind, meta["namespace"], meta["name"], body)
+        self._done_for, self._due = state, self._clock() + APPLY_AGAIN_S
+
+    async def _objects(self, cluster: Cluster) -> AsyncIterator[tuple[str, Object]]:
+        """The kind and metadata of each object. Those of other owners are left out."""
+        kube, name, namespace = self._kube, cluster.metadata.name, cluster.metadata.namespace
+        for kind, labels in (
+            ("PersistentVolumeClaim", names.selector(name)),
+            ("Pod", names.selector(name)),
+            ("Pod", names.job_selector(name)),
+            ("Job", names.job_selector(name)),
+            ("ContextBackup", names.scheduled_selector(name)),
+        ):
+            for one in await kube.list(kind, namespace, labels):
+                yield kind, one["metadata"]
+        for kind, its_name in (
+            ("ConfigMap", names.identity(name)),
+            ("ConfigMap", names.policies(name)),
+            *(("Secret", one) for one in sorted(names.cluster_secrets(cluster))),
+        ):
+            found = await kube.get(kind, namespace, its_name)
+            if found is not None and names.is_ours(found, name):
+                yield kind, found["metadata"]
+        for key in await list_keys(kube, namespace, name):
+            meta = (await kube.get("Secret", namespace, key.secret_name) or {}).get("metadata", {})
+            if any(one["uid"] == key.metadata.uid for one in meta.get("ownerReferences") or []):
+                yield "Secret", meta
+
+
+def _changes(cluster: Cluster, kind: str, meta: Object) -> Object:
+    """The merge patch for an object's metadata; empty if it needs none."""
+    wanted = names.inherit(cluster, is_owned=kind == "Pod" or bool(meta.get("ownerReferences")))
+    record = (meta.get("annotations") or {}).get(names.INHERITED, "").split()
+    template = cluster.spec.pod_template
+    changes = {}
+    for part, of_pods in (("labels", template.labels), ("annotations", template.annotations)):
+        held = meta.get(part) or {}
+        before = [one.removeprefix(f"{part}:") for one in record if one.startswith(f"{part}:")]
+        entries = dict.fromkeys([*before, names.INHERITED]) | wanted[part]
+        changes[part] = {
+            key: value
+            for key, value in entries.items()
+            if held.get(key) != value and not (kind == "Pod" and key in of_pods)
+        }
+    return {part: entries for part, entries in changes.items() if entries}
