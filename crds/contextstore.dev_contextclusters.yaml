@@ -571,6 +571,10 @@ spec:
                   description: If true, the operator changes nothing and only updates the status.
                   type: boolean
                   default: false
+                hibernate:
+                  description: If true, all pods stop and the volumes are kept. Backups wait, and the alerts are removed. False starts the pods again.
+                  type: boolean
+                  default: false
                 service:
                   description: The Service for clients.
                   type: object
@@ -810,7 +814,7 @@ spec:
                   type: object
                   nullable: true
                   properties:
-                    type: {type: string, description: "Bootstrap, Restore, ScaleUp, ScaleDown, Rebalance, RollingUpdate, Replace or Repair."}
+                    type: {type: string, description: "Bootstrap, Restore, ScaleUp, ScaleDown, Rebalance, RollingUpdate, Replace, Repair, Shutdown or Resume."}
                     target: {type: string, description: Affected pods.}
                     step: {type: string, description: "Last step, or what the operator waits for."}
                     startedAt: {type: string, format: date-time, description: Start time.}

@@ -101,7 +101,7 @@ class Applier:
             (True, services.client(cluster, is_restoring=observed.is_restoring)),
             (spec.network_policy.enabled, access.network_policy(cluster, self._operator_namespace)),
             (spec.monitoring.pod_monitor, monitors.pod_monitor(cluster, has_tls_pods=has_tls)),
-            (spec.monitoring.prometheus_rule, monitors.rules(cluster)),
+            (spec.monitoring.prometheus_rule and not spec.hibernate, monitors.rules(cluster)),
             (spec.monitoring.grafana_dashboard, dashboard.config_map(cluster)),
         ]
         wished += backup_jobs.cron_jobs(
@@ -148,6 +148,10 @@ class Applier:
     ) -> Object:
         chosen = statefulset.Chosen(replicas, image, self._assigns_user)
         body = statefulset.stateful_set(cluster, chosen)
+        if found is not None and not replicas:
+            body["metadata"]["annotations"][names.HIBERNATED] = str(
+                statefulset.awake_replicas(found)
+            )
         if found is not None:
             # Claim templates cannot be changed; `volumes.keep_template` replaces the StatefulSet.
             body["spec"]["volumeClaimTemplates"] = [

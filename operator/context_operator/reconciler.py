@@ -46,6 +46,7 @@ from context_operator.policies import PolicyKeeper
 from context_operator.reporter import Reporter
 from context_operator.resources import identity, names
 from context_operator.resources.spec import Cluster, Object, parse_cluster
+from context_operator.resources.statefulset import awake_replicas
 from context_operator.stalls import Passing, StallTimer
 from context_operator.stopwatch import Stopwatch
 
@@ -149,9 +150,11 @@ class ClusterReconciler:
         image = choose_image(cluster, pinned, self._environment.default_image)
         desired = build_desired(cluster, image, self._replace(cluster))
         claims = await self._claims()
-        observed, admin = await self._observe(known, stateful_set, pods, claims)
+        observed, admin = await self._observe(cluster, known, stateful_set, pods, claims)
         # The kept volumes of removed pods are resized when their pods return.
-        claims = [claim for claim in claims if claim.ordinal < (observed.set_replicas or 0)]
+        claims = [
+            claim for claim in claims if claim.ordinal < (observed.set_replicas or observed.kept)
+        ]
         cluster, desired, kept_nodes = keep_factor(cluster, desired, observed)
         if kept is not None and stateful_set is not None:
             try:
@@ -204,7 +207,7 @@ class ClusterReconciler:
             except KubeError as problem:
                 errors.append(self._refused(problem))
         try:
-            if kept is not None:
+            if kept is not None and not observed.is_hibernating:
                 outcome = await self._restorer.keep(cluster, known, observed, admin, outcome)
             outcome = replace(outcome, backups=await self._backups.keep(cluster, observed, image))
         except KubeError as problem:
@@ -282,12 +285,19 @@ class ClusterReconciler:
     # --- observe ------------------------------------------------------------------------------
 
     async def _observe(
-        self, known: Object, stateful_set: Object | None, pods: list[Object], claims: list[Claim]
+        self,
+        cluster: Cluster,
+        known: Object,
+        stateful_set: Object | None,
+        pods: list[Object],
+        claims: list[Claim],
     ) -> tuple[Observed, OperatorAdmin | None]:
         addresses = pod_addresses(self._name, pods)
         has_begun = (known.get("data") or {}).get(names.BOOTSTRAPPED) == "true"
+        has_pods = stateful_set is not None and stateful_set["spec"].get("replicas") != 0
+        is_hibernating = cluster.spec.hibernate and not (cluster.spec.paused and has_pods)
         admin, view, self_views = None, None, {}
-        if self._nodes is not None and addresses:
+        if self._nodes is not None and addresses and not is_hibernating:
             await self._nodes.keep_only(addresses.values())
             if has_begun and (response := await self._nodes.get_cluster(addresses)) is not None:
                 admin, view = response
@@ -297,12 +307,15 @@ class ClusterReconciler:
             else:
                 self_views = await self._nodes.self_views(addresses)
         kept = self._kept(pods, claims) if has_begun and stateful_set is None else 0
+        if stateful_set is not None and not has_pods:
+            kept = awake_replicas(stateful_set)
         return (
             replace(
                 build_observed(
                     self._name, known, stateful_set, pods, self_views, view, self._environment.now()
                 ),
                 kept=kept,
+                is_hibernating=is_hibernating,
             ),
             admin,
         )
@@ -443,7 +456,8 @@ class ClusterReconciler:
         self, cluster: Cluster, stateful_set: Object | None, claims: list[Claim], image: str
     ) -> str:
         """Returns why Kubernetes refuses a new size."""
-        if stateful_set is None:
+        # A replaced StatefulSet would not know how many pods it had before hibernation.
+        if stateful_set is None or cluster.spec.hibernate or not stateful_set["spec"]["replicas"]:
             return ""
         if await volumes.keep_template(self._kube, self._applier, cluster, stateful_set, image):
             await volumes.discard_claims(self._kube, cluster, claims)

@@ -240,6 +240,8 @@ def _wait(
         return "Queued", f"Waiting for the backup {running[0]}."
     if cluster.spec.paused:
         return "ClusterPaused", f"spec.paused of {name} is true."
+    if observed.is_hibernating:
+        return "ClusterHibernated", f"spec.hibernate of {name} is true."
     if observed.is_restoring:
         # The backup would be partial, and the newest in its destination.
         return "ClusterRestoring", f"{name} is not restored yet."

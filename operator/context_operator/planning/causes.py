@@ -48,6 +48,8 @@ class Evidence:
 def suspects(desired: Desired, observed: Observed) -> list[int]:
     """The ordinals of wanted pods that are missing or not ready. A pod that is about to be replaced
     says nothing about the present spec, nor does one on a lost machine."""
+    if observed.is_hibernating:
+        return []
     pods = {pod.ordinal: pod for pod in observed.pods}
     return [
         ordinal

@@ -8,7 +8,7 @@ from context_operator.planning import wording
 from context_operator.planning.machine_status import LOST
 from context_operator.planning.observed import Desired, Observed
 from context_operator.planning.shortfall import LACKS, SILENCE, find_shortfall
-from context_operator.planning.steps import Diagnosis, ReconcileOutcome
+from context_operator.planning.steps import HIBERNATED, RESUME, Diagnosis, ReconcileOutcome
 from context_operator.resources.spec import Cluster
 
 GRACE_S = 10.0
@@ -77,7 +77,7 @@ def _symptom(cluster: Cluster, observed: Observed, outcome: ReconcileOutcome) ->
             LOST,
             RECOVERING,
         )
-        is_expected = _is_expected(lack, observed, outcome)
+        is_expected = _is_expected(lack, cluster, observed, outcome)
         if is_recovering or not is_expected:
             # The loss first, then the reason why it is not repaired.
             sentence = f"{lack.sentence} {outcome.error}".strip()
@@ -88,7 +88,9 @@ def _symptom(cluster: Cluster, observed: Observed, outcome: ReconcileOutcome) ->
     return rejection if rejection is not None and rejection.reason in ENDING else None
 
 
-def _is_expected(lack: Diagnosis, observed: Observed, outcome: ReconcileOutcome) -> bool:
+def _is_expected(
+    lack: Diagnosis, cluster: Cluster, observed: Observed, outcome: ReconcileOutcome
+) -> bool:
     """Whether it is only a restart, an election or a move within its normal time."""
     if lack.reason == "DiskFull" or any(
         not (pod.is_ready or pod.is_restarting) for pod in observed.pods
@@ -96,7 +98,9 @@ def _is_expected(lack: Diagnosis, observed: Observed, outcome: ReconcileOutcome)
         return False
     if lack.reason == "UnderReplicated" and outcome.decision.operation:
         return True
-    return outcome.lacking_s < (GRACE_S if lack.reason in SILENCE else RECOVERY_S)
+    is_resuming = (cluster.status.get("operation") or {}).get("type") == RESUME
+    is_silent = lack.reason in SILENCE and not is_resuming
+    return outcome.lacking_s < (GRACE_S if is_silent else RECOVERY_S)
 
 
 def pending(
@@ -109,6 +113,8 @@ def pending(
     # The operator may balance a finished cluster at any time.
     if decision.operation and not (settled and decision.operation == "Rebalance"):
         return Diagnosis(decision.operation, decision.sentence)
+    if observed.is_hibernating:
+        return Diagnosis(HIBERNATED, "No pod runs, because spec.hibernate is true.")
     if observed.is_restoring:
         return Diagnosis("Restore", (outcome.restore or {}).get("message", "Not restored yet."))
     if size != desired.replicas or any(pod.ordinal >= size for pod in observed.pods):

@@ -88,13 +88,15 @@ class Observed:
     """By member number: the ordinal of its pod, for members named after pods of this set."""
     kept: int = 0
     """Number of pods that would use every existing volume and pod. Known only without a
-    StatefulSet."""
+    StatefulSet, or while hibernation has scaled it to 0."""
     has_free_machine: bool = False
     """Whether `machine_probe.py` has found one."""
     set_hash: str = ""
     """The restart hash that the StatefulSet gives new pods."""
     is_restoring: bool = False
     """Whether the restore of `spec.bootstrap.fromBackup` is not complete yet."""
+    is_hibernating: bool = False
+    """Whether `spec.hibernate` is in force. No node is asked then, so nothing is repaired."""
 
 
 def build_desired(cluster: Cluster, image: str, replace: int | None) -> Desired:

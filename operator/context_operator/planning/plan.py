@@ -7,7 +7,8 @@ stopped.
 - A cluster is started only if its identity says that it never was, and all pods report empty
   volumes.
 - A running pod is restarted only while all other pods are ready and all shards are complete.
-- A pod or volume is removed only when the shards are complete without it.
+- A pod or volume is removed only when the shards are complete without it. Hibernation stops all
+  pods, and keeps their volumes.
 - A pod is deleted by force only if its machine is lost and its member is given up.
 - Missing responses count as unsafe: without a view of the cluster, no step is taken that could cost
   a replica.
@@ -20,6 +21,7 @@ from context_operator.planning import wording
 from context_operator.planning.observed import Desired, Observed, Pod, is_complete
 from context_operator.planning.running_cluster import RunningCluster
 from context_operator.planning.steps import (
+    RESUME,
     Bootstrap,
     Decision,
     DeletePod,
@@ -47,6 +49,16 @@ def plan(desired: Desired, observed: Observed) -> Decision:
 def _decide(desired: Desired, observed: Observed) -> Decision:
     if desired.paused:
         return Decision(Wait(), sentence="The cluster is paused; nothing is changed.")
+    # Pods without a StatefulSet first get a new one, which then stops them.
+    if observed.is_hibernating and not (observed.set_replicas is None and observed.pods):
+        if observed.set_replicas or observed.pods:
+            step = SetReplicas(0) if observed.set_replicas else Wait()
+            return Decision(step, "Shutdown", sentence="Stopping all pods; the volumes are kept.")
+        return Decision(Wait())
+    if observed.set_replicas == 0 and observed.kept:
+        # A change of `replicas` follows afterwards, because surplus pods must be drained.
+        sentence = f"Starting {wording.count(observed.kept, 'pod')} again."
+        return Decision(SetReplicas(observed.kept), RESUME, sentence=sentence)
     if observed.set_replicas is None:
         # Any volume of a cluster that was started may have the only copy of some data. So all of
         # them get pods first, and surplus pods are drained before they are removed.

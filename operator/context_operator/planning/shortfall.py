@@ -23,6 +23,8 @@ LACKS = SILENCE | {"DiskFull", "PodsNotReady", "UnderReplicated", "CatchingUp"}
 def find_shortfall(observed: Observed) -> Diagnosis | None:
     """The worst shortfall. None if every pod is ready, every node responds, and every shard has a
     leader and all its replicas. Before the start of a cluster, only pods that cannot run count."""
+    if observed.is_hibernating:
+        return None
     errors = [pod for pod in observed.pods if pod.error]
     if not observed.is_bootstrapped:
         return _unready([errors[0].ordinal], errors[0].error) if errors else None

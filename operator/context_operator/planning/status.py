@@ -14,7 +14,7 @@ from context_operator.planning import archive_health, health, machine_status, up
 from context_operator.planning.observed import Desired, Observed, offers_tls
 from context_operator.planning.scaling import KEEPS_FACTOR, smallest_size
 from context_operator.planning.shortfall import SILENCE, find_shortfall
-from context_operator.planning.steps import Diagnosis, ReconcileOutcome
+from context_operator.planning.steps import HIBERNATED, Diagnosis, ReconcileOutcome
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 
@@ -71,6 +71,8 @@ def build_status(
         status["backup"] = outcome.backups.fields or None
     if outcome.restore is not None:
         status["restore"] = outcome.restore or None
+    if observed.is_hibernating:
+        status |= {"members": None, "shards": None}
     if view is not None:
         members = [node for node in view.nodes if node.number in observed.ordinals]
         status["version"] = ", ".join(sorted({node.version for node in members if node.version}))
@@ -124,7 +126,7 @@ def _operation(
     kind = decision.operation or ("Rebalance" if outcome.moves_left else "")
     if kind in ("", "Rebalance") and pending is not None:
         kind = pending.reason if pending.reason == "Restore" else before.get("type", kind)
-    if not kind:
+    if not kind or (pending is not None and pending.reason == HIBERNATED):
         return None
     return {
         "type": kind,
@@ -186,6 +188,8 @@ def _ready(
 def _available(
     cluster: Cluster, observed: Observed, outcome: ReconcileOutcome
 ) -> tuple[bool | None, str, str]:
+    if observed.is_hibernating:
+        return False, HIBERNATED, "spec.hibernate is true."
     if observed.is_restoring:
         return False, "Restoring", "The Service has no pods until the restore is complete."
     lack = find_shortfall(observed)
@@ -256,6 +260,8 @@ def _scale_allowed(
             "DrainOverdue",
             f"The drain takes longer than scaleDown.drainTimeout, and continues. {held_up}",
         )
+    if observed.is_hibernating:
+        return False, HIBERNATED, "The cluster is scaled when its pods run again."
     size = observed.set_replicas or 0
     least = smallest_size(replace(desired, replicas=desired.factor), observed)
     if not observed.is_bootstrapped or (least == size and size > desired.factor):

@@ -12,6 +12,9 @@ STALL_S = 60.0
 """Time after which a problem that Kubernetes keeps reporting needs a person. Before that, another
 object of the same deployment may still arrive, such as a Secret."""
 
+HIBERNATED, RESUME = "Hibernated", "Resume"
+"""The reason of conditions while a cluster hibernates, and the operation that ends that."""
+
 
 @dataclass(frozen=True, slots=True)
 class Wait:

@@ -60,9 +60,10 @@ def cron_jobs(
     listing = _listing(cluster, listed, image, assigns_user) if listed else {}
     name = cluster.metadata.name
     schedule = _schedule(cluster, wished, image, assigns_user) if wished and wished.schedule else {}
+    is_awake = is_serving and not cluster.spec.hibernate
     specs = {
         names.backup_schedule(name): schedule,
-        names.erasures_schedule(name): erasures and {**erasures, "suspend": not is_serving},
+        names.erasures_schedule(name): erasures and {**erasures, "suspend": not is_awake},
         names.backup_listing(name): listing,
     }
     head = {"apiVersion": "batch/v1", "kind": "CronJob"}
@@ -90,7 +91,7 @@ def _schedule(cluster: Cluster, wished: BackupSpec, image: str, assigns_user: bo
     return {
         "schedule": wished.schedule,
         "timeZone": wished.time_zone,
-        "suspend": wished.suspend,
+        "suspend": wished.suspend or cluster.spec.hibernate,
         "concurrencyPolicy": "Forbid",
         "jobTemplate": {
             "metadata": names.inherit(cluster, labels),

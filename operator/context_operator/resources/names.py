@@ -35,6 +35,9 @@ FILES = f"{GROUP}/files"
 at once, not after a minute."""
 WOKEN = f"{GROUP}/woken"
 """Annotation of a StatefulSet: the time at which it lacked a pod or claim for too long."""
+HIBERNATED = f"{GROUP}/hibernated-replicas"
+"""Annotation of a StatefulSet without pods: the number that it had. The volumes do not show it,
+because those of removed pods may be kept."""
 STORAGE_CLASS = f"{GROUP}/storage-class"
 """Annotation of a claim that the StatefulSet created: `storage.storageClassName` at that time.
 Kubernetes fills in the default class, so the claim's own field does not show it."""

@@ -267,6 +267,7 @@ class ClusterSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     scale_down: ScaleDown = ScaleDown()
     update_strategy: UpdateStrategy = UpdateStrategy()
     paused: bool = False
+    hibernate: bool = False
     service: ServiceSpec = ServiceSpec()
     network_policy: NetworkPolicy = NetworkPolicy()
     pod_disruption_budget: Enabled = Enabled()

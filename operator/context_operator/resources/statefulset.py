@@ -54,7 +54,7 @@ def stateful_set(cluster: Cluster, chosen: Chosen) -> Object:
             "updateStrategy": {"type": "OnDelete"},
             RETENTION: {
                 "whenDeleted": retention.when_deleted,
-                "whenScaled": retention.when_scaled,
+                "whenScaled": retention.when_scaled if chosen.replicas else "Retain",
             },
             "selector": {"matchLabels": names.selector(meta.name)},
             "template": template,
@@ -63,6 +63,12 @@ def stateful_set(cluster: Cluster, chosen: Chosen) -> Object:
             ],
         },
     }
+
+
+def awake_replicas(found: Object) -> int:
+    """The number of pods of an existing StatefulSet; during hibernation, the number before."""
+    recorded = (found["metadata"].get("annotations") or {}).get(names.HIBERNATED, "")
+    return found["spec"].get("replicas", 1) or (int(recorded) if recorded.isdecimal() else 0)
 
 
 def claim_of(found: Object, ordinal: int) -> Object:
