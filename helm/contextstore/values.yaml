@@ -56,6 +56,15 @@ operator:
   # -- Changes to the security context of the container.
   securityContext: {}
 
+networkPolicy:
+  # -- Whether to create a NetworkPolicy for the operator, as a namespace with default-deny needs.
+  # The operator then reaches only DNS, the nodes and the destinations of `egress`.
+  enabled: false
+  # -- Egress rules for the API server. Its address differs between Kubernetes clusters, so the
+  # default allows its usual ports on any address.
+  egress:
+    - ports: [{port: 443}, {port: 6443}]
+
 metrics:
   # -- Whether to create a PodMonitor for the operator. Needs the Prometheus operator.
   podMonitor: false

@@ -95,11 +95,13 @@ class Applier:
         """
         spec = cluster.spec
         has_tls = any(pod.is_tls for pod in observed.pods)
+        limits_egress = spec.network_policy.enabled and spec.network_policy.egress is not None
         wished: list[tuple[bool, Object]] = [
             (True, services.service_account(cluster)),
             (True, services.peers(cluster)),
             (True, services.client(cluster, is_restoring=observed.is_restoring)),
             (spec.network_policy.enabled, access.network_policy(cluster, self._operator_namespace)),
+            (limits_egress, access.job_network_policy(cluster)),
             (spec.monitoring.pod_monitor, monitors.pod_monitor(cluster, has_tls_pods=has_tls)),
             (spec.monitoring.prometheus_rule and not spec.hibernate, monitors.rules(cluster)),
             (spec.monitoring.grafana_dashboard, dashboard.config_map(cluster)),

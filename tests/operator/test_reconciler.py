@@ -491,3 +491,13 @@ def test_a_reconcile_without_a_change_writes_nothing(run: Run) -> None:
         assert operator.kubernetes.requests > 0
 
     run(check)
+
+
+def test_jobs_have_a_network_policy_only_while_egress_is_limited(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        for egress, wanted in ((None, 1), ([], 2), (None, 1)):
+            operator.wish(replicas=1, networkPolicy={"egress": egress})
+            await operator.reconcile()
+            assert len(operator.kubernetes.all("NetworkPolicy")) == wanted
+
+    run(check)

@@ -374,6 +374,21 @@ def test_the_operators_label_admits_only_pods_of_its_namespace() -> None:
     assert admitted(None) == [[web, own], [own]]
 
 
+def test_egress_is_limited_only_on_request_and_then_to_dns_nodes_and_the_users_rules() -> None:
+    assert access.network_policy(cluster(), "ops")["spec"]["policyTypes"] == ["Ingress"]
+    for given in ([], [{"ports": [{"port": 443}]}]):
+        limited = cluster({"networkPolicy": {"egress": given}})
+        for policy, ports in (
+            (access.network_policy(limited, "ops"), [4000, 4001]),
+            (access.job_network_policy(limited), [4000]),
+        ):
+            dns, nodes, *others = policy["spec"]["egress"]
+            assert "Egress" in policy["spec"]["policyTypes"] and others == given
+            assert {"port": 53, "protocol": "UDP"} in dns["ports"]
+            assert nodes["to"] == [{"podSelector": {"matchLabels": names.selector("demo")}}]
+            assert [one["port"] for one in nodes["ports"]] == ports
+
+
 def test_only_objects_that_are_deleted_with_the_cluster_have_an_owner() -> None:
     kept, gone = cluster(), cluster({"storage": {"retentionPolicy": {"whenDeleted": "Delete"}}})
     for build in (
@@ -524,6 +539,15 @@ def test_whoever_may_edit_a_namespace_may_edit_its_clusters() -> None:
     }
     assert roles["view"] == {"get", "list", "watch"}
     assert roles["edit"] >= {"create", "delete", "patch", "update"}
+
+
+def test_the_charts_network_policy_lets_the_operator_reach_nodes_and_api_server() -> None:
+    found = {
+        (one["kind"], one["metadata"]["name"]): one for one in chart("networkPolicy.enabled=true")
+    }
+    _dns, nodes, api = found["NetworkPolicy", "ctx-operator"]["spec"]["egress"]
+    assert nodes["to"][0]["podSelector"]["matchLabels"].items() <= names.selector("demo").items()
+    assert nodes["ports"] == [{"port": names.CLIENT_PORT}] and {"port": 6443} in api["ports"]
 
 
 def test_the_chart_passes_the_options_of_the_operators_pods_on() -> None:

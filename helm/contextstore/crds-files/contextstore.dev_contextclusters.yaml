@@ -590,7 +590,7 @@ spec:
                       type: object
                       additionalProperties: {type: string}
                 networkPolicy:
-                  description: Network access to the nodes.
+                  description: Network access to and from the nodes.
                   type: object
                   default: {}
                   properties:
@@ -600,6 +600,14 @@ spec:
                       default: true
                     clients:
                       description: Peers (as in a NetworkPolicy) that may use the API and read the metrics. Add Prometheus too. Without peers, all pods may.
+                      type: array
+                      maxItems: 64
+                      items: {type: object, x-kubernetes-preserve-unknown-fields: true}
+                    egress:
+                      description: >-
+                        Egress rules (as in a NetworkPolicy) for the outside services of nodes and Jobs.
+                        If set, even to an empty list, these pods reach only DNS, the nodes and these
+                        destinations. By default the operator neither limits nor allows outgoing traffic.
                       type: array
                       maxItems: 64
                       items: {type: object, x-kubernetes-preserve-unknown-fields: true}

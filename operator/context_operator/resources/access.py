@@ -1,7 +1,10 @@
-"""Limits access to the pods: the disruption budget and the network policy."""
+"""Limits access to the pods: the disruption budget and the network policies."""
 
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
+
+DNS = {"ports": [{"port": port, "protocol": one} for port in (53, 5353) for one in ("UDP", "TCP")]}
+"""To any address, because a cache on the machine is no pod. OpenShift's servers listen on 5353."""
 
 
 def disruption_budget(cluster: Cluster, may_lose: int) -> Object:
@@ -42,16 +45,44 @@ def network_policy(cluster: Cluster, operator_namespace: str | None) -> Object:
                 "podSelector": {"matchLabels": {"app.kubernetes.io/name": names.MANAGER}},
             }
             client_rule["from"].append(operator)
+    egress = _egress(cluster, names.CLIENT_PORT, names.PEER_PORT)
     return {
         "apiVersion": "networking.k8s.io/v1",
         "kind": "NetworkPolicy",
         "metadata": names.metadata(cluster, name),
         "spec": {
             "podSelector": {"matchLabels": names.selector(name)},
-            "policyTypes": ["Ingress"],
+            # The type Egress would block the outside services of a user who has listed none.
+            "policyTypes": ["Ingress"] if spec.egress is None else ["Ingress", "Egress"],
+            **({} if spec.egress is None else {"egress": egress}),
             "ingress": [
                 client_rule,
                 {"from": [own], "ports": [{"port": "peers", "protocol": "TCP"}]},
             ],
         },
     }
+
+
+def job_network_policy(cluster: Cluster) -> Object:
+    """NetworkPolicy NAME-jobs: the pods of backups and restores reach the API, and the destinations
+    of `networkPolicy.egress`."""
+    name = cluster.metadata.name
+    return {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": names.metadata(cluster, names.job_policy(name)),
+        "spec": {
+            "podSelector": {"matchLabels": names.job_selector(name)},
+            "policyTypes": ["Egress"],
+            "egress": _egress(cluster, names.CLIENT_PORT),
+        },
+    }
+
+
+def _egress(cluster: Cluster, *ports: int) -> list[Object]:
+    """Rules for DNS, for these ports of the nodes, and those of the user."""
+    nodes = {
+        "to": [{"podSelector": {"matchLabels": names.selector(cluster.metadata.name)}}],
+        "ports": [{"port": port, "protocol": "TCP"} for port in ports],
+    }
+    return [DNS, nodes, *(cluster.spec.network_policy.egress or ())]

@@ -191,6 +191,11 @@ def restore_job(cluster: str) -> str:
     return f"{cluster}-restore"
 
 
+def job_policy(cluster: str) -> str:
+    """The NetworkPolicy of the Jobs' pods."""
+    return f"{cluster}-jobs"
+
+
 def pull_secret(cluster: str, original: str) -> str:
     """The cluster's copy of one of the operator's image pull secrets."""
     return f"{cluster}-pull-{original}"

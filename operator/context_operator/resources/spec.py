@@ -205,6 +205,7 @@ class ServiceSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
 class NetworkPolicy(_SpecPart, frozen=True, rename="camel", kw_only=True):
     enabled: bool = True
     clients: list[Object] = []
+    egress: list[Object] | None = None
 
 
 class Enabled(_SpecPart, frozen=True, rename="camel", kw_only=True):
