@@ -17,6 +17,11 @@ crds:
   # keeps them.
   install: true
 
+rbac:
+  # -- Whether the admins of namespaces get the operator's permissions there, so that they can
+  # install an operator of their own. Needs `crds.install`.
+  aggregateToAdmin: false
+
 # -- Namespaces that the operator manages; all of them if empty. With a list, it has permissions
 # only there.
 watchNamespaces: []

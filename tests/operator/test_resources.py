@@ -5,6 +5,7 @@ import json
 import re
 import shutil
 import subprocess
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -539,6 +540,21 @@ def test_whoever_may_edit_a_namespace_may_edit_its_clusters() -> None:
     }
     assert roles["view"] == {"get", "list", "watch"}
     assert roles["edit"] >= {"create", "delete", "patch", "update"}
+
+
+def test_the_admin_of_a_namespace_may_create_and_grant_all_that_its_release_has() -> None:
+    def rights(roles: list[dict[str, Any]]) -> set[tuple[str, ...]]:
+        parts = ("apiGroups", "resources", "verbs")
+        rules = [rule for role in roles for rule in role.get("rules", ())]
+        return {one for rule in rules for one in product(*(rule[part] for part in parts))}
+
+    own = chart("crds.install=false,watchNamespaces={default}")
+    assert {one["metadata"].get("namespace") for one in own} == {"default"}
+    label = "rbac.authorization.k8s.io/aggregate-to-admin"
+    shared = chart("rbac.aggregateToAdmin=true")
+    of_admins = [one for one in shared if label in one["metadata"].get("labels", ())]
+    built_in = {resource for _, resource, _ in rights(own) - rights(of_admins)}
+    assert built_in == {"leases"}
 
 
 def test_the_charts_network_policy_lets_the_operator_reach_nodes_and_api_server() -> None:

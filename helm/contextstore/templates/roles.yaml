@@ -22,4 +22,16 @@ rules:
     verbs: [get]
 {{- end }}
 {{- end }}
+{{- if .Values.rbac.aggregateToAdmin }}
+---
+# Kubernetes lets nobody grant a permission that they lack.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ .Release.Name }}-{{ .Release.Namespace }}-operators-admin
+  labels:
+    {{- include "contextstore.labels" . | nindent 4 }}
+    rbac.authorization.k8s.io/aggregate-to-admin: "true"
+rules: {{- include "contextstore.rules" . | nindent 2 }}
+{{- end }}
 {{- end }}

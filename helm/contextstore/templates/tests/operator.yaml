@@ -29,6 +29,8 @@ spec:
           root = "http://{{ include "contextstore.name" . }}:8080"
           print(urlopen(root + "/health/live", timeout=10).read().decode())
           assert b"contextstore_operator_oldest_reconcile_seconds" in urlopen(root + "/metrics", timeout=10).read()
+      resources:
+        limits: {cpu: 200m, memory: 64Mi}
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true
