@@ -44,7 +44,7 @@ jobs:
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
         with: {python-version: "3.11"}
-      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends pgbouncer prometheus
+      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends pgbouncer prometheus lua5.1
       - run: make coverage
       - run: .venv/bin/coverage report --data-file=build/coverage/data --format=markdown >> "$GITHUB_STEP_SUMMARY"
       - uses: actions/upload-artifact@v4
