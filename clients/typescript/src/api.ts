@@ -379,7 +379,7 @@ export interface components {
                 [key: string]: Record<string, unknown> | Record<string, unknown>[];
             };
             /**
-             * @description Time without a write after which a context is purged, such as `12h` or `30d`, or `forever`.
+             * @description Time without a write after which a context is purged, such as `12h` or `30d`, or `forever`. The units are `s`, `min`, `h`, `d` and `w`.
              * @example 30d
              */
             retention?: string;
