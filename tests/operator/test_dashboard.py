@@ -101,7 +101,7 @@ def test_every_rate_spans_four_scrapes_of_the_longest_interval_whatever_the_sour
     assert documented_config()["scrape_configs"][0]["scrape_interval"] == "15s"
     for panel in all_panels(SHOWN):
         for target in panel["targets"]:
-            for span in re.findall(r"\[([^]]+)\]\)", target["expr"]):
+            for span in re.findall(r"\[([^]:]+)\]\)", target["expr"]):
                 assert span == "5m" or rate_interval_s(target) >= 4 * 60, panel["title"]
 
 

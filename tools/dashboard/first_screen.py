@@ -41,6 +41,9 @@ def _health() -> list[stat.Panel]:
         f"{series('shards_under_replicated')} > 0",
         f"{series('archive_healthy')} == 0",
     )
+    ready, known = f"(sum({series('ready')}) or vector(0))", series("cluster_nodes")
+    # While no node responds, the last number that one has reported.
+    members = f"max({known}) or last_over_time(max({known})[1d:1m]) or vector(0)"
     # A partitioned node takes all others for dead. Where one node sees a leader, there is one.
     state = (
         f"2 * group(min({series('shards_leaderless')}) > 0)"
@@ -61,9 +64,11 @@ def _health() -> list[stat.Panel]:
         ),
         tile(
             "Nodes ready",
-            "Nodes that serve requests.",
-            f"sum({series('ready')}) or vector(0)",
+            "Nodes that serve requests, of all members of the cluster.",
+            f'{ready} * on () group_left (ready) count_values("ready", {ready})'
+            f' * on () group_left (members) count_values("members", {members})',
             colours={0: RED, 1: BLUE},
+            text="{{ready}} of {{members}}",
         ),
         tile(
             "Under-replicated shards",

@@ -75,20 +75,22 @@ def tile(
     unit: str = "short",
     colours: Mapping[float, str] | None = None,
     names: Mapping[int, tuple[str, str]] | None = None,
+    text: str = "",
 ) -> stat.Panel:
     """One present value. `colours` has the colour from each value on, `names` a text and a colour
-    for special values."""
+    for special values. `text` is a template of labels that is shown in place of the value."""
+    target = prometheus.Dataquery().ref_id("A").expr(query).instant()
     results = {
         str(value): models.ValueMappingResult(text, colour)
         for value, (text, colour) in (names or {}).items()
     }
-    return (
+    panel = (
         stat.Panel()
         .title(title)
         .description(description)
         .height(TILE_HEIGHT)
         .datasource(SOURCE)
-        .with_target(prometheus.Dataquery().ref_id("A").expr(query).instant())
+        .with_target(target.legend_format(text) if text else target)
         .reduce_options(common.ReduceDataOptions().calcs(["last"]))
         .unit(unit)
         .no_value("Unknown")
@@ -98,6 +100,7 @@ def tile(
         .color_mode(styles.BigValueColorMode.BACKGROUND)
         .graph_mode(styles.BigValueGraphMode.NONE)
     )
+    return panel.text_mode(styles.BigValueTextMode.NAME) if text else panel
 
 
 def graph(

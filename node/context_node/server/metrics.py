@@ -244,6 +244,11 @@ def _health_metrics(node: Node) -> Iterator[Metric]:
     yield conditions
     yield erasure_counts()
     yield gauge(
+        "cluster_nodes",
+        "Members of the cluster, as far as this node knows.",
+        1 + len(watch.members.others()) if watch else 1,
+    )
+    yield gauge(
         "nodes_unreachable",
         "Members of the cluster to which this node has no connection.",
         watch.count_unreachable() if watch else 0,

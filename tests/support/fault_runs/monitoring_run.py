@@ -99,7 +99,7 @@ def run(folder: Path, *, is_quick: bool, say: Callable[[str], None] = print) -> 
         second = Screen(Dashboard(board, source, {}), say)
         well: Wanted = {
             "Health": ("Healthy", "green"),
-            "Nodes ready": (3, None),
+            "Nodes ready": ("3 of 3", None),
             "Under-replicated shards": (0, "green"),
         }
         unused: Wanted = {
@@ -132,7 +132,9 @@ def run(folder: Path, *, is_quick: bool, say: Callable[[str], None] = print) -> 
         long = 'route=~".*/(stream|compactions|backup)"'
         assert source.query(f"contextstore_http_requests_total{{{long}}}")
         assert not source.query(f"contextstore_http_request_duration_seconds_count{{{long}}}")
-        second.expect("The second cluster", {**well, **unused, "Nodes ready": (1, None)}, set())
+        second.expect(
+            "The second cluster", {**well, **unused, "Nodes ready": ("1 of 1", None)}, set()
+        )
         second.expect_no_empty_panel()
 
         nodes[1].kill()
@@ -140,7 +142,7 @@ def run(folder: Path, *, is_quick: bool, say: Callable[[str], None] = print) -> 
         pods.write_text("[]")
         degraded: Wanted = {
             "Health": ("Degraded", "orange"),
-            "Nodes ready": (2, None),
+            "Nodes ready": ("2 of 3", None),
             "Under-replicated shards": (4, "orange"),
         }
         pod_down = {f"Down of {POD_JOB}", "Down of demo in apps"}

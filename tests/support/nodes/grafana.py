@@ -76,6 +76,12 @@ class Dashboard:
                 values = self.series(target)
                 assert len(values) <= 1, f"{panel['title']} has several values"
                 found[panel["title"]] = show(panel, values[0] if values else None)
+                if panel["options"].get("textMode") == "name":
+                    (one,) = self.source.query(self._query(target))
+                    text = target["legendFormat"].replace("{{", "{").replace("}}", "}")
+                    found[panel["title"]] = found[panel["title"]]._replace(
+                        name=text.format(**one["metric"])
+                    )
         return found
 
     def empty_panels(self) -> list[str]:
@@ -88,10 +94,7 @@ class Dashboard:
 
     def series(self, target: Mapping[str, Any]) -> list[float]:
         """The last number of each series of a query. That of a range may be an hour old."""
-        query = target["expr"].replace("$__rate_interval", f"{rate_interval_s(target)}s")
-        for name, value in self.variables.items():
-            query = query.replace(f"${name}", value)
-        assert "$" not in query, query
+        query = self._query(target)
         if target.get("instant"):
             rows = [[one["value"]] for one in self.source.query(query)]
         else:
@@ -101,3 +104,10 @@ class Dashboard:
             rows = [one["values"] for one in found["result"]]
         numbers = [[float(text) for _, text in row if not math.isnan(float(text))] for row in rows]
         return [row[-1] for row in numbers if row]
+
+    def _query(self, target: Mapping[str, Any]) -> str:
+        query: str = target["expr"].replace("$__rate_interval", f"{rate_interval_s(target)}s")
+        for name, value in self.variables.items():
+            query = query.replace(f"${name}", value)
+        assert "$" not in query, query
+        return query
