@@ -163,10 +163,10 @@ def test_every_example_runs_after_install_yaml(postgres: PostgresPod, tmp_path: 
     kubectl("apply", "-f", str(tmp_path / "install.yaml"))
     kubectl("wait", "--for=condition=Established", "crd", "--all")
     # The app comes last, and so waits for no cluster.
-    for file in sorted(EXAMPLES.glob("*.yaml"), key=lambda file: (file.stem == "app", file)):
+    files = set(EXAMPLES.glob("*.yaml")) - {EXAMPLES / "production.yaml"}  # test_production.py
+    for file in sorted(files, key=lambda file: (file.stem == "app", file)):
         for name in kubectl("apply", "-f", str(file), "-o", "name").split():
             if not name.startswith("secret/"):
                 goal = "Complete" if name.startswith("job") else "Ready"
                 kubectl("wait", f"--for=condition={goal}", name, "--timeout=240s", timeout_s=250)
     check_archive("archived", postgres, "archived")
-    assert len(set(Cluster("default", "production", IMAGE).machines().values())) == 3

@@ -1,5 +1,8 @@
-# TLS, a machine for each node, limited access, alerts and a dashboard. Add the backups of
-# backups.yaml to survive the loss of all volumes. docs/operating/sizing.md calculates the sizes.
+# A cluster that follows the checklist of docs/operating/kubernetes.md. It needs a bucket, and two
+# Secrets that you keep outside the namespace too, for example in a secret manager:
+#
+#   s3        AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+#   app-key   api-key, a key as `contextstore keys create` prints it
 apiVersion: contextstore.dev/v1alpha1
 kind: ContextCluster
 metadata:
@@ -10,12 +13,28 @@ spec:
   storage: {size: 50Gi}
   resources:
     requests: {cpu: "1", memory: 1Gi}
-    limits: {memory: 2Gi}
+    limits: {cpu: "2", memory: 2Gi}
+  inheritedMetadata:
+    labels: {team: ai}
+  backup:
+    schedule: "0 * * * *"
+    retention: {keepLast: 24, keepFor: 30d}
+    destination:
+      url: s3://my-backups/production
+      region: eu-central-1
+      credentialsSecretRef: {name: s3}
+    resources:
+      requests: {cpu: 100m, memory: 256Mi}
+      limits: {cpu: "1", memory: 1Gi}
+  bootstrap:
+    fromBackup: {optional: true}  # restores the destination's backup, or else starts empty
   tls: {mode: SelfSigned}  # clients trust ca.crt of the ConfigMap production-ca
   networkPolicy:
     clients:
       - podSelector: {matchLabels: {contextstore-client: "true"}}
       - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
+    egress:
+      - ports: [{port: 443}]  # the bucket, and models
   topologySpreadConstraints:
     - maxSkew: 1
       topologyKey: kubernetes.io/hostname
@@ -33,3 +52,12 @@ spec:
     prometheusRule: true
     grafanaDashboard: true
     labels: {release: kube-prometheus-stack} # what your Prometheus selects
+---
+# Apps take `envFrom: [{secretRef: {name: app}}]`, and have the label contextstore-client: "true".
+apiVersion: contextstore.dev/v1alpha1
+kind: ContextKey
+metadata:
+  name: app
+spec:
+  clusterRef: {name: production}
+  keySecretRef: {name: app-key}
