@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from context_node.contexts.api.requests import NewMessage
-from context_node.contexts.shard.audit import Actor, AuditEvent, NoteCall
+from context_node.contexts.shard.audit import Actor, AuditEvent, NoteCall, RestoreEvents
 from context_node.contexts.shard.cluster_state import (
     AdvanceEpoch,
     BackupRecord,
@@ -146,6 +146,11 @@ GOLDEN: list[tuple[Command, str]] = [
     (
         NoteCall(1, AuditEvent(2, "a", Actor("i", "n", "p", "r"), "s", "t", "o", 3, 4, 5, 6)),
         "93a761756469742f31019b02a16195a169a16ea170a172a772657175657374a173a174a16f0304050600",
+    ),
+    (
+        RestoreEvents(1, 2, 3, [AuditEvent(4, "a", Actor())]),
+        "95af61756469742d726573746f72652f31010203919b04a16195a0a0a0a0"
+        "a772657175657374a0a0a26f6bc000000000",
     ),
     (WatchRetention(1, "2d", True), "94ab726574656e74696f6e2f3101a23264c3"),
     (ForgetKeys(1, 2, 3, 4), "95ad666f726765742d6b6579732f3101020304"),

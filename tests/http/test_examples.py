@@ -23,6 +23,7 @@ BINARY = {
     "readBackupPage",
     "restoreContext",
     "restorePart",
+    "restoreAudit",
     "repeatErasures",
     "getFile",
 }

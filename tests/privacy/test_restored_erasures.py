@@ -2,19 +2,25 @@
 
 import asyncio
 import itertools
+import re
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
+import msgspec
 import pytest
 from click.testing import CliRunner, Result
 from msgspec.structs import replace
 
 from context_node.backup import erasures
-from context_node.cli.backup import creation
+from context_node.backup.errors import BackupFailed
+from context_node.cli.backup import creation, restorer
 from context_node.cli.commands import main
 from context_node.contexts.api.errors import Unavailable
-from context_node.contexts.shard.audit import NO_ACTOR
+from context_node.contexts.shard.audit import NO_ACTOR, Actor, AuditEvent, AuditFilter
 from context_node.service.transfer import backups
+from context_node.storage.state import audit
+from contextstore import AsyncStore, ContextStoreError
 from support.disks.restored_shard import parts, talk
 from support.nodes.running_nodes import Clock, history
 from support.nodes.served_nodes import Served, served
@@ -25,6 +31,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backups, "PAUSE_FACTOR", 0.0)
     monkeypatch.setattr(creation, "NICENESS", 0)
     monkeypatch.setattr(erasures, "FILE_EVENTS", 2)
+    monkeypatch.setattr(erasures, "PART_EVENTS", 2)
 
 
 async def backup(*words: object) -> Result:
@@ -35,6 +42,94 @@ async def run(one: Served, verb: str, folder: Path, *words: str) -> str:
     result = await backup(verb, folder, "--url", one.url, *words)
     assert result.exit_code == 0, (result.output, result.exception)
     return result.output
+
+
+async def trail(one: Served, query: str = "") -> list[dict[str, Any]]:
+    """The selected events, read in small pages, without the calls of backups and restores."""
+    pages = [await one.ask("GET", f"/audit?limit=3&{query}")]
+    while cursor := pages[-1]["next_cursor"]:
+        pages.append(await one.ask("GET", f"/audit?limit=3&cursor={cursor}&{query}"))
+    events = [event for page in pages for event in page["events"]]
+    return [one for one in events if not re.search("(?i)backup|restore|repeat", one["action"])]
+
+
+@pytest.mark.slow
+async def test_the_audit_trail_survives_two_restores_and_an_interruption(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock, queries = Clock(), ("", "action=putPolicy", "context_id=chat-1", "key_name=tenant")
+    async with served(tmp_path / "a", clock, shards=2) as first:
+        for number in range(5):
+            await first.chat(f"chat-{number}", "Hello")
+        await first.ask("PUT", "/policies/p", {"strategy": "last_n"})
+        await first.purge("chat-0")
+        await run(first, "create", tmp_path / "one")
+        await first.purge("chat-1")
+        await first.ask("DELETE", "/contexts/chat-2/messages/1")
+        call = AuditEvent(0, "exportContexts", Actor("id", "tenant", "acme:"))
+        await first.node.service.audit.record_call(call)
+        await run(first, "erasures", tmp_path / "one")
+        expected = [await trail(first, query) for query in queries]
+
+    async with served(tmp_path / "b", clock, shards=3) as second:
+        with monkeypatch.context() as patch:
+            patch.setattr(restorer, "_send_parts", AsyncMock(side_effect=BackupFailed("Killed.")))
+            assert (await backup("restore", tmp_path / "one", "--url", second.url)).exit_code
+        await run(second, "restore", tmp_path / "one")
+        for query, events in zip(queries, expected, strict=True):
+            found = await trail(second, query)
+            assert events and [one for one in found if one["cause"] != "restore"] == events, query
+        page = await second.node.service.audit.audit(AuditFilter(prefix="acme:"), None, 10)
+        assert [one.actor for one in page.events] == [call.actor]
+        await second.purge("chat-3")
+        assert "Saved 3 new" in await run(second, "erasures", tmp_path / "two")
+        await run(second, "create", tmp_path / "two")
+        both = await trail(second)
+
+    async with served(tmp_path / "c", clock, shards=1) as third:
+        await run(third, "restore", tmp_path / "two")
+        assert await trail(third) == both and len(both) == len(expected[0]) + 3
+        assert await third.ids() == {"chat-2", "chat-4"}
+
+
+async def test_a_cluster_gets_no_event_twice_and_drops_restored_events_first(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder, clock = tmp_path / "backups", Clock()
+    async with served(tmp_path / "a", clock, shards=1) as first:
+        for name in ("a", "b", "c"):
+            await first.chat(name)
+            await first.purge(name)
+        await run(first, "create", folder)
+        await run(first, "erasures", folder)
+        before = await trail(first)
+        await run(first, "restore", folder)
+        assert await trail(first) == before
+
+    monkeypatch.setattr(audit, "EVENTS_MAX", 3)
+    for file in folder.glob("audit/*/calls/*"):
+        file.write_bytes(b"damaged")
+    async with served(tmp_path / "b", clock, shards=1) as second:
+        assert "audit trail is incomplete" in await run(second, "restore", folder)
+        await second.chat("d")
+        await second.purge("d")
+        assert (await trail(second))[1:] == before[:2]
+
+
+@pytest.mark.parametrize(
+    ("shard", "total", "at_ms", "status"),
+    [(0, 1, 1, 422), (1, 1, 1, 400), (0, 0, 1, 400), (0, 10**6, 1, 400), (0, 1, -1, 400)],
+)
+async def test_events_are_refused_outside_a_restore_and_out_of_range(
+    tmp_path: Path, shard: int, total: int, at_ms: int, status: int
+) -> None:
+    body = msgspec.msgpack.encode((shard, "backup", total, 0, [AuditEvent(at_ms, "a", NO_ACTOR)]))
+    async with served(tmp_path, shards=1) as one, AsyncStore(one.url) as client:
+        with pytest.raises(ContextStoreError) as refused:
+            await client.request(
+                "POST", "/v1/cluster/restore/audit", body, content_type=creation.MSGPACK
+            )
+        assert refused.value.status == status
 
 
 async def test_b4_no_client_sees_what_was_erased_since_the_backup(
@@ -80,7 +175,7 @@ async def test_b4_no_client_sees_what_was_erased_since_the_backup(
             assert b"first" in body and b"secret" not in body, (name, part)
         assert b"secret" in (await new.api.get(f"/v1/contexts/{fork}/export")).body
         events = (await new.ask("GET", "/audit?action=purgeContext"))["events"]
-        assert [event["cause"] for event in events] == ["restore"] * 3
+        assert [event["cause"] == "restore" for event in events] == [True] * 3 + [False] * 5
 
 
 @pytest.mark.slow

@@ -29,7 +29,7 @@ from context_node.contexts.api.patched_metadata import PatchedRow, row_bytes
 from context_node.contexts.shard.changes import SEQ_MASK, rowid
 from context_node.contexts.shard.context import ContextMeta, read_meta
 from context_node.contexts.shard.file_state import CHUNK_BYTES
-from context_node.storage.state.audit import NumberedEvent, oldest_first, read_events
+from context_node.storage.state.audit import OWN, RESTORED, NumberedEvent, oldest_first, read_events
 from context_node.storage.state.files import HELD, decode_held
 from context_node.storage.state.packing import CHECKSUM_BYTES
 from context_node.storage.state.rows import ContextRow, PolicyRow, machine_record
@@ -138,13 +138,15 @@ class FileQuery(msgspec.Struct, frozen=True, tag="file"):
     start: Number
 
 
-class ErasuresQuery(msgspec.Struct, frozen=True, tag="erasures"):
-    """Asks for the first records of erasures from this number on, as a list of `NumberedEvent`."""
+class EventsQuery(msgspec.Struct, frozen=True, tag="events"):
+    """Asks for the first audit events from this number on, as a list of `NumberedEvent`: the
+    group's own, or those that a restore has brought. A shard's own are its records of erasures."""
 
-    first: Annotated[int, msgspec.Meta(ge=0, le=2**62)]
+    first: Annotated[int, msgspec.Meta(ge=-(2**62), le=2**62)]
+    is_restored: bool = False
 
 
-Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery | FileQuery | ErasuresQuery
+Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery | FileQuery | EventsQuery
 
 PageRequest = tuple[Number, Query, Annotated[int, msgspec.Meta(ge=0)] | None]
 """The arguments of `BackupInput.ask`, as a node receives them."""
@@ -185,8 +187,11 @@ def read_page(connection: apsw.Connection, query: Query) -> bytes:
                 result = _listing(connection, query)
             case RowsQuery():
                 result = _Page(connection).read(query.wants)
-            case ErasuresQuery():
-                result = read_events(connection.execute(*oldest_first(query.first, LISTED_MAX)))
+            case EventsQuery():
+                events = oldest_first(
+                    query.first, LISTED_MAX, RESTORED if query.is_restored else OWN
+                )
+                result = read_events(connection.execute(*events))
             case ArchivedQuery():
                 result = []
             case FileQuery():
@@ -389,8 +394,8 @@ class ShardReader:
     async def file(self, ordinal: int, digest: bytes, start: int) -> bytes | None:
         return await self._ask(FileQuery(ordinal, digest, start), tuple[int, bytes | None])
 
-    async def erasures(self, first: int) -> list[NumberedEvent]:
-        return await self._ask(ErasuresQuery(first), tuple[int, list[NumberedEvent]])
+    async def events(self, first: int, *, is_restored: bool) -> list[NumberedEvent]:
+        return await self._ask(EventsQuery(first, is_restored), tuple[int, list[NumberedEvent]])
 
     async def _ask(self, query: Query, kind: type[tuple[int, Result]]) -> Result:
         response = await self._input.ask(self._shard, query, self._index)

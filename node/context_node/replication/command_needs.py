@@ -12,7 +12,7 @@ from context_node.contexts.apply.references import (
     referred,
     with_messages,
 )
-from context_node.contexts.shard.audit import NoteCall
+from context_node.contexts.shard.audit import NoteCall, RestoreEvents
 from context_node.contexts.shard.changes import NOTHING_FOUND, REWRITES_MAX, Changes, Found, rowid
 from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.commands import (
@@ -80,6 +80,7 @@ WithoutContext = (
     | Compare
     | UseArchive
     | NoteCall
+    | RestoreEvents
     | WatchRetention
     | ForgetKeys
     | ResetClock

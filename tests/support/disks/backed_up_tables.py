@@ -29,5 +29,5 @@ DERIVED_TABLES: Final = (
     "file_objects",
     "pending_file_deletions",
 )
-"""These belong to the cluster, or follow from the contexts. `backup/erasures.py` keeps the erasures
+"""These belong to the cluster, or follow from the contexts. `backup/erasures.py` keeps the events
 of `audit` beside the backups."""

@@ -15,9 +15,11 @@ from typing import Any
 
 import msgspec
 
+from context_node.backup.erasures import PART_EVENTS
 from context_node.config.settings import KIB
 from context_node.contexts.api.requests import TOKEN_BUDGET_MAX, NewMessage
 from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX
+from context_node.contexts.shard.audit import Actor, AuditEvent
 from context_node.contexts.shard.branches import BRANCHES_MAX
 from context_node.contexts.shard.commands import PolicyRecord
 from context_node.contexts.shard.loads import PART_MESSAGES_BYTES_MAX, LoadPart, RowBatch
@@ -222,6 +224,9 @@ class LargestRequests:
         add("restorePart", "", "restore", body=lambda n: self._part("backup", 1 + n, 0))
         erasures = [(f"erased-{n}", 0) for n in range(1_000)]
         add("repeatErasures", "", "restore", body=rows((0, "backup", erasures)))
+        actor = Actor("i" * 64, "n" * 128, "p" * 127 + ":", "r" * 128)
+        events = [AuditEvent(n, "putPolicy", actor, target="t" * 200) for n in range(PART_EVENTS)]
+        add("restoreAudit", "", "restore", body=rows((0, "backup", PART_EVENTS, 0, events)))
         add("cancelRestore", "", "restore")
         return cases
 

@@ -20,7 +20,13 @@ from context_node.backup.catalog import (
     newest_of_clusters,
 )
 from context_node.backup.destination import Destination, NoFolder, open_destination
-from context_node.backup.erasures import KnownErasures, load_erasures, shard_erasures
+from context_node.backup.erasures import (
+    KnownErasures,
+    group_events,
+    load_erasures,
+    load_trail,
+    trail_parts,
+)
 from context_node.backup.errors import BackupDamaged, BackupRefused
 from context_node.backup.format import Manifest
 from context_node.backup.resharding import RestorePlan, backup_id_in, plan_restore, restore_id
@@ -71,6 +77,8 @@ async def restore_backup(
     found = await _call(client, "PUT", (backup, plan.policies, True))
     for policy in found.kept_policies:
         _say(f"The cluster's policy {policy} differs from that of the backup, and stays.")
+    if all(one.is_running for one in found.shards):  # No shard opens before the trail is complete.
+        await _send_trail(client, destination, manifest, len(found.shards))
     with ProgressBar("restore", manifest.messages, unit=" messages", quiet=quiet) as progress:
         await _send_parts(client, plan, found, progress)
     if seqs := [seq for some in plan.erasures.values() for _, seq in some]:
@@ -132,7 +140,7 @@ async def _erasures(
     await load_erasures(destination, known, {manifest.cluster_id for manifest in manifests})
     origin = await source.origin()
     for shard in range(origin.shards):
-        known.add(origin.cluster_id, [one.event async for one in shard_erasures(source, shard)])
+        known.add(origin.cluster_id, [one.event async for one in group_events(source, shard)])
     if archive_file is not None or os.environ.get(URI):
         async with open_archive(archive_file, archive_schema, 1) as archive:
             known.add(archive.cluster_id, await archive.erasures())
@@ -150,6 +158,16 @@ async def _checked(
         except BackupDamaged:
             await check_backup(destination, manifest)  # names all damaged objects, and notes them
             raise
+
+
+async def _send_trail(
+    client: AsyncStore, destination: Destination, manifest: Manifest, shards: int
+) -> None:
+    trail = await load_trail(destination, manifest.cluster_id, NodeSource(client), shards, _say)
+    for shard, events in trail.items():
+        for part in trail_parts(events):
+            body = msgspec.msgpack.encode((shard, restore_id(manifest), *part))
+            await client.request("POST", f"{_PATH}/audit", body, content_type=MSGPACK)
 
 
 async def _send_parts(

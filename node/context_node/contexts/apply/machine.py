@@ -33,7 +33,7 @@ from context_node.contexts.apply.pins import pin
 from context_node.contexts.apply.recounts import recounted_items
 from context_node.contexts.apply.rewrites import begin_run, fail_run, rebuild, replace_messages
 from context_node.contexts.apply.switches import switch_branch
-from context_node.contexts.shard.audit import Actor, NoteCall
+from context_node.contexts.shard.audit import EVENT_BYTES, Actor, NoteCall, RestoreEvents
 from context_node.contexts.shard.changes import NOTHING_FOUND, Found
 from context_node.contexts.shard.clock_resets import reset_times
 from context_node.contexts.shard.cluster_state import (
@@ -232,6 +232,10 @@ class Machine(ShardState):
                 return Done(), Event("configured", context.id)
             case NoteCall():
                 self.changes.audit.append((replace(command.event, at_ms=self.clock_ms), ""))
+                return Done(), None
+            case RestoreEvents():
+                self.changes.restored_events.append(command)
+                self.changes.pending_bytes += EVENT_BYTES * len(command.events)
                 return Done(), None
             case Compare():
                 return Done(), None

@@ -2,6 +2,7 @@
 
 A shard records each erasure with the command that makes it, so neither exists without the other.
 The system group records calls. Restores repeat the recorded erasures (`backup/erasures.py`).
+They also bring the old cluster's events along, which only `GET /v1/audit` reads.
 
 Invariant: an event has no content. It names a context only by a hash, because ids often name a
 person, and must leave the disk with their context.
@@ -14,6 +15,9 @@ import msgspec
 
 EVENTS_MAX: Final = 100_000
 """Number of its newest events that each shard, and the system group, keeps."""
+
+EVENT_BYTES: Final = 256
+"""About the size of a stored event."""
 
 PURGE: Final = "purgeContext"
 ERASE_MESSAGE: Final = "eraseMessage"
@@ -76,6 +80,16 @@ class NoteCall(msgspec.Struct, frozen=True, array_like=True, tag="audit/1"):
 
     at_ms: int
     event: AuditEvent
+
+
+class RestoreEvents(msgspec.Struct, frozen=True, array_like=True, tag="audit-restore/1"):
+    """Store some of the `total` events that a group gets from a restore, ordered by time: those
+    after the first `skipped`. They replace the events of an earlier restore."""
+
+    at_ms: int
+    total: int
+    skipped: int
+    events: list[AuditEvent]
 
 
 def subject_hash(text: str) -> str:

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.api.results import CommandResult
-from context_node.contexts.shard.audit import AuditEvent
+from context_node.contexts.shard.audit import AuditEvent, RestoreEvents
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import (
@@ -127,6 +127,7 @@ class Changes:
     loaded: list[LoadedBatch] = field(default_factory=list)
     audit: list[tuple[AuditEvent, str]] = field(default_factory=list)
     """Events, each with the id of its context, which is not stored. A call has none."""
+    restored_events: list[RestoreEvents] = field(default_factory=list)
     files: FileChanges = field(default_factory=FileChanges)
     pending_bytes: int = 0
 

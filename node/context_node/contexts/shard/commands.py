@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 
 from context_node.contexts.api.searches import Coverage, Recall, Skipped
-from context_node.contexts.shard.audit import Actor, NoteCall
+from context_node.contexts.shard.audit import Actor, NoteCall, RestoreEvents
 from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.file_state import FileCommand
 from context_node.contexts.shard.loads import Completion, LoadCommand
@@ -536,6 +536,7 @@ Command = (
     | ResetClock
     | HideCopies
     | NoteCall
+    | RestoreEvents
     | WatchRetention
     | ForgetKeys
     | NoteArchived

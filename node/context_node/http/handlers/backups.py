@@ -7,8 +7,10 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
+from context_node.backup.erasures import PART_EVENTS
 from context_node.backup.pages import Origin, PageRequest
 from context_node.contexts.api.errors import InvalidRequest
+from context_node.contexts.shard.audit import EVENTS_MAX, AuditEvent
 from context_node.contexts.shard.cluster_state import BackupRecord
 from context_node.contexts.shard.commands import PolicyRecord
 from context_node.contexts.shard.loads import CANCELLED, ClusterRestore, Completion, LoadPart
@@ -25,6 +27,9 @@ ID_BYTES_MAX = 4096
 """The other cluster may have had a higher `id_bytes_max`."""
 
 Erasures = Annotated[list[tuple[str, int]], msgspec.Meta(max_length=1_000)]
+Events = Annotated[list[AuditEvent], msgspec.Meta(max_length=PART_EVENTS)]
+EVENTS_BYTES_MAX = PART_EVENTS * 2048
+YEAR_10000_MS = 253_402_300_800_000
 
 # Exempt, because the node paces these calls itself, and a backup must finish under load.
 backup_routes = Routes(
@@ -115,6 +120,23 @@ async def repeat_erasures(call: Call, body: tuple[int, str, Erasures]) -> None:
     The binary format of the body changes with the command. May be repeated."""
     _check_shard(call, body[0])
     await call.service.backups.repeat_erasures(*body, call.actor("restore"))
+
+
+@restore_routes.add(
+    "POST", RESTORE + "/audit", ADMIN, is_repeated=True, body_bytes_max=lambda _: EVENTS_BYTES_MAX
+)
+async def restore_audit(call: Call, body: tuple[int, str, int, int, Events]) -> None:
+    """Restore part of the audit trail (only for `contextstore backup restore`).
+
+    The binary format of the body changes with the command. May be repeated."""
+    shard, _, total, skipped, events = body
+    if not call.service.backups.has_shard(shard):
+        raise InvalidRequest(f"The cluster has no shard {shard}.", field="body")
+    if not 0 <= skipped <= total - len(events) or total > EVENTS_MAX:
+        raise InvalidRequest("The positions of the events are out of range.", field="body")
+    if not all(0 <= event.at_ms < YEAR_10000_MS for event in events):
+        raise InvalidRequest("The time of an event is out of range.", field="body")
+    await call.service.backups.restore_events(*body)
 
 
 @restore_routes.add("POST", CONTEXT + "/restore", ADMIN, errors=(409, 422), is_repeated=True)

@@ -33,7 +33,7 @@ routes = Routes("Privacy")
 
 _PREFIX = re.compile(r"[A-Za-z0-9._:~@-]*")
 _CURSOR = re.compile(rf"([0-9a-f]{{8}})\.([0-9]{{1,5}})\.({_PREFIX.pattern})")
-_AUDIT_CURSOR = re.compile(r"([0-9]{1,18})-([0-9]{1,5})-([0-9]{1,18})")
+_AUDIT_CURSOR = re.compile(r"([0-9]{1,18})-([0-9]{1,5})-(-?[0-9]{1,18})")
 
 
 @routes.add(

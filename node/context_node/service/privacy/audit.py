@@ -12,7 +12,7 @@ from context_node.contexts.shard.audit import AuditEvent, AuditFilter, NoteCall
 from context_node.replication.audit_log import log_event
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.routing import On, Operations, read, write
-from context_node.storage.state.audit import NumberedEvent, newest_first, read_events
+from context_node.storage.state.audit import OWN, RESTORED, NumberedEvent, newest_first, read_events
 
 logger = logging.getLogger("contextstore.audit")
 
@@ -69,7 +69,8 @@ class Audit(Operations):
         found: list[tuple[AuditPosition, AuditEvent]] = []
         for shard in (*range(self.shards.count), SYSTEM_SHARD):
             await next_slice()
-            below = number if shard == last_shard else NUMBER_MAX if shard < last_shard else 0
+            below = NUMBER_MAX if shard < last_shard else -NUMBER_MAX
+            below = number if shard == last_shard else below
             events = await self.shard_audit(shard, wanted, (at_ms, below), limit + 1)
             found += [(AuditPosition(event.at_ms, shard, at), event) for at, event in events]
             found = sorted(found, key=lambda one: one[0], reverse=True)[: limit + 1]
@@ -80,10 +81,11 @@ class Audit(Operations):
     async def shard_audit(
         self, shard: int, wanted: AuditFilter, before: tuple[int, int], limit: int
     ) -> list[NumberedEvent]:
-        """`newest_first` of one group."""
+        """`newest_first` of a group's own events, and then of its restored ones."""
         replica = self.shards.replica(shard)
         await replica.read_barrier()
-        if replica.machine.changes.audit:
+        if replica.machine.changes.audit or replica.machine.changes.restored_events:
             await replica.stored()
-        query = newest_first(wanted, before, limit, is_in_order=not replica.machine.reached_ms)
-        return read_events(replica.store.query(*query))
+        own = newest_first(wanted, before, limit, OWN, is_in_order=not replica.machine.reached_ms)
+        restored = newest_first(wanted, before, limit, RESTORED, is_in_order=True)
+        return read_events([*replica.store.query(*own), *replica.store.query(*restored)])

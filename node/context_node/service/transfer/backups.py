@@ -31,7 +31,7 @@ from context_node.contexts.api.errors import (
     accepted,
 )
 from context_node.contexts.apply.loads import check_can_restore, has_same_settings, is_restoring
-from context_node.contexts.shard.audit import Actor
+from context_node.contexts.shard.audit import Actor, AuditEvent, RestoreEvents
 from context_node.contexts.shard.clock_resets import SKEW_MS
 from context_node.contexts.shard.cluster_state import BackupRecord, NoteBackup
 from context_node.contexts.shard.commands import PolicyRecord, RestorePolicies
@@ -117,7 +117,7 @@ class Backups(Operations):
             await replica.stored()
             if replica.stored_index < (index_min or 0):
                 raise Unprocessable("The cluster has lost data since the backup began.")
-        if not isinstance(query, pages.ErasuresQuery):  # A restore reads them too.
+        if not isinstance(query, pages.EventsQuery):  # A restore reads them too.
             replica.machine.check_serves()
         if isinstance(query, pages.ArchivedQuery):
             return await self._archived(replica, query)
@@ -289,6 +289,17 @@ class Backups(Operations):
         for name, seq in erasures:
             if seq:
                 await self.erasures.erase_restored(replica, name, restored, seq, actor)
+
+    @write(On.SHARD_LEADER)
+    async def restore_events(
+        self, shard: int, backup: str, total: int, skipped: int, events: list[AuditEvent]
+    ) -> None:
+        """Propose `RestoreEvents` to a shard or the system group. Raises `Unprocessable` if the
+        restore has not begun."""
+        replica = self.shards.replica(shard)
+        await replica.read_barrier()
+        is_restoring(replica.machine.restore, backup)
+        accepted(await replica.propose(RestoreEvents(self.now_ms(), total, skipped, events)))
 
     @read(On.SHARD_REPLICA)
     async def shard_restore(self, shard: int) -> ShardRestore:

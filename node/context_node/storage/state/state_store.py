@@ -532,8 +532,9 @@ class StateStore:
         for statement, rows in _writes(flush, prepared):
             if rows:
                 many(statement, rows)
-        if changes.audit:
-            add_events(self._database, [event for event, _ in changes.audit])
+        if changes.audit or changes.restored_events:
+            own = [event for event, _ in changes.audit]
+            add_events(self._database, own, changes.restored_events)
         self._put_applied(flush.applied)
 
     def _put_applied(self, applied: Applied) -> None:
