@@ -20,7 +20,7 @@ from drivers.store_cluster import Cluster
 
 CONTENTS = (Path(__file__).parent / "drivers" / "contents.py").read_text()
 PLUGIN = str(ROOT / "operator" / "kubectl-contextstore")
-KEY_LABELS: dict[str, str] = {}
+KEY_LABELS = {"contextstore.dev/for-keys": "true"}
 Another = Callable[..., Cluster]
 
 

@@ -102,6 +102,7 @@ def test_the_generated_key_stays_until_it_is_retired_and_foreign_secrets_stay_un
         ({"prefix": "acme"}, "would include acme2"),
         ({"prefix": "acme:", "scopes": ["admin"]}, "cannot have the scope admin"),
         ({"scopes": []}, "spec.scopes"),
+        ({"keySecretRef": {"name": "../other"}}, "spec.keySecretRef.name"),
         ({"limits": {"storage": "much"}}, "spec.limits.storage"),
     ],
 )

@@ -127,6 +127,7 @@ def test_the_production_manifest_runs_backs_up_and_hibernates_under_a_platforms_
 ) -> None:
     install_operator(image)
     as_admin("create", "secret", "generic", "app-key", f"--from-literal=api-key={KEY}")
+    as_admin("label", "secret", "app-key", "contextstore.dev/for-keys=true")
     as_admin("apply", "-f", "-", stdin=manifest(platform))
     cluster = Cluster(TEAM, "production", image)
     cluster.wait_ready(3)

@@ -2,7 +2,8 @@
 # Secrets that you keep outside the namespace too, for example in a secret manager:
 #
 #   s3        AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
-#   app-key   api-key, a key as `contextstore keys create` prints it
+#   app-key   api-key, a key as `contextstore keys create` prints it;
+#             with the label contextstore.dev/for-keys: "true"
 apiVersion: contextstore.dev/v1alpha1
 kind: ContextCluster
 metadata:

@@ -229,12 +229,17 @@ def suppress_missing() -> Iterator[None]:
 
 
 async def keep_owner(kube: KubeClient, cluster: Cluster, found: Object, *, is_owned: bool) -> None:
-    """Set or remove the owner reference of an object that is created once, as `retentionPolicy` now
-    requires. Raises `KubeError`."""
-    wanted = names.owners(cluster, is_owned=is_owned)
-    if [one["uid"] for one in found["metadata"].get("ownerReferences") or []] != [
-        one["uid"] for one in wanted
-    ]:
+    """Set or remove the owner reference of an object that is not applied in each reconcile.
+    `retentionPolicy` may have changed, or a restore has dropped the reference. An object of another
+    owner stays as it is. Raises `KubeError`."""
+    wanted, held = (
+        names.owners(cluster, is_owned=is_owned),
+        found["metadata"].get("ownerReferences"),
+    )
+    owners = [(one["kind"], one["name"]) for one in held or []]
+    if any(one != ("ContextCluster", cluster.metadata.name) for one in owners):
+        return
+    if [one["uid"] for one in held or []] != [one["uid"] for one in wanted]:
         body = {"metadata": {"ownerReferences": wanted or None}}
         await kube.patch(found["kind"], cluster.metadata.namespace, found["metadata"]["name"], body)
 

@@ -6,7 +6,7 @@ machines. A probe that stays pending also makes a cluster autoscaler add a machi
 
 from context_operator.kube_client import KubeClient
 from context_operator.resources import names
-from context_operator.resources.probe import probe_pod
+from context_operator.resources.probe import LABELS, probe_pod
 from context_operator.resources.spec import Cluster, Object
 
 
@@ -31,10 +31,18 @@ class MachineProbe:
             if wanted is not None:
                 await self._kube.create(wanted)
             return False
-        if meta.uid not in [one["uid"] for one in found["metadata"].get("ownerReferences") or []]:
+        owners = [one["uid"] for one in found["metadata"].get("ownerReferences") or []]
+        # A probe that was saved and created again has only its labels.
+        is_orphan = not owners and LABELS.items() <= (found["metadata"].get("labels") or {}).items()
+        if meta.uid not in owners and not is_orphan:
             return False
         phase = (found.get("status") or {}).get("phase")
-        if wanted is None or phase == "Failed" or _settings(found) != _settings(wanted):
+        if (
+            wanted is None
+            or is_orphan
+            or phase == "Failed"
+            or _settings(found) != _settings(wanted)
+        ):
             # By force: while the probe exists, its anti-affinity keeps nodes off the free machine.
             await self._kube.delete(*at, found["metadata"]["uid"], is_forced=True)
             return False

@@ -13,11 +13,13 @@ import msgspec
 
 from context_node.admin.client import AdminError
 from context_node.health.cluster_view import NodePolicies
+from context_operator.applier import keep_owner
 from context_operator.kube_client import KubeClient, KubeError
 from context_operator.node_client import OperatorAdmin
 from context_operator.planning.observed import age_s
 from context_operator.planning.status import merged
 from context_operator.planning.steps import STALL_S
+from context_operator.recreation import is_recreated
 from context_operator.resources import identity, names
 from context_operator.resources.spec import Cluster, ContextPolicy, Object, parse_policy
 from context_operator.stalls import Passing
@@ -65,9 +67,13 @@ class PolicyKeeper:
             return
         kept = await self._kube.get("ConfigMap", self._namespace, names.policies(self._cluster))
         known: dict[str, str] = (kept or {}).get("data") or {}
+        if kept is not None and names.is_ours(kept, self._cluster):
+            await keep_owner(self._kube, cluster, kept, is_owned=identity.is_owned(cluster))
         # Record the names before the nodes get the policies: otherwise an operator that stops in
         # between would never delete them.
         wanted = {policy.metadata.name: "" for policy in policies}
+        if is_recreated(cluster, self._now()):
+            wanted |= known  # Their resources may still arrive.
         if set(wanted) - set(known):
             await self._kube.apply(identity.policy_list(cluster, {**known, **wanted}))
         missing = await self._share_keys(cluster, policies)
@@ -141,6 +147,8 @@ class PolicyKeeper:
         held = await self._kube.get("Secret", self._namespace, names.compactor_keys(self._cluster))
         if keys != ((held or {}).get("data") or {}):
             await self._kube.apply(identity.compactor_keys(cluster, keys))
+        elif held is not None and names.is_ours(held, self._cluster):
+            await keep_owner(self._kube, cluster, held, is_owned=True)
         return missing
 
     async def _put(self, admin: OperatorAdmin, policy: ContextPolicy) -> "Taken | str | None":

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 
 from context_node.admin.client import AdminError
-from context_operator import pull_secrets, volumes
+from context_operator import pull_secrets, recreation, volumes
 from context_operator.applier import Applier, Foreign, keep_owner
 from context_operator.backups.keeper import BackupKeeper
 from context_operator.backups.restorer import Restorer
@@ -252,6 +252,9 @@ class ClusterReconciler:
                 )
                 await self._connect(await self._credentials.read(cluster))
                 return found or known, None, []
+            now = self._environment.now()
+            if sentence := await recreation.await_objects(self._kube, cluster, now):
+                return known, None, [Passing(sentence)]
             known = await self._identity(cluster, stateful_set, pods)
             await self._pin_image(cluster, known)
             known = await self._restorer.record_wish(cluster, known)

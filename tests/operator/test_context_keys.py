@@ -1,5 +1,6 @@
 """ContextKeys reach the nodes and then apps, keys of all sources add up, and revocations count."""
 
+import copy
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -11,9 +12,12 @@ from context_node.security.key_format import Identity
 from context_operator.credentials import context_keys
 from context_operator.credentials.entries import entries
 from context_operator.reconciler import ClusterReconciler
+from context_operator.resources import identity, names
+from support.kubernetes.emulated_kubernetes import EmulatedCluster
 from support.kubernetes.operator_runner import Operator, Run
 
 MINE = "cs_app_" + "k" * 30
+NEXT = "cs_app2_" + "n" * 30
 
 
 def wish(operator: Operator, name: str = "acme", **spec: Any) -> None:
@@ -25,6 +29,34 @@ def wish(operator: Operator, name: str = "acme", **spec: Any) -> None:
 def give(operator: Operator, name: str, **data: str) -> None:
     metadata = {"name": name, "namespace": "apps"}
     operator.kubernetes.put({"kind": "Secret", "metadata": metadata, "stringData": data})
+
+
+def offer(operator: Operator, key: str, name: str = "mine") -> None:
+    """Write a Secret for `keySecretRef`, and let the operator's copy of it expire."""
+    give(operator, name, **{"api-key": key})
+    operator.kubernetes.get("Secret", "apps", name)["metadata"]["labels"] = {names.FOR_KEYS: "true"}
+    operator.seconds += context_keys.READ_AGAIN_S
+
+
+async def lose_namespace(
+    operator: Operator, *, keeps_volumes: bool = False
+) -> dict[tuple[str, str], dict[str, Any]]:
+    """Delete all objects. Returns them by kind and name, as Velero would create them again."""
+    kubernetes = operator.kubernetes
+    claims = kubernetes.all("PersistentVolumeClaim")
+    saved = {}
+    for (kind, _, name), one in copy.deepcopy(operator.kubernetes.objects).items():
+        if kind not in ("Event", "Pod"):
+            one.pop("status", None)
+            one["metadata"].pop("ownerReferences", None)
+            saved[kind, name] = one
+    kubernetes.objects.clear()
+    if keeps_volumes:
+        kubernetes.put(*claims)
+    else:
+        operator.cluster = EmulatedCluster(kubernetes, "apps", "demo", operator.stack)
+    await operator.restart()
+    return saved
 
 
 def secret(operator: Operator, name: str = "acme") -> dict[str, str]:
@@ -163,6 +195,208 @@ def test_a_key_that_was_deleted_without_the_operator_is_revoked_despite_other_pr
         assert condition(operator)["reason"] == "SecretOfDeletedKey"
         operator.kubernetes.delete("Secret", "apps", "acme")
         assert await ready(operator) != old
+
+    run(check)
+
+
+@pytest.mark.parametrize(
+    ("first", "is_restoring"),
+    [
+        (("Secret", "ConfigMap", "StatefulSet", "ContextCluster"), False),
+        pytest.param(("ContextCluster", "ContextKey", "ConfigMap"), False, marks=pytest.mark.slow),
+        pytest.param(("ContextKey", "Secret", "ContextCluster"), True, marks=pytest.mark.slow),
+    ],
+)
+def test_a_namespace_that_is_created_again_keeps_its_keys_and_owners(
+    run: Run, first: tuple[str, ...], is_restoring: bool
+) -> None:
+    async def check(operator: Operator) -> None:
+        kubernetes = operator.kubernetes
+        operator.wish(replicas=1, storage={"retentionPolicy": {"whenDeleted": "Delete"}})
+        wish(operator)
+        give(operator, "model", key="k")
+        kubernetes.get("Secret", "apps", "model")["metadata"]["labels"] = {
+            names.FOR_POLICIES: "true"
+        }
+        spec = {"clusterRef": {"name": "demo"}, "secretRef": {"name": "model", "key": "key"}}
+        metadata = {"name": "p", "namespace": "apps"}
+        spec["strategy"] = "summarize"
+        kubernetes.put({"kind": "ContextPolicy", "metadata": metadata, "spec": spec})
+        old = await ready(operator)
+        wish(operator, rotation=1)
+        key = await ready(operator)
+        await operator.reconcile_for(35)
+        keys = old, key, secret(operator, "demo-api-key")["api-key"]
+        status = copy.deepcopy(kubernetes.get("ContextKey", "apps", "acme")["status"])
+        owned = {
+            at for at, one in kubernetes.objects.items() if "ownerReferences" in one["metadata"]
+        }
+        policies = copy.deepcopy(operator.cluster.policies)
+        saved = await lose_namespace(operator, keeps_volumes=True)
+        if is_restoring:
+            saved["ConfigMap", "demo-identity"]["data"][names.RESTORE] = names.RESTORE_PENDING
+
+        for kind in dict.fromkeys([*first, *(kind for kind, _ in saved)]):
+            for (its, name), one in saved.items():
+                if its == kind and (kind, "apps", name) not in kubernetes.objects:
+                    kubernetes.put(one)
+            await operator.reconcile_for(10)
+            assert operator.cluster.policies == policies
+        if is_restoring:
+            assert rights(operator, key) is None
+            del kubernetes.get("ConfigMap", "apps", "demo-identity")["data"][names.RESTORE]
+
+        assert await ready(operator) == key
+        await operator.reconcile_for(65, 35)
+        assert all(rights(operator, one) for one in keys) and operator.is_stable(1)
+        found = kubernetes.get("ContextKey", "apps", "acme")["status"]
+        assert all(found[name] == status[name] for name in ("keyId", "rotation", "previousKeys"))
+        assert not [at for at in owned if "ownerReferences" not in kubernetes.get(*at)["metadata"]]
+        operator.seconds += 3600
+        wish(operator, rotation=2)
+        assert await ready(operator) not in keys
+        assert rights(operator, old) is None and rights(operator, key)
+
+    run(check)
+
+
+@pytest.mark.parametrize("has_secret", [True, False])
+def test_a_saved_key_waits_a_while_for_its_secret_in_a_cluster_with_new_credentials(
+    run: Run, has_secret: bool
+) -> None:
+    async def check(operator: Operator) -> None:
+        kubernetes = operator.kubernetes
+        operator.wish(replicas=1)
+        wish(operator)
+        old = await ready(operator)
+        wish(operator, rotation=1)
+        key = await ready(operator)
+        saved = await lose_namespace(operator)
+        operator.wish(replicas=1)
+        kubernetes.put(saved["ContextKey", "acme"])
+        await operator.rest(1)
+        assert condition(operator)["reason"] == "SecretAwaited"
+
+        if has_secret:
+            kubernetes.put(saved["Secret", "acme"])
+        else:
+            operator.seconds += 300
+
+        assert (await ready(operator) == key) == has_secret
+        assert [bool(rights(operator, one)) for one in (old, key)] == [has_secret] * 2
+
+    run(check)
+
+
+@pytest.mark.parametrize("case", ["other key", "new resource", "other owner", "claims the owner"])
+def test_a_secret_alone_makes_no_key_valid(run: Run, case: str) -> None:
+    async def check(operator: Operator) -> None:
+        kubernetes = operator.kubernetes
+        operator.wish(replicas=1)
+        wish(operator)
+        key = await ready(operator)
+        saved = await lose_namespace(operator)
+        resource, planted = saved["ContextKey", "acme"], kubernetes.put(saved["Secret", "acme"])
+        if case == "new resource":
+            del resource["metadata"]["annotations"]
+        uid = kubernetes.put(resource)["metadata"]["uid"]
+        if case in ("other key", "claims the owner"):
+            first_id = f"ctxk-{identity.short_hash(uid)}-1"
+            key = f"cs_{key.split('_')[1] if case == 'other key' else first_id}_{'k' * 30}"
+            give(operator, "acme", CONTEXTSTORE_API_KEY=key)
+        if case in ("other owner", "claims the owner"):
+            owner = {"kind": "Other", "name": "x", "uid": "1" if case == "other owner" else uid}
+            planted["metadata"]["ownerReferences"] = [owner]
+        before = copy.deepcopy(planted)
+        operator.wish(replicas=1)
+        await operator.rest(1)
+
+        assert rights(operator, key) is None
+        if case != "claims the owner":
+            assert planted == before and condition(operator)["reason"] == "SecretConflict"
+        if case == "new resource":
+            name, value = condition(operator)["message"].split()[-1].split("=")
+            kubernetes.get("ContextKey", "apps", "acme")["metadata"]["annotations"] = {name: value}
+            assert await ready(operator) == key and rights(operator, key)
+
+    run(check)
+
+
+def test_a_key_of_the_user_rotates_with_its_secret_and_ends_with_its_resource(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        give(operator, "mine", **{"api-key": MINE})
+        operator.wish(replicas=1)
+        wish(operator, prefix="acme:", keySecretRef={"name": "mine"})
+        await operator.rest(1)
+        assert names.FOR_KEYS in condition(operator)["message"] and secret(operator) == {}
+        assert condition(operator, "Stalled")["status"] == "False"
+        await operator.reconcile_for(70, 65)
+        assert condition(operator, "Stalled")["reason"] == "KeySecretMissing"
+        offer(operator, MINE + "\n")
+        assert await ready(operator) == MINE and rights(operator, MINE).prefix == "acme:"
+
+        offer(operator, NEXT)
+        mine = copy.deepcopy(operator.kubernetes.get("Secret", "apps", "mine"))
+        operator.cluster.silent = {0}
+        await operator.reconcile()
+        assert secret(operator)["CONTEXTSTORE_API_KEY"] == MINE
+        operator.cluster.silent = set()
+        assert await ready(operator) == NEXT and rights(operator, MINE)
+        operator.seconds += 3600
+        await operator.reconcile()
+        assert rights(operator, MINE) is None and rights(operator, NEXT)
+
+        operator.wish(auth={"apiKeysSecretRef": {"name": "absent"}})
+        operator.kubernetes.delete("ContextKey", "apps", "acme")
+        await operator.reconcile()
+        assert rights(operator, NEXT) is None
+        assert ["ContextKey acme" in one for one in revoked(operator)] == [True, True]
+        assert operator.kubernetes.get("Secret", "apps", "mine") == mine
+
+    run(check)
+
+
+def test_an_unusable_key_of_the_user_replaces_nothing(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        other = "cs_other_" + "o" * 30
+        give(operator, "others", app=other)
+        offer(operator, MINE)
+        offer(operator, NEXT, "next")
+        operator.wish(replicas=1, auth={"apiKeysSecretRef": {"name": "others"}})
+        wish(operator, keySecretRef={"name": "mine"})
+        wish(operator, "zeta", keySecretRef={"name": "next"})
+        await ready(operator)
+        ids = "operator", "contextstore-backup", "ctxk-1", "other", "app2", "app"
+        refused = {f"cs_{one}_{'x' * 30}": "KeyIdRefused" for one in ids}
+        for value, reason in {"hunter2": "KeyInvalid", **refused}.items():
+            offer(operator, value)
+            await operator.reconcile()
+            assert condition(operator, "Stalled")["reason"] == reason, value
+            assert value not in condition(operator)["message"] and not rights(operator, value)
+            assert secret(operator)["CONTEXTSTORE_API_KEY"] == MINE
+
+        operator.kubernetes.delete("Secret", "apps", "mine")
+        give(operator, "others", twice="cs_app_" + "y" * 30)
+        wish(operator, prefix="acme:")
+        await operator.reconcile_for(5)
+        assert condition(operator)["reason"] == "KeySecretMissing"
+        assert secret(operator)["CONTEXTSTORE_PREFIX"] == rights(operator, MINE).prefix == "acme:"
+        assert revoked(operator) == []
+
+        wish(operator, keySecretRef=None)
+        assert await ready(operator) != MINE and rights(operator, MINE)
+
+    run(check)
+
+
+def test_a_secret_of_the_cluster_keeps_another_owner(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        give(operator, "demo-api-key", **{"api-key": MINE})
+        metadata = operator.kubernetes.get("Secret", "apps", "demo-api-key")["metadata"]
+        metadata["ownerReferences"] = [{"kind": "SealedSecret", "name": "x", "uid": "1"}]
+        operator.wish(replicas=1)
+        await operator.rest(1)
+        assert metadata["ownerReferences"][0]["uid"] == "1" and rights(operator, MINE)
 
     run(check)
 

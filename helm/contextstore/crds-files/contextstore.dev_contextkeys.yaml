@@ -39,7 +39,7 @@ spec:
             kind: {type: string}
             metadata: {type: object}
             spec:
-              description: The wanted key. Only a change of `rotation` replaces it.
+              description: The wanted key. Only a change of `rotation`, or of the key in `keySecretRef`, replaces it.
               type: object
               required: [clusterRef]
               x-kubernetes-validations:
@@ -92,8 +92,22 @@ spec:
                   type: string
                   maxLength: 253
                   pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$'
+                keySecretRef:
+                  description: >-
+                    Your own Secret with the key, in the form `cs_ID_SECRET`. It needs the label
+                    `contextstore.dev/for-keys: "true"`, and is never changed. A new value with a new id
+                    is a rotation. By default the operator generates the key.
+                  type: object
+                  required: [name]
+                  properties:
+                    name:
+                      description: Name of the Secret. It must differ from `secretName`.
+                      type: string
+                      maxLength: 253
+                      pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$'
+                    key: {type: string, default: api-key, minLength: 1, maxLength: 253, description: Entry of the Secret.}
                 rotation:
-                  description: Another number gives the Secret a new key. An earlier number never brings an old key back.
+                  description: Another number gives the Secret a new key. An earlier number never brings an old key back. It has no effect with `keySecretRef`.
                   type: integer
                   format: int64
                   default: 0
@@ -108,6 +122,7 @@ spec:
               type: object
               default: {observedGeneration: -1} # until the operator has seen it, tools must not take it for ready
               properties:
+                uid: {type: string, description: Uid of the resource that this status was written for.}
                 observedGeneration: {type: integer, format: int64, description: Newest generation that the operator has processed.}
                 secretName: {type: string, description: Secret with the key.}
                 keyId: {type: string, description: "Id of the newest key, as in the nodes' logs."}

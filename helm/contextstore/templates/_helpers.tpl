@@ -21,10 +21,10 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{/* The operator's permissions in the namespaces that it manages. */}}
 {{- define "contextstore.rules" -}}
 - apiGroups: [contextstore.dev]
-  resources: [contextclusters]
+  resources: [contextclusters, contextkeys]
   verbs: [get, list, watch, patch]
 - apiGroups: [contextstore.dev]
-  resources: [contextkeys, contextpolicies]
+  resources: [contextpolicies]
   verbs: [get, list, watch]
 - apiGroups: [contextstore.dev]
   resources: [contextclusters/status, contextkeys/status, contextpolicies/status]

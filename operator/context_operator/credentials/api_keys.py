@@ -1,7 +1,7 @@
 """The clients' API keys from Secrets: the generated one and those of the user, which add up."""
 
 import secrets
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from context_operator.applier import keep_owner
 from context_operator.credentials.entries import Unusable, entries
@@ -11,10 +11,11 @@ from context_operator.resources.spec import Cluster
 
 
 async def read_keys(
-    kube: KubeClient, cluster: Cluster, *, has_begun: bool, news: list[str]
+    kube: KubeClient, cluster: Cluster, issued: Collection[str], *, has_begun: bool, news: list[str]
 ) -> list[str]:
     """Their lines of the key file. Creates the generated key if it is missing, and adds a sentence
-    to `news` if that replaced one. Raises `Unusable`, `KubeError`."""
+    to `news` if that replaced one. `issued`: the ids that ContextKeys have. Raises `Unusable`,
+    `KubeError`."""
     auth = cluster.spec.auth
     generated: dict[str, str] = {}
     ref = auth.api_keys_secret_ref
@@ -32,7 +33,10 @@ async def read_keys(
             line for line in ours if ((key := identity.parse_line(line)).id, key.hash) not in copied
         ]
         lines = identity.key_lines({names.KEYS_FILE: "\n".join([*ours, *theirs])})
-        if any(_is_context_key(line) for line in lines):
+        ids = [identity.parse_line(line).id for line in lines]
+        if twice := [one for one in ids if one in issued]:
+            raise identity.BadKeys(f"The key id {twice[0]} is used by a ContextKey.")
+        if any(map(identity.is_generated, ids)):
             raise identity.BadKeys(
                 f"Ids that begin with {identity.CONTEXT_KEY_ID}- are reserved for ContextKeys."
             )
@@ -43,21 +47,25 @@ async def read_keys(
     return lines
 
 
-def previous_keys(cluster: Cluster, file: Sequence[str], operator_key: str) -> list[str]:
+def previous_keys(
+    cluster: Cluster, file: Sequence[str], issued: Collection[str], operator_key: str
+) -> list[str]:
     """The lines of a key file that came from `read_keys`, without a retired generated key."""
     retired = [] if cluster.spec.auth.generate_key else identity.client_lines("\n".join(file))
     return [
         line
         for line in _for_clients(file, operator_key)
-        if not _is_context_key(line) and line not in retired
+        if identity.parse_line(line).id not in issued and line not in retired
     ]
 
 
-def revocations(before: Sequence[str], after: Sequence[str], operator_key: str) -> list[str]:
+def revocations(
+    before: Sequence[str], after: Sequence[str], issued: Collection[str], operator_key: str
+) -> list[str]:
     """A sentence for each key of clients that is valid in one key file, but not in the next."""
     valid = {(key.id, key.hash) for key in map(identity.parse_line, after) if key.active}
     return [
-        f"The API key {key.id} ({'ContextKey' if _is_context_key(line) else 'name'} {key.name}) is"
+        f"The API key {key.id} ({'ContextKey' if key.id in issued else 'name'} {key.name}) is"
         " revoked. Apps that still use it get status 401."
         for line in _for_clients(before, operator_key)
         if (key := identity.parse_line(line)).active and (key.id, key.hash) not in valid
@@ -68,10 +76,6 @@ def _for_clients(file: Sequence[str], operator_key: str) -> Sequence[str]:
     """The lines without those of `identity.with_operator`. The id of its last one varies."""
     own = {identity.parse_line(line).id for line in identity.with_operator([], operator_key)}
     return [line for line in file[:-1] if identity.parse_line(line).id not in own]
-
-
-def _is_context_key(line: str) -> bool:
-    return identity.parse_line(line).id.startswith(f"{identity.CONTEXT_KEY_ID}-")
 
 
 async def _given(kube: KubeClient, cluster: Cluster) -> dict[str, str]:

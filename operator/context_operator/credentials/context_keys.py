@@ -2,24 +2,25 @@
 
 The key file is made from the resources that exist. So a deleted resource loses its key without a
 finalizer, also if the operator was down at the time. A key's id is in the status before it is in
-the file. Secrets of other owners are never changed.
+the file. Secrets of other owners are never changed. A Secret without an owner is adopted if the
+resource has its hash: both were saved and created again.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import msgspec
 from msgspec.structs import replace
 
-from context_node.security.key_format import hashed
+from context_operator import recreation
 from context_operator.applier import suppress_missing
 from context_operator.credentials.entries import Unusable, entries
 from context_operator.kube_client import KubeClient, KubeError
 from context_operator.planning import wording
 from context_operator.planning.observed import age_s
 from context_operator.planning.status import merged
-from context_operator.planning.steps import Diagnosis
+from context_operator.planning.steps import STALL_S, Diagnosis
 from context_operator.resources import context_key, identity, names
 from context_operator.resources.context_key import API_KEY, CA_CERT, KIND, PREFIX, URL, ContextKey
 from context_operator.resources.spec import Cluster, Object
@@ -28,8 +29,10 @@ READ_AGAIN_S = 30.0
 """Time after which a key's Secret is read again, in case someone has changed or deleted it."""
 
 ACCEPTED = "AcceptedByAllNodes"
-STALLS = ("InvalidSpec", "SecretConflict", "SecretRefused")
+STALLS = ("InvalidSpec", "SecretConflict", "SecretRefused", "KeyInvalid", "KeyIdRefused")
 """Reasons that only a person can solve."""
+KEY_MISSING = "KeySecretMissing"
+"""A stall only if it lasts: another controller may be about to write the Secret."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,11 +53,17 @@ class _Issued:
     """A ContextKey during one reconcile."""
 
     key: ContextKey
-    plain: str
-    secret: Object | None
-    """The Secret of its name, of any owner."""
     problem: Diagnosis | None
-    was_accepted: bool
+    """Why its Secret cannot be written."""
+    source_problem: Diagnosis | None = None
+    """Why the key of `keySecretRef` is not used. The previous key stays."""
+    plain: str = ""
+    secret: Object | None = None
+    """The Secret of its name, of any owner."""
+    hashes: dict[str, str] = field(default_factory=dict)
+    """By id, the hashes of its valid keys."""
+    lines: Sequence[str] = ()
+    was_accepted: bool = False
     """Whether all nodes have accepted its present lines."""
 
 
@@ -66,39 +75,33 @@ class ContextKeyKeeper:
         self._kube, self._now = kube, now
         self._issued: list[_Issued] = []
         self._secrets: dict[tuple[str, str], tuple[Object, str]] = {}
-        """By a resource's uid and its Secret's name: the Secret, and when it was read."""
+        """By a resource's uid and a Secret's name: the Secret, and when it was read."""
+        self._holders: dict[str, str] = {}
+        """By key id: the name of its ContextKey; empty for the cluster's other keys."""
 
     @property
     def is_waiting(self) -> bool:
         """Whether `publish` needs to know which nodes have the newest key file."""
         return any(one.problem is None and not one.was_accepted for one in self._issued)
 
-    async def lines(self, cluster: Cluster, operator_key: str, before: Sequence[str]) -> list[str]:
-        """Their lines of the key file, which has the lines `before`. An invalid resource keeps the
-        lines that it had."""
-        meta, known = cluster.metadata, {identity.parse_line(one).id: one for one in before}
-        keys = await list_keys(self._kube, meta.namespace, meta.name)
-        cached, self._secrets, self._issued = self._secrets, {}, []
-        found: list[str] = []
-        for key in keys:
-            key = await _write_status(self._kube, key, context_key.rotated(key, self._now()))
-            secret = await self._read_secret(key, cached)
-            problem, status = _conflict(cluster, key, secret), key.status
-            held = "" if problem else _entries(secret).get(API_KEY, "")
-            plain = context_key.plain(status.key_id, held, operator_key)
-            previous = [one.key_id for one in status.previous_keys if one.key_id in known]
-            hashes = {one: identity.parse_line(known[one]).hash for one in previous}
-            hashes[status.key_id] = hashed(plain.split("_", 2)[2])
-            try:
-                lines = [context_key.line(key, *one) for one in hashes.items()]
-            except ValueError as error:
-                lines = [known[one] for one in hashes if one in known]
-                stays = " The key keeps its previous rights." if lines else ""
-                problem = Diagnosis("InvalidSpec", f"The spec is invalid: {error}.{stays}")
-            was_accepted = _is_ready(key) and all(one in before for one in lines)
-            self._issued.append(_Issued(key, plain, secret, problem, was_accepted))
-            found += lines
-        return found
+    async def lines(
+        self, cluster: Cluster, operator_key: str, before: Mapping[str, str], others: Sequence[str]
+    ) -> list[str]:
+        """Their lines of the key file. `before` has their present lines by id, and `others` the
+        lines of the cluster's other keys. An invalid resource keeps the lines that it had."""
+        keys = await list_keys(self._kube, cluster.metadata.namespace, cluster.metadata.name)
+        self._issued, now = [], self._now()
+        self._secrets = {
+            at: one for at, one in self._secrets.items() if age_s(one[1], now) < READ_AGAIN_S
+        }
+        self._holders = {one: key.metadata.name for key in keys for one in key.status.key_ids}
+        self._holders |= {identity.parse_line(line).id: "" for line in others}
+        # After a restore, a contested id goes to the resource that has had a key.
+        for key in sorted(keys, key=lambda one: names.SECRET_HASH not in one.metadata.annotations):
+            self._issued.append(issued := await self._issue(cluster, key, operator_key, before))
+            self._holders |= dict.fromkeys(issued.hashes, key.metadata.name)
+        self._issued.sort(key=lambda one: one.key.metadata.name)
+        return [line for one in self._issued for line in one.lines]
 
     def forget(self) -> None:
         """In place of `lines`: the key file has none of them, so nothing is published."""
@@ -108,20 +111,95 @@ class ContextKeyKeeper:
         """Write the Secrets whose keys work on all nodes that get requests, and each status."""
         is_usable = bool(delivery.ready) and not set(delivery.ready) & set(delivery.late)
         for one in self._issued:
-            key, state = one.key, one.problem
+            key, state, now = one.key, one.problem, self._now()
             is_held = _entries(one.secret).get(API_KEY) == one.plain
             if state is None and (is_usable or is_held or one.was_accepted):
-                state = await self._write_secret(cluster, one, delivery)
-                is_held = state is None
-            status = key.status
-            if state is None and is_held:
                 previous = [
-                    replace(old, replaced_at=old.replaced_at or self._now())
-                    for old in status.previous_keys
+                    replace(old, replaced_at=old.replaced_at or now)
+                    for old in key.status.previous_keys
                 ]
-                status = replace(status, secret_name=key.secret_name, previous_keys=previous)
-            state = state or self._progress(replace(key, status=status), one.was_accepted, delivery)
-            await _write_status(self._kube, key, _with_state(key, status, state, self._now()))
+                status = replace(key.status, secret_name=key.secret_name, previous_keys=previous)
+                record = context_key.record(replace(key, status=status), one.hashes)
+                if (state := await self._write_secret(cluster, one, record, delivery)) is None:
+                    key = replace(key, status=status)
+                    state = await self._annotate(key, context_key.secret_hash(record, one.plain))
+            state = state or one.source_problem or self._progress(key, one.was_accepted, delivery)
+            await _write_status(self._kube, one.key, _with_state(key, key.status, state, now))
+
+    async def _issue(
+        self, cluster: Cluster, key: ContextKey, operator_key: str, before: Mapping[str, str]
+    ) -> _Issued:
+        """Decide which keys of a resource are valid, and record that in its status."""
+        secret, now = await self._read_secret(key, key.secret_name), self._now()
+        is_copy = names.SECRET_HASH in key.metadata.annotations and not key.status.key_id
+        if secret is None and is_copy and recreation.is_recent(key.metadata, now):
+            sentence = recreation.waiting_for(f"Secret {key.secret_name}", names.SECRET_HASH)
+            return _Issued(key, Diagnosis("SecretAwaited", sentence))
+        problem = _conflict(cluster, key, secret)
+        held = "" if problem else _entries(secret).get(API_KEY, "")
+        status, published = _published(key, None if problem else secret, held)
+        given, source_problem = await self._given(key, published)
+        status = context_key.rotated(replace(key, status=status), given, now)
+        key = await _write_status(self._kube, key, status)
+
+        ids = [one for one in status.key_ids if self._is_free(key, one)]
+        known = {one: identity.parse_line(before[one]).hash for one in ids if one in before}
+        known |= published
+        key_id = status.key_id
+        plain = given or context_key.plain(key_id, known.get(key_id, ""), held, operator_key)
+        known |= [context_key.id_and_hash(plain)]
+        hashes = {one: known[one] for one in ids if one in known}
+        if not plain or key_id not in hashes:
+            problem = problem or source_problem or _refused_id(key_id)
+        try:
+            lines = [context_key.line(key, *one) for one in hashes.items()]
+        except ValueError as error:
+            lines = [before[one] for one in hashes if one in before]
+            stays = " The key keeps its previous rights." if lines else ""
+            problem = Diagnosis("InvalidSpec", f"The spec is invalid: {error}.{stays}")
+        # A new key of `keySecretRef` comes without a new generation, so `Ready` may be outdated.
+        is_same = held in ("", plain) and lines == [before.get(one) for one in hashes]
+        was_accepted = _is_ready(key) and is_same
+        return _Issued(key, problem, source_problem, plain, secret, hashes, lines, was_accepted)
+
+    async def _given(
+        self, key: ContextKey, published: Mapping[str, str]
+    ) -> tuple[str, Diagnosis | None]:
+        """The key of `keySecretRef`, or why it cannot be used. `published` has the hashes of the
+        keys that apps have, by id."""
+        if (ref := key.spec.key_secret_ref) is None:
+            return "", None
+        found = await self._read_secret(key, ref.name)
+        given = _entries(found).get(ref.key, "").strip()
+        key_id, key_hash = context_key.id_and_hash(given)
+        if found is None or not _is_offered(found):
+            problem = Diagnosis(
+                KEY_MISSING,
+                f"Secret {ref.name} of spec.keySecretRef does not exist or lacks the label"
+                f' {names.FOR_KEYS}: "true", which allows ContextKeys to use it.',
+            )
+        elif not key_id:
+            problem = Diagnosis(
+                "KeyInvalid",
+                f"Secret {ref.name} needs an entry {ref.key} of the form cs_ID_SECRET, with 22 to"
+                " 128 letters, digits, - or _ as the secret.",
+            )
+        elif (
+            identity.is_generated(key_id)
+            or not self._is_free(key, key_id)
+            or published.get(key_id, key_hash) != key_hash
+        ):
+            problem = _refused_id(key_id)
+        else:
+            return given, None
+        self._secrets.pop((key.metadata.uid, ref.name), None)
+        stays = " The previous key stays in use." if key.status.key_id else ""
+        return "", Diagnosis(problem.reason, problem.sentence + stays)
+
+    def _is_free(self, key: ContextKey, key_id: str) -> bool:
+        """Whether a resource may use an id. Nodes refuse a key file that has one twice."""
+        name = key.metadata.name
+        return self._holders.get(key_id, name) == name and not identity.is_reserved(key_id)
 
     def _progress(self, key: ContextKey, was_accepted: bool, delivery: Delivery) -> Diagnosis:
         if not was_accepted and not delivery.ready:
@@ -136,20 +214,16 @@ class ContextKeyKeeper:
             sentence += f" Restart its apps: the previous key ends at {until:%Y-%m-%dT%H:%M:%SZ}."
         return Diagnosis(ACCEPTED, sentence)
 
-    async def _read_secret(
-        self, key: ContextKey, cached: dict[tuple[str, str], tuple[Object, str]]
-    ) -> Object | None:
-        at = key.metadata.uid, key.secret_name
-        if at in cached and age_s(cached[at][1], self._now()) < READ_AGAIN_S:
-            self._secrets[at] = cached[at]
-            return cached[at][0]
-        secret = await self._kube.get("Secret", key.metadata.namespace, key.secret_name)
-        if secret is not None and _owns(key, secret):
+    async def _read_secret(self, key: ContextKey, name: str) -> Object | None:
+        if (at := (key.metadata.uid, name)) in self._secrets:
+            return self._secrets[at][0]
+        secret = await self._kube.get("Secret", key.metadata.namespace, name)
+        if secret is not None and (_owns(key, secret) or _is_offered(secret)):
             self._secrets[at] = secret, self._now()
         return secret
 
     async def _write_secret(
-        self, cluster: Cluster, one: _Issued, delivery: Delivery
+        self, cluster: Cluster, one: _Issued, record: context_key.Record, delivery: Delivery
     ) -> Diagnosis | None:
         """Returns why the Secret was not written."""
         key, held = one.key, _entries(one.secret)
@@ -159,18 +233,23 @@ class ContextKeyKeeper:
             PREFIX: key.spec.prefix,
             CA_CERT: delivery.trust,
         }
-        if all(held.get(name, "") == text for name, text in wanted.items()):
+        if (
+            one.secret is not None
+            and _owns(key, one.secret)
+            and context_key.read_record(key, one.secret) == record
+            and all(held.get(name, "") == text for name, text in wanted.items())
+        ):
             return None
         self._secrets.pop((key.metadata.uid, key.secret_name), None)
         given = {name: text for name, text in wanted.items() if text}
+        made = context_key.secret(cluster, key, record, given)
         changed = Diagnosis("SecretChanged", f"Secret {key.secret_name} was changed a moment ago.")
         try:
             if one.secret is None:
-                secret = context_key.secret(cluster, key, given)
-                return None if await self._kube.create(secret) else changed
+                return None if await self._kube.create(made) else changed
             body = {
                 # Kubernetes refuses the patch if the name now belongs to another Secret.
-                "metadata": {"uid": one.secret["metadata"]["uid"]},
+                "metadata": {**made["metadata"], "uid": one.secret["metadata"]["uid"]},
                 "data": dict.fromkeys(wanted.keys() - given.keys()),
                 "stringData": given,
             }
@@ -183,17 +262,38 @@ class ContextKeyKeeper:
             return Diagnosis("SecretRefused", f"Kubernetes refused the Secret: {problem}")
         return None
 
+    async def _annotate(self, key: ContextKey, secret_hash: str) -> Diagnosis | None:
+        """Give the resource the hash of its Secret. Returns why Kubernetes refuses that."""
+        meta = key.metadata
+        if meta.annotations.get(names.SECRET_HASH) != secret_hash:
+            body = {"metadata": {"uid": meta.uid, "annotations": {names.SECRET_HASH: secret_hash}}}
+            try:
+                await self._kube.patch(KIND, meta.namespace, meta.name, body)
+            except KubeError as problem:
+                if problem.is_permanent:
+                    sentence = f"Kubernetes refused the annotation {names.SECRET_HASH}: {problem}"
+                    return Diagnosis("SecretRefused", sentence)
+                if problem.status not in (404, 409):
+                    raise
+        return None
+
 
 async def list_keys(kube: KubeClient, namespace: str | None, cluster: str = "") -> list[ContextKey]:
     """The ContextKeys of a cluster, or of all. Raises `KubeError`."""
     found: list[Object] = []
     with suppress_missing():  # the CRD is not installed
         found = await kube.list(KIND, namespace)
-    return [
+    keys = [
         msgspec.convert(one, ContextKey)
         for one in found
         if cluster in ("", one["spec"]["clusterRef"]["name"])
         and "deletionTimestamp" not in one["metadata"]
+    ]
+    # A status that was meant for a deleted resource of the same name must not keep its keys valid.
+    return [
+        key if key.status.uid == uid else replace(key, status=context_key.KeyStatus(uid))
+        for key in keys
+        for uid in (key.metadata.uid,)
     ]
 
 
@@ -223,7 +323,10 @@ async def report_delay(kube: KubeClient, cluster: Cluster, now: str) -> None:
 
 def _conflict(cluster: Cluster, key: ContextKey, secret: Object | None) -> Diagnosis | None:
     """Why the key cannot have the Secret of its name."""
-    name = key.secret_name
+    name, ref = key.secret_name, key.spec.key_secret_ref
+    if ref is not None and ref.name == name:
+        sentence = f"Secret {name} is that of spec.keySecretRef; set another spec.secretName."
+        return Diagnosis("SecretConflict", sentence)
     if secret is not None and _owns(key, secret):
         return None
     if name in names.cluster_secrets(cluster):
@@ -232,6 +335,16 @@ def _conflict(cluster: Cluster, key: ContextKey, secret: Object | None) -> Diagn
     if secret is None:
         return None
     owners = secret["metadata"].get("ownerReferences") or []
+    if not owners and (record := context_key.read_record(key, secret)) is not None:
+        secret_hash = context_key.secret_hash(record, _entries(secret).get(API_KEY, ""))
+        if key.metadata.annotations.get(names.SECRET_HASH) == secret_hash:
+            return None
+        return Diagnosis(
+            "SecretConflict",
+            f"Secret {name} was not saved together with this resource. Delete it to get a new key."
+            " If you have restored it yourself, keep its key with: kubectl annotate --overwrite"
+            f" ctxk {key.metadata.name} {names.SECRET_HASH}={secret_hash}",
+        )
     if any((one["kind"], one["name"]) == (KIND, key.metadata.name) for one in owners):
         sentence = (
             f"Secret {name} belongs to a deleted key of the same name; waiting until it is gone."
@@ -242,6 +355,34 @@ def _conflict(cluster: Cluster, key: ContextKey, secret: Object | None) -> Diagn
         f"Secret {name} already exists and does not belong to this key: delete it, or set another"
         " spec.secretName.",
     )
+
+
+def _published(
+    key: ContextKey, secret: Object | None, held: str
+) -> tuple[context_key.KeyStatus, dict[str, str]]:
+    """The status, recovered from the key's Secret if that was restored, and by id the hashes of the
+    keys that the Secret vouches for. `held` is the key in it."""
+    status, trusted = key.status, key.metadata.annotations.get(names.SECRET_HASH)
+    if secret is None or (record := context_key.read_record(key, secret)) is None:
+        return status, {}
+    if context_key.secret_hash(record, held) != trusted:
+        return status, {}
+    if not status.key_id or not _owns(key, secret):
+        status = context_key.recovered(status, record, held)
+    hashes = {key_id: key_hash for key_id, (key_hash, _) in record.previous.items()}
+    return status, hashes | dict([context_key.id_and_hash(held)])
+
+
+def _refused_id(key_id: str) -> Diagnosis:
+    return Diagnosis(
+        "KeyIdRefused",
+        f"The key id {key_id} is reserved or belongs to another key. Each key needs an id of its"
+        " own, also one that replaces another; the id is the part between the underscores.",
+    )
+
+
+def _is_offered(secret: Object) -> bool:
+    return (secret["metadata"].get("labels") or {}).get(names.FOR_KEYS) == "true"
 
 
 def _owns(key: ContextKey, secret: Object) -> bool:
@@ -267,6 +408,11 @@ def _with_state(
     key: ContextKey, status: context_key.KeyStatus, state: Diagnosis, now: str
 ) -> context_key.KeyStatus:
     generation, is_stalled = key.metadata.generation, state.reason in STALLS
+    if state.reason == KEY_MISSING:
+        unready = [
+            one for one in status.conditions if (one["type"], one["status"]) == ("Ready", "False")
+        ]
+        is_stalled = any(age_s(one["lastTransitionTime"], now) >= STALL_S for one in unready)
     found = [
         ("Ready", state.reason == ACCEPTED, *state),
         ("Stalled", is_stalled, *(state if is_stalled else ("AsExpected", ""))),

@@ -52,6 +52,15 @@ class Kept:
     """Whether TLS for clients cannot be switched on yet."""
 
 
+@dataclass(frozen=True, slots=True)
+class _KeyFile:
+    """The nodes' key file."""
+
+    lines: list[str]
+    issued: dict[str, str]
+    """By id, those lines that belong to ContextKeys."""
+
+
 class CredentialKeeper:
     """Keeps a cluster's credentials. `apply` applies an object. `crash` is called between two
     effects, where tests end the process."""
@@ -119,7 +128,7 @@ class CredentialKeeper:
             Known(operator_key, await self._trust(cluster) if uses_tls else ""),
             errors,
             news,
-            revocations(before, keys.splitlines(), operator_key),
+            revocations(before.lines, keys.splitlines(), before.issued, operator_key),
             pending,
             files=identity.short_hash(*(json.dumps(one.get("data")) for one in found)),
             probe=identity.probe_key(operator_key, keys),
@@ -217,16 +226,19 @@ class CredentialKeeper:
         operator_key: str,
         has_begun: bool,
         is_restoring: bool,
-        before: list[str],
+        before: _KeyFile,
         news: list[str],
     ) -> list[str]:
-        """Write the key file, which has the lines `before`. Returns problems as sentences. An
-        invalid Secret of the user delays no ContextKey, and no revocation of one."""
+        """Replace the key file `before`. Returns problems as sentences. An invalid Secret
+        of the user delays no ContextKey, and no revocation of one."""
         errors = []
         try:
-            lines = await read_keys(self._kube, cluster, has_begun=has_begun, news=news)
+            lines = await read_keys(
+                self._kube, cluster, before.issued, has_begun=has_begun, news=news
+            )
         except Unusable as problem:
-            lines, errors = previous_keys(cluster, before, operator_key), [str(problem)]
+            lines = previous_keys(cluster, before.lines, before.issued, operator_key)
+            errors = [str(problem)]
         try:
             if cluster.spec.backup or cluster.spec.bootstrap.from_backup:
                 await self._apply(identity.backup_key(cluster, operator_key))
@@ -235,26 +247,27 @@ class CredentialKeeper:
         if is_restoring:
             # Apps of an earlier cluster know the pods' addresses. One write would make the restore
             # impossible.
-            lines = []
+            lines, issued = [], []
             self.context_keys.forget()
         else:
-            lines += await self.context_keys.lines(cluster, operator_key, before)
-        await self._apply(identity.keys(cluster, identity.with_operator(lines, operator_key)))
+            issued = await self.context_keys.lines(cluster, operator_key, before.issued, lines)
+        lines = identity.with_operator([*lines, *issued], operator_key)
+        await self._apply(identity.keys(cluster, lines, issued))
         return errors
 
-    async def _key_file(self, cluster: Cluster) -> list[str]:
-        """The lines of the nodes' key file; none if it is missing, foreign or damaged."""
+    async def _key_file(self, cluster: Cluster) -> _KeyFile:
+        """It is empty if its Secret is missing, foreign or damaged."""
         name = cluster.metadata.name
         found = await self._get("Secret", cluster, names.keys(name))
         if found is None or not names.is_ours(found, name):
-            return []
+            return _KeyFile([], {})
         try:
             lines = entries(found).get(names.KEYS_FILE, "").splitlines()
-            for line in lines:
-                identity.parse_line(line)
+            by_id = {identity.parse_line(line).id: line for line in lines}
         except (Unusable, msgspec.DecodeError):
-            return []
-        return lines
+            return _KeyFile([], {})
+        ids = (found["metadata"].get("annotations") or {}).get(names.CONTEXT_KEYS, "").split()
+        return _KeyFile(lines, {one: by_id[one] for one in ids if one in by_id})
 
     async def _get(self, kind: str, cluster: Cluster, name: str) -> Object | None:
         return await self._kube.get(kind, cluster.metadata.namespace, name)

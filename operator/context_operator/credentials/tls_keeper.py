@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from context_operator.applier import Applies
+from context_operator.applier import Applies, keep_owner
 from context_operator.credentials import certificates
 from context_operator.credentials.certificates import BadCertificate
 from context_operator.credentials.entries import Unusable, entries
@@ -139,6 +139,8 @@ class TlsKeeper:
             await self._kube.create(tls.authority_key(cluster, name, made))
             await self._crash("authority")
             found = await self._get("Secret", cluster, name)
+        elif names.is_ours(found, cluster.metadata.name):
+            await keep_owner(self._kube, cluster, found, is_owned=True)
         held = entries(found)
         stored = Pair(held.get("ca.crt", ""), held.get("ca.key", ""))
         try:

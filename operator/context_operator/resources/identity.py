@@ -20,7 +20,7 @@ OPERATOR_KEY_ID = "operator"
 BACKUP_KEY_ID = "contextstore-backup"
 CLIENT_KEY_ID = "client"
 CONTEXT_KEY_ID = "ctxk"
-"""The first part of the ids of ContextKeys."""
+"""The first part of the ids that the operator generates for ContextKeys."""
 API_KEY_ENTRY = "api-key"
 KEY = re.compile(r"cs_([A-Za-z0-9-]{1,64})_([A-Za-z0-9_-]{22,128})")
 SCOPES = ("read", "write", "admin")
@@ -133,12 +133,14 @@ def is_owned(cluster: Cluster) -> bool:
     return cluster.spec.storage.retention_policy.when_deleted == "Delete"
 
 
-def keys(cluster: Cluster, lines: list[str]) -> Object:
-    """Secret NAME-keys: the key file of the nodes, which contains only hashes."""
+def keys(cluster: Cluster, lines: list[str], issued: Sequence[str] = ()) -> Object:
+    """Secret NAME-keys: the key file of the nodes, which contains only hashes. `issued`: those of
+    its lines that belong to ContextKeys."""
+    ids = {names.CONTEXT_KEYS: " ".join(parse_line(line).id for line in issued)}
     return {
         "apiVersion": "v1",
         "kind": "Secret",
-        "metadata": names.metadata(cluster, names.keys(cluster.metadata.name)),
+        "metadata": names.metadata(cluster, names.keys(cluster.metadata.name), annotations=ids),
         "stringData": {names.KEYS_FILE: "".join(line + "\n" for line in lines)},
     }
 
@@ -202,6 +204,16 @@ def with_operator(lines: Sequence[str], operator_key: str) -> list[str]:
             for one in (OPERATOR_KEY_ID, probe)
         ),
     ]
+
+
+def is_reserved(key_id: str) -> bool:
+    """Whether `with_operator` may use this id."""
+    return key_id == BACKUP_KEY_ID or key_id.partition("-")[0] == OPERATOR_KEY_ID
+
+
+def is_generated(key_id: str) -> bool:
+    """Whether the id is of the kind that the operator generates for ContextKeys."""
+    return key_id.startswith(f"{CONTEXT_KEY_ID}-")
 
 
 def probe_key(operator_key: str, file: str) -> str:

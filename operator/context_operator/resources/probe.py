@@ -5,6 +5,10 @@ from context_operator.resources.spec import Cluster, Object
 
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 CONTAINER_FIELDS = ("image", "imagePullPolicy", "resources", "securityContext")
+LABELS = {
+    "app.kubernetes.io/name": "contextstore-probe",
+    "app.kubernetes.io/managed-by": names.MANAGER,
+}
 
 
 def probe_pod(cluster: Cluster, template: Object) -> Object:
@@ -24,12 +28,9 @@ def probe_pod(cluster: Cluster, template: Object) -> Object:
         "kind": "Pod",
         "metadata": {
             **names.metadata(cluster, names.probe(name)),
-            "labels": {
-                **names.inherit(cluster)["labels"],
-                **cluster.spec.pod_template.labels,
-                "app.kubernetes.io/name": "contextstore-probe",
-                "app.kubernetes.io/managed-by": names.MANAGER,
-            },
+            "labels": names.inherit(cluster, {**cluster.spec.pod_template.labels, **LABELS})[
+                "labels"
+            ],
             "annotations": template["metadata"]["annotations"],
         },
         "spec": {

@@ -211,7 +211,7 @@ class Backups(Operations):
 
     async def cancel_restore(self, actor: Actor) -> ClusterRestore:
         """Undo a part of a restore that is not complete: remove its contexts, and then open the
-        shards. Call it until no shard `is_running`. Its policies stay."""
+        shards. Call it until no shard `is_running`. Its policies and audit events stay."""
         found = await self.get_restore()
         if not any(one.is_running for one in found.shards):
             return found
