@@ -8,7 +8,7 @@ from difflib import get_close_matches
 from context_node import __version__
 from context_node.config.settings import SPECS
 from context_operator.kube_client import KubeClient, KubeError
-from context_operator.planning import archive_health, machine_status, upgrade
+from context_operator.planning import machine_status, service_health, upgrade
 from context_operator.planning.health import RECOVERING, STALLING
 from context_operator.planning.observed import Desired, Observed
 from context_operator.planning.status import build_status
@@ -42,7 +42,7 @@ class Reporter:
         """The last step that had an event."""
         self._rejection: tuple[str, float] = ("", 0.0)
         """The reason of the current rejection and its time; infinite after the event."""
-        self._archive = archive_health.Transitions()
+        self._services = service_health.Transitions()
 
     async def report(
         self, cluster: Cluster, desired: Desired, observed: Observed, outcome: ReconcileOutcome
@@ -74,8 +74,8 @@ class Reporter:
         await self._report_step(cluster, outcome.decision)
         await self._report_rejection(cluster, outcome.decision)
         await self._report_backups(cluster, status)
-        if (event := self._archive.event(before, status["conditions"])) is not None:
-            await self.event(cluster, *event)
+        for transition in self._services.events(before, status["conditions"]):
+            await self.event(cluster, *transition)
         if (event := upgrade.event(cluster.status, status)) is not None:
             await self.event(cluster, *event)
 

@@ -76,11 +76,11 @@ def test_an_unexpected_error_only_delays_the_archive() -> None:
         archiver = Archiver(shards, archive, ArchiverOptions(flush_s=0.01), **FIXED)
         running = asyncio.create_task(archiver.run())
         async with asyncio.timeout(30):
-            while not archiver.counters.is_healthy:
+            while not archiver.health.view.is_healthy:
                 assert not running.done()
-                assert "secret" not in archiver.counters.reason
+                assert "secret" not in archiver.health.view.reason
                 await asyncio.sleep(0.01)
-        assert archiver.counters.failures == {"unexpected": 2}
+        assert archiver.health.failures == {"unexpected": 2}
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
         assert archive.is_closed
@@ -189,12 +189,12 @@ def test_a_turn_that_fails_after_a_good_batch_delays_only_its_shard() -> None:
         archiver = Archiver(shards, archive, options, **FIXED)
         archiver._copier = copier  # type: ignore[assignment]
         running = asyncio.create_task(archiver.run())
-        await until(lambda: archiver.counters.cause == "disk_full", "the failure to be reported")
-        assert archiver.counters.failures == {"disk_full": 1} and 1 in archiver._retries
+        await until(lambda: archiver.health.view.cause == "disk_full", "the failure to be reported")
+        assert archiver.health.failures == {"disk_full": 1} and 1 in archiver._retries
         await until(
             lambda: batches[1] <= 0 and not archiver._retries, "the shard to be copied after all"
         )
-        assert archiver.counters.is_healthy and archive.opened == 1
+        assert archiver.health.view.is_healthy and archive.opened == 1
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
 
@@ -234,7 +234,7 @@ def test_each_problem_is_logged_once_until_it_is_solved(
         assert logged() == both
         again = problems.pop(1)
         await until(lambda: 1 not in archiver._retries, "shard 1 to be copied")
-        assert archiver.counters.cause == "differs", "shard 2 still fails"
+        assert archiver.health.view.cause == "differs", "shard 2 still fails"
         problems[1] = again
         await until(lambda: len(logged()) == 3, "the problem to be logged again")
         assert logged() == sorted([*both, both[0]])
@@ -260,11 +260,12 @@ def test_lost_messages_are_reported_before_lateness() -> None:
         led.backlog.add("c", [bytes(101)])
         led.lost["c"] = None
         archiver._log_if_late()
-        archiver.counters.cause = ""
-        assert archiver.health().is_late
-        assert archiver.health().cause == "hole"
+        archiver._note_success()
+        assert archiver.lag().is_late
+        assert archiver.health.view.cause == "hole"
         led.lost.clear()
-        assert archiver.health().cause == "late"
+        archiver._note_success()
+        assert archiver.health.view.cause == "late"
 
     asyncio.run(check())
 

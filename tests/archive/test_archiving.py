@@ -53,7 +53,7 @@ def test_history_is_copied_byte_for_byte_and_purges_are_applied(dsn: str, tmp_pa
             assert archived(dsn, name) == history(node, name)
         wait_until(lambda: metric(node, "archive_lag_messages") == 0, "no lag")
         assert metric(node, "archive_messages_total") == sum(last.values())
-        assert metric(node, "archive_healthy") == 1
+        assert metric(node, "service_healthy", service="archive") == 1
         text = download(f"{node.url}/metrics").decode()
         exported = set(re.findall(r"^# TYPE (contextstore_archive_\S+) ", text, re.MULTILINE))
         assert exported == set(
@@ -180,7 +180,10 @@ def test_the_uri_appears_neither_in_the_log_nor_in_the_settings(
 ) -> None:
     own.stop()
     with running_node(tmp_path / "data", *QUICK, CONTEXTSTORE_ARCHIVE_POSTGRES=own.dsn) as node:
-        wait_until(lambda: metric(node, "archive_failures_total") > 0, "the failure to be counted")
+        wait_until(
+            lambda: metric(node, "service_failures_total", service="archive") > 0,
+            "the failure to be counted",
+        )
         output = json.dumps([node.errors, node.said])
         assert "a%20password" not in output
         assert "a password of a test" not in output

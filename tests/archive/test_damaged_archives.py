@@ -100,15 +100,15 @@ def test_h1_an_archived_message_never_replaces_a_different_acknowledged_one(
             for number in range(6, 12):
                 await append(node.service, "talk", f"message {number}")
             await until(
-                lambda: node.archiver.counters.failures.get("differs"),
+                lambda: node.archiver.health.failures.get("differs"),
                 "the difference to be noticed",
             )
             # Other shards are not delayed.
-            await until(lambda: node.archiver.counters.failures["differs"] > 2, "another attempt")
+            await until(lambda: node.archiver.health.failures["differs"] > 2, "another attempt")
             assert node.archiver._is_open
             assert node.archiver._failures == 0
-            assert not node.archiver.health().is_healthy
-            assert "different messages 8" in node.archiver.health().reason
+            assert not node.archiver.health.view.is_healthy
+            assert "different messages 8" in node.archiver.health.view.reason
             assert node.trimmed_seq("talk") <= max(trimmed, 7)
             page = await node.service.reads.page("talk", 7, 10, False)
             assert [
@@ -125,9 +125,9 @@ def test_a_leader_that_stays_fenced_off_reports_it(dsn: str, tmp_path: Path) -> 
             await query(dsn, "UPDATE contextstore.fences SET term = 1000")
             await append(node.service, "talk", "one more")
             await until(
-                lambda: node.archiver.counters.failures.get("fenced"), "the fence to be reported"
+                lambda: node.archiver.health.failures.get("fenced"), "the fence to be reported"
             )
-            assert "this node leads it" in node.archiver.health().reason
+            assert "this node leads it" in node.archiver.health.view.reason
 
     run(check())
 

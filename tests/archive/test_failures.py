@@ -44,7 +44,7 @@ def through(port: int, server: PostgresServer) -> str:
 
 
 def failures(node: RunningNode, cause: str) -> float:
-    return metric(node, "archive_failures_total", cause=cause)
+    return metric(node, "service_failures_total", service="archive", cause=cause)
 
 
 def talk(node: RunningNode, what: str, count: int = 10, context_id: str = "talk") -> None:
@@ -86,13 +86,19 @@ def endures(
     append(node, "talk", PAGES)
     wait_until(lambda: failures(node, cause) > 0, f"the cause {cause} to be reported", deadline_s)
     talk(node, "while it lasts")
-    wait_until(lambda: metric(node, "archive_healthy") == 0, "the archive to be unhealthy")
+    wait_until(
+        lambda: metric(node, "service_healthy", service="archive") == 0,
+        "the archive to be unhealthy",
+    )
     assert metric(node, "archive_lag_messages") >= 10
     assert has_archived(node, "talk") < len(history(node, "talk"))
     end()
     talk(node, "after")
     is_whole(node, dsn)
-    wait_until(lambda: metric(node, "archive_healthy") == 1, "the archive to be healthy again")
+    wait_until(
+        lambda: metric(node, "service_healthy", service="archive") == 1,
+        "the archive to be healthy again",
+    )
     assert metric(node, "archive_lag_messages") == 0
 
 
@@ -330,11 +336,14 @@ def test_a_shard_that_cannot_write_delays_no_other(dsn: str, tmp_path: Path) -> 
         while failures(node, "refused") < 4:
             append(node, other, f"{len(history(node, other))}")
             is_whole(node, dsn, other)
-        assert metric(node, "archive_healthy") == 0
+        assert metric(node, "service_healthy", service="archive") == 0
         assert has_archived(node, "talk") == 10
         query(dsn, "DROP TRIGGER no ON contextstore.messages")
         is_whole(node, dsn)
-        wait_until(lambda: metric(node, "archive_healthy") == 1, "the archive to be healthy again")
+        wait_until(
+            lambda: metric(node, "service_healthy", service="archive") == 1,
+            "the archive to be healthy again",
+        )
 
 
 @pytest.mark.slow

@@ -13,6 +13,7 @@ import pytest
 from context_node.archive.batches import Backlog
 from context_node.cluster.status.overview import combined_archive
 from context_node.health.cluster_view import ArchiveView
+from context_node.health.services import CONNECTING, HEALTHY, ServiceView, combined_services
 from support.archive.archive_calls import QUICK, append, history, metric
 from support.archive.postgres import PostgresServer
 from support.machine.waiting import wait_until
@@ -47,26 +48,16 @@ def test_counting_keeps_totals_and_the_oldest_time() -> None:
     assert (backlog.messages, backlog.oldest_ms) == (1, 3_000)
 
 
-def test_the_clusters_cause_is_that_of_the_largest_backlog() -> None:
-    def view(cause: str, size: int, age_s: float, is_late: bool = False) -> ArchiveView:
-        return ArchiveView(not cause, is_late, cause, cause and f"It is {cause}.", 1, size, age_s)
-
-    assert combined_archive({"a": None, "b": None}) is None
-    well = combined_archive({"a": view("", 5, 1.0), "b": view("", 7, 3.0)})
-    assert well == ArchiveView(True, False, "", "", 2, 12, 3.0)
-    ill = combined_archive(
-        {
-            "a": view("", 100, 1.0),
-            "b": view("login", 5, 9.0),
-            "c": view("late", 50, 2.0, is_late=True),
-            "d": None,
-        }
-    )
-    assert ill == ArchiveView(False, True, "late", "It is late.", 3, 155, 9.0)
-    mixed = combined_archive({"a": view("", 1, 1.0), "b": None})
-    assert mixed is not None
+def test_the_cluster_has_the_lag_of_all_nodes_and_the_worst_state() -> None:
+    assert combined_archive([]) is None
+    lags = [ArchiveView(False, 1, 5, 9.0), ArchiveView(True, 2, 50, 2.0)]
+    assert combined_archive(lags) == ArchiveView(True, 3, 55, 9.0)
+    refused = ServiceView(False, "login", "No.")
+    nodes = {"a": {"archive": HEALTHY}, "b": {"archive": CONNECTING}, "c": {"archive": refused}}
+    assert combined_services({**nodes, "d": {}}) == {"archive": refused}
+    mixed = combined_services({"a": {"archive": HEALTHY}, "b": {}})["archive"]
     assert (mixed.is_healthy, mixed.cause) == (False, "not_everywhere")
-    assert "without an archive: b." in mixed.reason
+    assert "not configured on b;" in mixed.reason
 
 
 @pytest.mark.slow
@@ -189,24 +180,16 @@ def test_every_node_reports_its_archive_and_new_leaders_know_the_backlog(
             return bool(archive["lag_messages"] == 24)
 
         wait_until(is_counted, "the whole backlog to be reported")
-        assert (
-            archive["is_healthy"],
-            archive["is_late"],
-            archive["cause"],
-            archive["lag_bytes"],
-        ) == (
-            False,
-            False,
-            "unreachable",
-            size,
-        )
+        assert (archive["is_late"], archive["lag_bytes"]) == (False, size)
         assert archive["lag_s"] > 0
-        assert "password" not in archive["reason"]
         wait_until(
-            lambda: {one["archive"]["cause"] for one in view()["nodes"]} == {"unreachable"},
+            lambda: (
+                {one["services"]["archive"]["cause"] for one in view()["nodes"]} == {"unreachable"}
+            ),
             "every node to report the cause",
         )
-        assert call(f"{nodes['n2'].url}/v1/cluster/self")[1]["archive"]["cause"] == "unreachable"
+        own_view = call(f"{nodes['n2'].url}/v1/cluster/self")[1]["services"]["archive"]
+        assert own_view["cause"] == "unreachable" and "password" not in own_view["reason"]
         nodes["n1"].send(signal.SIGKILL)
         nodes["n1"].wait_end()
 
@@ -239,10 +222,19 @@ def test_an_outage_of_postgres_is_reported_even_without_writes(
     own: PostgresServer, tmp_path: Path
 ) -> None:
     with running_node(tmp_path / "data", *QUICK, CONTEXTSTORE_ARCHIVE_POSTGRES=own.dsn) as node:
-        wait_until(lambda: metric(node, "archive_healthy") == 1, "the archive to be connected")
+        wait_until(
+            lambda: metric(node, "service_healthy", service="archive") == 1,
+            "the archive to be connected",
+        )
         own.stop(signal.SIGQUIT)
-        wait_until(lambda: metric(node, "archive_healthy") == 0, "the outage to be reported", 30.0)
+        wait_until(
+            lambda: metric(node, "service_healthy", service="archive") == 0,
+            "the outage to be reported",
+            30.0,
+        )
         own.start()
         wait_until(
-            lambda: metric(node, "archive_healthy") == 1, "the archive to be connected again", 60.0
+            lambda: metric(node, "service_healthy", service="archive") == 1,
+            "the archive to be connected again",
+            60.0,
         )

@@ -8,7 +8,6 @@ import asyncpg
 import pytest
 
 from context_node.contexts.api.errors import ArchiveUnavailable
-from context_node.server.metrics import archive_metrics
 from support.archive.archive_rows import query
 from support.archive.postgres import PostgresServer
 from support.machine.waiting import until
@@ -27,12 +26,6 @@ async def fill(node: ArchivedNode, context_id: str = "talk", count: int = COUNT)
     for number in range(count):
         await append(node.service, context_id, f"message {number} " + "x" * 400)
     await node.archived()
-
-
-def healthy_metric(node: ArchivedNode) -> float:
-    """The value that the alert uses."""
-    found = {metric.name: metric for metric in archive_metrics(node.archiver, node.cold)}
-    return found["contextstore_archive_healthy"].samples[0].value
 
 
 async def whole_history(node: ArchivedNode, context_id: str = "talk") -> int:
@@ -98,11 +91,11 @@ def test_h6_a_node_that_trimmed_refuses_archives_without_the_trimmed_messages(
             assert trimmed
         async with archived_node(tmp_path, other, tail_keep=5) as node:
             await until(
-                lambda: node.archiver.counters.failures.get("other_archive"),
+                lambda: node.archiver.health.failures.get("other_archive"),
                 "the other archive to be refused",
             )
-            assert "a full copy of it" in node.archiver.health().reason
-            assert not node.archiver.health().is_healthy
+            assert "a full copy of it" in node.archiver.health.view.reason
+            assert not node.archiver.health.view.is_healthy
             for number in range(10):
                 await append(node.service, "talk", f"more {number}")
             assert node.trimmed_seq("talk") == trimmed
@@ -110,7 +103,7 @@ def test_h6_a_node_that_trimmed_refuses_archives_without_the_trimmed_messages(
                 await whole_history(node)
             await copy_archive(dsn, other)
             # The copy has the same id, so it is accepted at the next connection.
-            await until(lambda: node.archiver.health().is_healthy, "the copy to be accepted")
+            await until(lambda: node.archiver.health.view.is_healthy, "the copy to be accepted")
             await node.archived()
             assert await archived_seqs(other) == list(range(1, COUNT + 11))
             assert await whole_history(node) == COUNT + 10
@@ -125,9 +118,7 @@ def test_messages_that_a_backup_lacks_are_copied_again(dsn: str, tmp_path: Path)
             await query(dsn, "DELETE FROM contextstore.messages WHERE seq > 12")
             await query(dsn, "UPDATE contextstore.contexts SET archived_seq = 12")
             await append(node.service, "talk", "one more")
-            await until(
-                lambda: node.archiver.counters.failures.get("hole"), "the loss to be noticed"
-            )
+            await until(lambda: node.archiver.health.failures.get("hole"), "the loss to be noticed")
             await node.archived()
 
             async def is_whole() -> bool:
@@ -162,9 +153,7 @@ def test_h6_a_context_with_lost_messages_is_not_trimmed_and_others_continue(
             for number in range(10):
                 await append(node.service, "talk", f"more {number}")
                 await append(node.service, "other", f"more {number}")
-            await until(
-                lambda: node.archiver.counters.failures.get("hole"), "the loss to be noticed"
-            )
+            await until(lambda: node.archiver.health.failures.get("hole"), "the loss to be noticed")
             other = node.life.node.shards.replica_for("other")
 
             def has_all() -> bool:
@@ -204,11 +193,10 @@ def test_h6_a_context_is_archived_again_once_its_lost_rows_are_restored(
             for name in names:
                 await append(node.service, name, "one more")
             await until(
-                lambda: " 2 contexts" in node.archiver.health().reason, "the loss to be reported"
+                lambda: " 2 contexts" in node.archiver.health.view.reason, "the loss to be reported"
             )
-            assert not node.archiver.health().is_healthy
-            assert node.archiver.health().cause == "hole"
-            assert healthy_metric(node) == 0
+            assert not node.archiver.health.view.is_healthy
+            assert node.archiver.health.view.cause == "hole"
             await node.service.writes.purge_context("other")
             await append(node.service, "other", "a new context")
             shards = node.life.node.shards
@@ -218,10 +206,10 @@ def test_h6_a_context_is_archived_again_once_its_lost_rows_are_restored(
                 return 0 if context is None else context.meta.archive.seq
 
             await until(lambda: archived_seq("other") == 1, "the new context to be archived")
-            assert node.archiver.health().cause == "hole", "the rows of `talk` are still missing"
-            missed = node.archiver.counters.failures["hole"]
+            assert node.archiver.health.view.cause == "hole", "the rows of `talk` are still missing"
+            missed = node.archiver.health.failures["hole"]
             late_ms[0] = 60_000
-            await until(lambda: node.archiver.counters.failures["hole"] > missed, "another check")
+            await until(lambda: node.archiver.health.failures["hole"] > missed, "another check")
             assert archived_seq("talk") == COUNT
             await query(
                 dsn,
@@ -237,8 +225,7 @@ def test_h6_a_context_is_archived_again_once_its_lost_rows_are_restored(
             await until(
                 lambda: archived_seq("talk") == COUNT + 1, "the context to be archived again"
             )
-            await until(lambda: node.archiver.health().is_healthy, "the archive to be healthy")
-            assert healthy_metric(node) == 1
+            await until(lambda: node.archiver.health.view.is_healthy, "the archive to be healthy")
             assert await archived_seqs(dsn) == list(range(1, COUNT + 2))
             assert await whole_history(node) == COUNT + 1
 

@@ -84,7 +84,7 @@ def test_h6_writers_and_readers_of_trimmed_messages_share_a_few_sessions(
                 )
                 assert node.trimmed_seq(name) == count - 1
             assert node.cold.reads > len(names)
-            assert node.cold.failures == node.archiver.counters.failures == {}
+            assert node.cold.failures == node.archiver.health.failures == {}
             await node.service.writes.purge_context(names[0])
             await node.archived()
         assert await kept_by_sessions(pooled) == set()

@@ -108,7 +108,10 @@ def test_a_node_warns_once_about_an_unchecked_certificate(tmp_path: Path) -> Non
     # Names that end in .invalid do not exist.
     uri = "postgresql://user:secret@127.0.0.1:1,db.invalid:1/history?sslmode=require"
     with running_node(tmp_path / "data", *QUICK, CONTEXTSTORE_ARCHIVE_POSTGRES=uri) as node:
-        wait_until(lambda: metric(node, "archive_failures_total") > 1, "two attempts to connect")
+        wait_until(
+            lambda: metric(node, "service_failures_total", service="archive") > 1,
+            "two attempts to connect",
+        )
         warnings = [line for line in node.errors if "archive_host_not_verified" in line]
         assert len(warnings) == 1
         assert "db.invalid" in warnings[0] and "sslmode=verify-full" in warnings[0]

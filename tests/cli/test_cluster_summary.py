@@ -9,7 +9,6 @@ import pytest
 
 from context_node.cli.cluster.text import status_text
 from context_node.health.cluster_view import (
-    ArchiveView,
     ClusterView,
     NodeView,
     ReplicaView,
@@ -17,6 +16,7 @@ from context_node.health.cluster_view import (
 )
 from context_node.health.conditions import ABSENT, RUNBOOK, NodeCondition
 from context_node.health.headline import headline, is_healthy, sections
+from context_node.health.services import ServiceView
 
 
 def node(number: int, *conditions: str, **changes: Any) -> NodeView:
@@ -41,7 +41,7 @@ def node(number: int, *conditions: str, **changes: Any) -> NodeView:
     return NodeView(**{**fields, **changes})
 
 
-def cluster(*nodes: NodeView, factor: int = 3, archive: ArchiveView | None = None) -> ClusterView:
+def cluster(*nodes: NodeView, factor: int = 3, **services: ServiceView) -> ClusterView:
     """A cluster with two shards, which have a replica on every node."""
     alive = {one.number for one in nodes if one.is_alive}
     is_led = 2 * len(alive) > len(nodes)
@@ -64,7 +64,7 @@ def cluster(*nodes: NodeView, factor: int = 3, archive: ArchiveView | None = Non
     ill = 0 if len(alive) == len(nodes) else 2
     leaderless = 0 if is_led else 2
     return ClusterView(
-        "c", 1, 0, 1, factor, 2, 2 - ill, leaderless, ill, list(nodes), shards, archive
+        "c", 1, 0, 1, factor, 2, 2 - ill, leaderless, ill, list(nodes), shards, services=services
     )
 
 
@@ -103,12 +103,17 @@ WELL = node(1), node(2), node(3)
             " 3 replicas.",
         ),
         (
-            cluster(*WELL, archive=ArchiveView(False, False, "read_only", "", 1, 1, 1.0)),
+            cluster(*WELL, archive=ServiceView(False, "read_only")),
             "Serving. The archive is read-only; all shards have 3 replicas.",
         ),
         (
-            cluster(*WELL, archive=ArchiveView(False, False, "unreachable", "", 1, 1, 1.0)),
+            cluster(*WELL, archive=ServiceView(False, "unreachable")),
             "Serving. The archive is unreachable; all shards have 3 replicas.",
+        ),
+        (
+            cluster(*WELL, files=ServiceView(False, "login"), embeddings=ServiceView(False, "key")),
+            "Serving. The bucket of files is not healthy; embeddings fail; all shards have 3"
+            " replicas.",
         ),
     ],
 )

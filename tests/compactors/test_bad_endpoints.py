@@ -142,7 +142,7 @@ async def check_failing(node: CompactingNode, reason: str) -> None:
     window = await node.window("c")
     assert window["forced"] and not window["over_budget"] and window["used_tokens"] <= 1000
     assert await node.summaries("c") == []
-    assert node.compactors.counters.done == 0 and node.compactors.counters.failures
+    assert node.compactors.counters.done == 0 and node.compactors.health.failures
 
 
 async def test_a_redirect_is_not_followed(tmp_path: Path) -> None:
@@ -186,10 +186,10 @@ async def test_a_dead_endpoint_is_not_called_for_every_context(tmp_path: Path) -
             lambda: compactors.paused_count() and not compactors.counters.running,
             "the endpoint to be paused",
         )
-        failures = dict(compactors.counters.failures)
+        failures = dict(compactors.health.failures)
         assert set(failures) == {"unreachable"}
         await node.talk("c0", 10)
-        assert compactors.counters.failures == failures
+        assert compactors.health.failures == failures
         assert (await node.window("c0"))["forced"]
 
 
@@ -264,8 +264,10 @@ async def test_appends_and_rewrites_during_a_run_are_kept(tmp_path: Path) -> Non
         live = [each["seq"] for each in window["messages"] if each["seq"] is not None]
         assert live == [*range(summary["covers"][1] + 1, 37)]
         counters = node.compactors.counters
-        await until(lambda: counters.done and counters.failures, "the end of both runs")
-        assert (counters.done, counters.failures) == (1, {"conflict": 1})
+        await until(
+            lambda: counters.done and node.compactors.health.failures, "the end of both runs"
+        )
+        assert (counters.done, node.compactors.health.failures) == (1, {"conflict": 1})
         assert (await node.summaries("b"))[0]["parts"][0]["text"] == "By hand."
 
 

@@ -43,7 +43,7 @@ async def test_a_summary_of_a_purged_context_never_reaches_the_next_one_with_its
         await node.talk("c0", 20)
         go.set()
         counters = node.compactors.counters
-        await until(lambda: counters.done or counters.failures, "the end of the run")
+        await until(lambda: counters.done or node.compactors.health.failures, "the end of the run")
         assert await node.summaries("c0") == []
         assert "compaction" not in await node.shown("c0")
 
@@ -67,7 +67,7 @@ async def test_deleted_contexts_say_nothing_about_the_endpoint(tmp_path: Path) -
         go.set()
         compactors = node.compactors
         await until(lambda: not compactors.counters.running, "the end of all runs")
-        assert compactors.counters.failures == {"conflict": 6}
+        assert compactors.health.failures == {"conflict": 6}
         assert not compactors.paused_count() and not node.node.runs.errors()
 
 

@@ -173,7 +173,7 @@ async def test_a_model_that_refuses_max_tokens_gets_the_new_name(tmp_path: Path)
         await node.context("c")
         await node.talk("c", 16)
         await node.summarised("c")
-        assert node.compactors.counters.failures == {}
+        assert node.compactors.health.failures == {}
 
 
 async def test_no_key_appears_in_logs_responses_or_files(

@@ -41,7 +41,10 @@ async def test_refused_chats_back_off_alone(tmp_path: Path, status: int, chats: 
         counters = node.compactors.counters
         for number in range(chats):
             await fill(node, f"acme:{number}", "bad")
-        await until(lambda: counters.failures == {"status": chats}, "one refusal for each chat")
+        await until(
+            lambda: node.compactors.health.failures == {"status": chats},
+            "one refusal for each chat",
+        )
         assert not node.compactors.paused_count()
         assert "p" in node.node.runs.errors(), "no run has succeeded, so the policy may be wrong"
 
@@ -126,3 +129,38 @@ async def test_a_free_slot_goes_to_the_tenant_with_the_fewest_runs(
                 await until(lambda count=count: len(model.asked) == count, "the next run")
 
     assert [b" blue blue" in one.raw for one in model.asked] == [False] * runs + [True, False]
+
+
+async def test_a_new_key_ends_the_pause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(runner, "CIRCUIT_BACKOFF", Backoff(600, 600))
+    monkeypatch.setattr(runner, "PAUSED_MS", 10)
+    monkeypatch.setattr(runner, "REVIEW_S", 0.01)
+    (tmp_path / "key").write_text("wrong")
+    async with (
+        endpoint(json_responder({}, 401)) as model,
+        compacting_node(tmp_path / "data", keys_dir=tmp_path, backoff_s=0.001) as node,
+    ):
+        await node.policy("summarize", {"endpoint": model.url, "model": "m", "key": "key"})
+        await fill(node, "c", "word")
+        health = node.compactors.health
+        await until(lambda: health.view.cause == "login", "the refused key to be reported")
+        model.respond = json_responder(chat("They talked."))
+        (tmp_path / "key").write_text("the right one")
+        await until(lambda: node.compactors.counters.done and health.view.is_healthy, "a summary")
+
+
+async def test_an_endpoint_that_refuses_every_chat_is_reported_until_its_policy_changes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(runner, "WORKING_S", 0)
+    monkeypatch.setattr(runner, "REVIEW_S", 0.01)
+    async with endpoint(json_responder({}, 400)) as model, compacting_node(tmp_path) as node:
+        await node.policy("summarize", {"endpoint": model.url, "model": "m"})
+        health = node.compactors.health
+        for number in range(runner.REFUSED_CONTEXTS_MIN):
+            assert health.view.is_healthy
+            await fill(node, f"c{number}", "word")
+            await node.failed(f"c{number}")
+        await until(lambda: "status 400" in health.view.reason, "the refusals to be reported")
+        await node.policy("last_n", {"limit": 10})
+        await until(lambda: health.view.is_healthy, "the old settings to be forgotten")

@@ -92,5 +92,5 @@ async def test_w1_w6_h1_nothing_is_lost_and_no_range_is_begun_twice(tmp_path: Pa
             ]
             assert [int(text.split()[0]) for text in texts] == [*range(1, each + 1)]
         counters = node.compactors.counters
-        assert counters.done and len(counters.failures) > 2
+        assert counters.done and len(node.compactors.health.failures) > 2
         assert moody.twice == [] and set(moody.names.values()) == {1}

@@ -9,6 +9,7 @@ import pytest
 import yaml  # type: ignore[import-untyped]
 
 from context_node.health.conditions import NodeCondition
+from context_node.health.services import OutsideService
 from context_operator.resources import alerts
 from support.nodes.prometheus import ALERTS, program, rules
 
@@ -28,9 +29,8 @@ WELL: Values = {
     "nodes_unreachable": 0,
     "shards_leaderless": 0,
     "shards_under_replicated": 0,
-    "archive_healthy": 1,
+    **{f'service_healthy service="{service}"': 1 for service in OutsideService},
     "archive_late": 0,
-    "compactor_endpoints_paused": 0,
     BACKUP: 0,
     STORED: "80x19 160 80x20",  # two leaders of one shard, for a moment
     'key_storage_limit_bytes key="k"': 100,
@@ -67,11 +67,13 @@ CONDITIONS: dict[str, tuple[Values, tuple[str, ...]]] = {
     "ClockSkew": ({}, (NodeCondition.CLOCK_SKEW,)),
     "CertificateExpiring": ({}, (NodeCondition.CERTIFICATE_EXPIRING,)),
     "ShardsLeaderless": ({"shards_leaderless": 32, **UNREACHABLE}, (NodeCondition.UNREACHABLE,)),
-    "ShardsUnderReplicated": ({"shards_under_replicated": 3}, (NodeCondition.COMPACTOR_PAUSED,)),
+    "ShardsUnderReplicated": ({"shards_under_replicated": 3}, ()),
     "NodeNotReady": ({"ready": 0}, ()),
-    "ArchiveNotHealthy": ({"archive_healthy": 0}, ()),
+    **{
+        f"{service.capitalize()}NotHealthy": ({f'service_healthy service="{service}"': 0}, ())
+        for service in OutsideService
+    },
     "ArchiveLate": ({"archive_late": 1}, ()),
-    "CompactorPaused": ({"compactor_endpoints_paused": 2}, ()),
     "RequestsFailing": ({FAILED: "0+10x40"}, ()),
     "RequestsSlow": ({FAST: "0+90x40"}, ()),
     "TenantNearStorageLimit": ({STORED: "95x24 0 95x15"}, ()),

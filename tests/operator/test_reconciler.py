@@ -55,7 +55,8 @@ def test_a_cluster_can_be_created_and_changed_and_always_has_all_conditions(run:
         assert {one["type"] for one in operator.status["conditions"]} == {
             "Ready", "Available", "Progressing", "Degraded", "Rebalancing", "ScaleAllowed",
             "ArchiveHealthy", "BackupHealthy", "StorageResized", "Paused", "Stalled",
-            "UpgradeFinalized", "SurvivesMachineLoss",
+            "UpgradeFinalized", "SurvivesMachineLoss", "FilesHealthy", "EmbeddingsHealthy",
+            "SummariesHealthy",
         }  # fmt: skip
         assert operator.status["operation"]["type"] == "Bootstrap"
         await whole_life(operator)
@@ -449,7 +450,7 @@ def test_a_policy_gets_its_key_only_from_a_secret_that_allows_it(run: Run) -> No
     run(check)
 
 
-@pytest.mark.parametrize("name", ["demo-compactor-keys", "pg"])
+@pytest.mark.parametrize("name", ["demo-compactor-keys", "pg", "s3"])
 def test_pods_get_changed_files_at_once(run: Run, name: str) -> None:
     """kubelet updates mounted files when an annotation of the pod changes, otherwise up to two
     minutes later."""
@@ -465,7 +466,12 @@ def test_pods_get_changed_files_at_once(run: Run, name: str) -> None:
             return {pod["metadata"]["annotations"].get(names.FILES, "") for pod in pods}
 
         give("old")
-        operator.wish(replicas=3, archive={"postgres": {"secretRef": {"name": "pg"}}})
+        bucket = {"url": "s3://files", "credentialsSecretRef": {"name": "s3"}}
+        operator.wish(
+            replicas=3,
+            archive={"postgres": {"secretRef": {"name": "pg"}}},
+            files={"objectStorage": bucket},
+        )
         await operator.rest(3)
         (before,) = files()
         give("new")

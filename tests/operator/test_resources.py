@@ -262,7 +262,11 @@ def test_the_nodes_get_the_bucket_of_files_and_its_credentials() -> None:
 
     assert values["CONTEXTSTORE_FILES_URL"] == bucket["url"]
     assert values["AWS_ENDPOINT_URL"] == bucket["endpoint"]
-    assert container["envFrom"] == [{"secretRef": {"name": "minio"}}]
+    assert "envFrom" not in container
+    assert (
+        values["CONTEXTSTORE_FILES_CREDENTIALS_DIR"] == container["volumeMounts"][-2]["mountPath"]
+    )
+    assert pod["volumes"][-2]["secret"]["secretName"] == "minio"
     assert values["AWS_CA_BUNDLE"] == container["volumeMounts"][-1]["mountPath"] + "/ca.crt"
     assert pod["volumes"][-1]["secret"]["secretName"] == "minio-ca"
     assert statefulset.restart_hash(one, "i") != statefulset.restart_hash(other, "i")
@@ -416,6 +420,9 @@ def test_conditions_exist_from_the_first_reconcile_on_and_keep_their_times() -> 
         "Rebalancing",
         "ScaleAllowed",
         "ArchiveHealthy",
+        "FilesHealthy",
+        "EmbeddingsHealthy",
+        "SummariesHealthy",
         "BackupHealthy",
         "Stalled",
         "StorageResized",

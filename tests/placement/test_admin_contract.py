@@ -89,7 +89,7 @@ def test_responses_of_the_oldest_and_of_a_newer_version_can_be_read(
 
 
 def test_a_view_is_the_same_after_encoding_and_decoding() -> None:
-    archive = ArchiveView(False, False, "login", "Postgres: no", 3, 400, 5.5)
+    archive = ArchiveView(False, 3, 400, 5.5)
     shard = ShardView(0, False, 1, 2, 7, False, 0, [ReplicaView(1 << 40, 1, True, True, 7)])
     node = NodeView(
         1,
@@ -115,12 +115,10 @@ def test_a_view_is_the_same_after_encoding_and_decoding() -> None:
 
 
 def test_node_statuses_of_older_and_newer_versions_can_be_read() -> None:
-    status = rpc.NodeStatus(
-        1, "1", True, "", (), archive=ArchiveView(True, False, "", "", 0, 0, 0.0)
-    )
+    status = rpc.NodeStatus(1, "1", True, "", (), archive=ArchiveView(False, 0, 0, 0.0))
     values = msgspec.msgpack.decode(msgspec.msgpack.encode(status))
-    # A version without archives sends five values fewer, and ignores additional ones.
-    older = msgspec.msgpack.encode(values[:-5])
+    # A version without archives sends six values fewer, and ignores additional ones.
+    older = msgspec.msgpack.encode(values[:-6])
     assert msgspec.msgpack.decode(older, type=rpc.NodeStatus) == msgspec.structs.replace(
         status, archive=None
     )

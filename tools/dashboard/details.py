@@ -16,6 +16,7 @@ def rows(*, has_operator: bool) -> list[tuple[str, list[Panel]]]:
         ("Contexts", _contexts()),
         ("Tenants", _tenants()),
         ("Shards", _shards()),
+        ("Outside services", _services()),
         ("Archive", _archive()),
         ("Summaries and webhooks", _compactors()),
         *([("Operator", _operator())] if has_operator else []),
@@ -191,6 +192,23 @@ def _shards() -> list[Panel]:
     ]
 
 
+def _services() -> list[Panel]:
+    return [
+        graph(
+            "Failing nodes by service",
+            "Nodes for which the bucket, the archive, embeddings or summaries do not work.",
+            "none",
+            Line(f"sum by (service) (1 - {series('service_healthy')})", "{{service}}"),
+        ),
+        graph(
+            "Failed calls",
+            "By service and cause.",
+            "ops",
+            Line(rate("service_failures_total", "service, cause"), "{{service}} {{cause}}", "none"),
+        ),
+    ]
+
+
 def _archive() -> list[Panel]:
     off = "no archive"
     return [
@@ -208,12 +226,6 @@ def _archive() -> list[Panel]:
             Line(series("archive_lag_seconds"), without=off),
         ),
         graph("Copied messages", "", "ops", Line(rate("archive_messages_total"), without=off)),
-        graph(
-            "Failed writes",
-            "By cause.",
-            "ops",
-            Line(rate("archive_failures_total", "cause"), "{{cause}}", "none"),
-        ),
     ]
 
 
@@ -226,12 +238,6 @@ def _compactors() -> list[Panel]:
             Line(series("compactions_due")),
         ),
         graph("Shortened windows", "", "ops", Line(rate("compactions_done_total"))),
-        graph(
-            "Failed runs",
-            "By cause. The store then removes the oldest turns itself.",
-            "ops",
-            Line(rate("compactions_failed_total", "cause"), "{{cause}}", "none"),
-        ),
         graph(
             "Paused endpoints",
             "They keep failing, and are tried again within 5 minutes.",

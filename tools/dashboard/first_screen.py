@@ -3,6 +3,7 @@ and what does it hold?"""
 
 from grafana_foundation_sdk.builders import stat, timeseries
 
+from context_node.health.services import OutsideService
 from context_operator.resources.alerts import API, ERROR_SHARE_MAX, LATENCY_S_MAX
 from context_operator.resources.dashboard import BACKUP_AGE_MAX, CHOSEN
 from dashboard.panels import (
@@ -30,7 +31,12 @@ NEVER = {NONE: ("Never", ORANGE)}
 
 def lines() -> list[list[stat.Panel] | list[timeseries.Panel]]:
     """The panels, line by line."""
-    return [[*_health(), *_speed()], [*_use(), *_backups()], _contents(), _graphs()]
+    return [
+        [*_health(), *_speed()],
+        [*_use(), *_backups()],
+        [*_services(), *_contents()],
+        _graphs(),
+    ]
 
 
 def _health() -> list[stat.Panel]:
@@ -39,7 +45,7 @@ def _health() -> list[stat.Panel]:
         f"{series('ready')} == 0",
         f"up{{{CHOSEN}}} == 0",
         f"{series('shards_under_replicated')} > 0",
-        f"{series('archive_healthy')} == 0",
+        f"{series('service_healthy')} == 0",
     )
     ready, known = f"(sum({series('ready')}) or vector(0))", series("cluster_nodes")
     # While no node responds, the last number that one has reported.
@@ -52,8 +58,8 @@ def _health() -> list[stat.Panel]:
     return [
         tile(
             "Health",
-            "Degraded: it serves, but see Conditions. Quorum lost: some shards take no writes."
-            " Down: no node is ready, or Prometheus reaches none.",
+            "Degraded: it serves, but see Conditions and the outside services. Quorum lost: some"
+            " shards take no writes. Down: no node is ready, or Prometheus reaches none.",
             f"{while_serving(state)} or vector(3)",
             names={
                 0: ("Healthy", GREEN),
@@ -160,6 +166,26 @@ def _backups() -> list[stat.Panel]:
             while_serving(f"{age} > bool {BACKUP_AGE_MAX} or vector({NONE})"),
             names={**NEVER, 0: ("On time", GREEN), 1: ("Overdue", RED)},
         ),
+    ]
+
+
+def _services() -> list[stat.Panel]:
+    titles = {
+        OutsideService.FILES: "Bucket of files",
+        OutsideService.ARCHIVE: "Archive",
+        OutsideService.EMBEDDINGS: "Embeddings",
+        OutsideService.SUMMARIES: "Summaries and webhooks",
+    }
+    healthy = {one: series("service_healthy", f'service="{one}"') for one in OutsideService}
+    return [
+        tile(
+            title,
+            "An outside service. It fails if it does so for any node."
+            " `contextstore cluster status` gives the reason.",
+            while_serving(f"min({healthy[service]}) or vector({NONE})"),
+            names={NONE: ("Not configured", BLUE), 0: ("Failing", RED), 1: ("Healthy", GREEN)},
+        )
+        for service, title in titles.items()
     ]
 
 

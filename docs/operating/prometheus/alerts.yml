@@ -224,22 +224,38 @@ groups:
     annotations:
       summary: The key {{ $labels.key }} uses {{ $value | humanizePercentage }} of its storage limit.
       runbook_url: http://127.0.0.1:4000/runbook#a-tenant-is-near-its-storage-limit
-  - alert: ContextStoreCompactorPaused
-    expr: max by (namespace, job) (contextstore_compactor_endpoints_paused) > 0
-    for: 10m
+  - alert: ContextStoreFilesNotHealthy
+    expr: min by (namespace, job) (contextstore_service_healthy{service="files"}) == 0
+    for: 2m
     labels:
-      severity: warning
+      severity: critical
     annotations:
-      summary: 'Summaries or webhooks keep failing: windows lose their oldest turns instead.'
-      runbook_url: http://127.0.0.1:4000/runbook#summaries-or-webhooks-fail
+      summary: 'The bucket of files fails: windows with files get 503.'
+      runbook_url: http://127.0.0.1:4000/runbook#the-bucket-of-files-is-not-healthy
   - alert: ContextStoreArchiveNotHealthy
-    expr: min by (namespace, job) (contextstore_archive_healthy) == 0
+    expr: min by (namespace, job) (contextstore_service_healthy{service="archive"}) == 0
     for: 10m
     labels:
       severity: warning
     annotations:
       summary: History is not copied to Postgres and accumulates on the nodes' disks.
       runbook_url: http://127.0.0.1:4000/runbook#the-archive-is-not-healthy
+  - alert: ContextStoreEmbeddingsNotHealthy
+    expr: min by (namespace, job) (contextstore_service_healthy{service="embeddings"}) == 0
+    for: 10m
+    labels:
+      severity: warning
+    annotations:
+      summary: 'The embedding model fails: search and recall compare only words.'
+      runbook_url: http://127.0.0.1:4000/runbook#embeddings-fail
+  - alert: ContextStoreSummariesNotHealthy
+    expr: min by (namespace, job) (contextstore_service_healthy{service="summaries"}) == 0
+    for: 10m
+    labels:
+      severity: warning
+    annotations:
+      summary: 'Summaries or webhooks keep failing: windows lose their oldest turns instead.'
+      runbook_url: http://127.0.0.1:4000/runbook#summaries-or-webhooks-fail
   - alert: ContextStoreArchiveLate
     expr: max by (namespace, job) (contextstore_archive_late) == 1
     for: 1m

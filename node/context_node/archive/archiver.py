@@ -21,8 +21,10 @@ from context_node.backup.destination import Destination
 from context_node.config.settings import ArchiverOptions
 from context_node.contexts.shard.shard_state import Event
 from context_node.health.cluster_view import ArchiveView
+from context_node.health.services import ServiceHealth
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
+from context_node.security.files import WatchedSecret
 from context_node.storage.errors import StorageError
 
 logger = logging.getLogger("contextstore.archive")
@@ -49,8 +51,8 @@ COUNT_EVERY_S = 1.0
 """Interval between counts of the backlog during a pause after a failure."""
 
 PING_S = 10.0
-"""After this long without a batch the archiver pings Postgres, so that an outage is noticed before
-the next write."""
+"""After this long without a batch the archiver pings Postgres, so that an outage or a changed
+password is noticed before the next write."""
 
 LATE_ENDS_SHARE = 0.75
 """The archive stops being late at this share of `lag_warn_bytes`, so that a backlog near the limit
@@ -89,6 +91,8 @@ class Archiver:
         bucket: Destination | None = None,
     ) -> None:
         self.counters = ArchiveCounters()
+        self.health = ServiceHealth()
+        self._secret = WatchedSecret(options.postgres_file)
         self._shards, self._archive, self._options = shards, archive, options
         self._cluster_id, self._now_ms, self._jitter = cluster_id, now_ms, jitter
         self._led: dict[int, LedShard] = {}
@@ -99,7 +103,7 @@ class Archiver:
         self._free = asyncio.Semaphore(options.shards_at_once)
         self._loop = asyncio.get_running_loop()
         self._limits = BatchLimits(options.batch_messages, options.batch_bytes, options.tail_keep)
-        self._copier = Copier(archive, self.counters, self._limits, now_ms, bucket)
+        self._copier = Copier(archive, self.counters, self.health, self._limits, now_ms, bucket)
         self._is_open = False
         self._has_more = False
         self._logged: set[str] = set()
@@ -151,31 +155,10 @@ class Archiver:
             if replica is not None and replica.leads:
                 yield led.reported_backlog
 
-    def health(self) -> ArchiveView:
-        """The archive's health, for administrators."""
-        counters = self.counters
-        cause, reason = counters.cause, counters.reason
-        # Before `late`: the messages of these contexts stay pending until the rows are restored.
-        if not cause and (lost := self.lost_contexts):
-            cause = "hole"
-            reason = (
-                f"The archive lost trimmed messages of {lost} contexts, which the log names:"
-                " restore its rows from a backup."
-            )
-        if not cause and counters.is_late:
-            cause = "late"
-            reason = (
-                "Messages arrive faster than Postgres accepts them: more than"
-                f" {self._options.lag_warn_bytes} bytes are pending."
-            )
+    def lag(self) -> ArchiveView:
+        """The backlog, for administrators."""
         return ArchiveView(
-            is_healthy=not cause,
-            is_late=counters.is_late,
-            cause=cause,
-            reason=reason,
-            lag_messages=self.lag_messages,
-            lag_bytes=self.lag_bytes,
-            lag_s=round(self.lag_s, 3),
+            self.counters.is_late, self.lag_messages, self.lag_bytes, round(self.lag_s, 3)
         )
 
     # --- the loop -----------------------------------------------------------------------------
@@ -187,16 +170,29 @@ class Archiver:
                 began = self._loop.time()
                 try:
                     self._has_more = await self._round()
+                    if not self._has_more:
+                        await self._wait(began + self._options.flush_s)
                 except Exception as error:
                     await self._fail(as_archive_error(error))
-                else:
-                    if not self._has_more:
-                        await asyncio.sleep(
-                            max(0.0, began + self._options.flush_s - self._loop.time())
-                        )
         finally:
             await self._end_turns()
             await self._archive.close()
+
+    async def _wait(self, until: float) -> None:
+        """Wait for the next round. A long flush interval does not delay the pings."""
+        while until - self._loop.time() > PING_S:
+            await asyncio.sleep(PING_S)
+            if await self._has_new_uri():
+                return
+            await self._archive.ping()
+        await asyncio.sleep(max(0.0, until - self._loop.time()))
+
+    async def _has_new_uri(self) -> bool:
+        """Whether the file with the URI has changed. The next round then connects at once."""
+        if has_changed := self._secret.has_changed():
+            await self._end_turns()
+            self._is_open, self._retry_at = False, 0.0
+        return has_changed
 
     async def _fail(self, error: ArchiveError) -> None:
         self._count(error)
@@ -209,8 +205,7 @@ class Archiver:
         await asyncio.sleep(min(pause_s, COUNT_EVERY_S))
 
     def _count(self, error: ArchiveError) -> None:
-        counters = self.counters
-        counters.failures[error.cause] = counters.failures.get(error.cause, 0) + 1
+        self.health.count(error.cause)
         if str(error) not in self._logged:
             if len(self._logged) >= LOGGED_MAX:
                 self._logged.clear()
@@ -218,7 +213,7 @@ class Archiver:
             logger.warning(
                 "copying to the archive failed: %s", error, extra={"event": "archive_failed"}
             )
-        counters.is_healthy, counters.cause, counters.reason = False, error.cause, str(error)
+        self.health.set_failing(error.cause, str(error))
 
     async def _end_turns(self) -> None:
         for task in self._turns.values():
@@ -234,6 +229,7 @@ class Archiver:
         shard.
         """
         led = await self._find_led()
+        await self._has_new_uri()
         if (left_s := self._retry_at - self._loop.time()) > 0:
             await asyncio.sleep(min(left_s, COUNT_EVERY_S))
             return True
@@ -264,10 +260,28 @@ class Archiver:
         # Messages about solved problems may be logged again.
         self._logged.intersection_update({retry.reason for retry in self._retries.values()})
         if not self._retries:
-            if not self.counters.is_healthy:
-                logger.info("the archive is connected", extra={"event": "archive_connected"})
-            self.counters.is_healthy, self.counters.cause, self.counters.reason = True, "", ""
+            self._note_success()
         return any(turn.has_more for turn in ended.values())
+
+    def _note_success(self) -> None:
+        """Postgres works, so only lost messages or the lag make the archive unhealthy."""
+        if self.health.view.cause not in ("", "hole", "late"):
+            logger.info("the archive is connected", extra={"event": "archive_connected"})
+        # Before `late`: the messages of these contexts stay pending until the rows are restored.
+        if lost := self.lost_contexts:
+            self.health.set_failing(
+                "hole",
+                f"The archive lost trimmed messages of {lost} contexts, which the log names:"
+                " restore its rows from a backup.",
+            )
+        elif self.counters.is_late:
+            self.health.set_failing(
+                "late",
+                "Messages arrive faster than Postgres accepts them: more than"
+                f" {self._options.lag_warn_bytes} bytes are pending.",
+            )
+        else:
+            self.health.set_healthy()
 
     def _begin_turns(self, led: dict[int, Replica]) -> None:
         for shard in self._retries.keys() - led.keys():

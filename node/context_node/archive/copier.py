@@ -22,6 +22,7 @@ from context_node.contexts.api.errors import ApiError, Unprocessable, accepted
 from context_node.contexts.shard.commands import Archived, NoteArchived, UseArchive
 from context_node.contexts.shard.context import Context, archived_upto
 from context_node.contexts.shard.file_state import split_chunks
+from context_node.health.services import ServiceHealth
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.files.files import PIECE_BYTES, Span, is_corrupt_file, read_content
@@ -56,13 +57,7 @@ class ArchiveCounters:
     trimmed: int = 0
     batches: int = 0
     erased: int = 0
-    failures: dict[str, int] = field(default_factory=dict)
-    """Failed turns, by cause."""
-    is_healthy: bool = False
     is_late: bool = False
-    cause: str = "connecting"
-    """Cause of the last failure, empty if the last turn succeeded."""
-    reason: str = "It has not been connected yet."
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +123,7 @@ class Copier:
         self,
         archive: Postgres,
         counters: ArchiveCounters,
+        health: ServiceHealth,
         limits: BatchLimits,
         now_ms: Callable[[], int],
         bucket: Destination | None = None,
@@ -135,6 +131,7 @@ class Copier:
         self.archive_id = ""
         self.counters = counters
         self._bucket = bucket
+        self._health = health
         self._archive, self._limits, self._now_ms = archive, limits, now_ms
         self._policies: tuple[int, str, list[tuple[str, int, bytes]]] = (0, "", [])
         """The policies copied last: term, archive and rows."""
@@ -249,7 +246,7 @@ class Copier:
     ) -> None:
         """Copy messages that the nodes still have again. Contexts that lack trimmed messages are
         neither copied nor trimmed any more."""
-        self.counters.failures[error.cause] = self.counters.failures.get(error.cause, 0) + 1
+        self._health.count(error.cause)
         if not error.held.keys() <= led.lost.keys():
             logger.error("%s", error, extra={"event": "archive_messages_missing"})
         led.files.clear()  # The archive may have lost files too.

@@ -122,8 +122,11 @@ class Postgres:
             await asyncio.sleep(0)
 
     async def ping(self) -> None:
-        """Check that Postgres responds. Raises `ArchiveError`."""
+        """Check that Postgres responds and accepts the login. Raises `ArchiveError`."""
         with archive_errors():
+            if self._pool is not None:
+                # An open connection keeps working after a change of the password.
+                await self._pool.expire_connections()
             async with self._connection() as connection:
                 await connection.execute("SELECT 1")
 

@@ -11,13 +11,13 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 from obstore import exceptions
 from obstore.store import LocalStore, from_url
 
-from context_node.backup.errors import BackupError, BackupFailed, BackupRefused
+from context_node.backup.errors import AccessDenied, BackupError, BackupFailed, BackupRefused
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta
@@ -73,6 +73,11 @@ class Destination:
         self._later_store = store
         self._secrets = secrets
 
+    def adopt(self, other: "Destination") -> None:
+        """Send further requests as `other` does, which has the same URL and newer credentials."""
+        self._store, self._later_store = other._store, other._later_store
+        self._secrets = tuple({*self._secrets, *other._secrets})
+
     async def put(self, path: str, data: bytes) -> None:
         """Write a file, durably, and whole or not at all."""
         with self._errors(f"write {path} to"):
@@ -122,7 +127,7 @@ class Destination:
             error,
             exceptions.PermissionDeniedError | exceptions.UnauthenticatedError | PermissionError,
         ) or re.search(r"status code: 40[13]|Permission denied", reason):
-            return BackupRefused(f"{what}: access is denied; check the credentials. {reason}")
+            return AccessDenied(f"{what}: access is denied; check the credentials. {reason}")
         if re.search(r"NoSuchBucket|ContainerNotFound", reason):
             return BackupRefused(f"{what}: the bucket does not exist; create it first.")
         if "invalid peer certificate" in str(error).lower() or "InvalidCertificate" in str(error):
@@ -167,12 +172,17 @@ class Folder(Destination):
 
 
 def open_destination(
-    url: str, environment: Mapping[str, str], *, create: bool = False
+    url: str,
+    environment: Mapping[str, str],
+    *,
+    create: bool = False,
+    credentials: Mapping[str, str] | None = None,
 ) -> Destination:
     """Open a folder, or an `s3://`, `gs://` or `az://` URL. `create` makes a missing folder.
 
     obstore reads credentials and endpoints from the environment of the process, which
-    `environment` must be. Raises `BackupRefused`.
+    `environment` must be. `credentials` replace its variables of the same names. Raises
+    `BackupRefused`.
     """
     scheme, is_url, rest = url.partition("://")
     is_folder = scheme == "file" if is_url else not _MISTYPED.match(url)
@@ -183,6 +193,8 @@ def open_destination(
             "A destination is a folder, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or"
             " az://CONTAINER/PREFIX. Credentials and the endpoint come from the environment."
         )
+    credentials = credentials or {}
+    environment = {**environment, **credentials}
     secrets = tuple(
         value
         for name, value in environment.items()
@@ -190,13 +202,30 @@ def open_destination(
     )
     try:
         options = _client_options(environment)
+        config: Any = {name: value for name, value in credentials.items() if _is_known(url, name)}
         store, first = (
-            from_url(url.rstrip("/"), client_options=options, retry_config=_retries(seconds))
+            from_url(
+                url.rstrip("/"),
+                config=config,
+                client_options=options,
+                retry_config=_retries(seconds),
+            )
             for seconds in (RETRY_S, FIRST_RETRY_S)
         )
     except (exceptions.BaseError, OSError, ValueError) as error:
         raise BackupRefused(f"Cannot use {url}: {_reason(error, secrets)}") from None
     return Destination(store, url, secrets, first)
+
+
+def _is_known(url: str, variable: str) -> bool:
+    """Whether the store has this setting. obstore ignores other variables of the environment, but
+    refuses them as arguments."""
+    config: Any = {variable: ""}
+    try:
+        from_url(url, config=config)
+    except exceptions.BaseError as error:
+        return not isinstance(error, exceptions.UnknownConfigurationKeyError)
+    return True
 
 
 def _info(meta: "ObjectMeta") -> FileInfo:

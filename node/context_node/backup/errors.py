@@ -13,5 +13,9 @@ class BackupRefused(BackupError):
     """A repeat will not help."""
 
 
+class AccessDenied(BackupRefused):
+    """The credentials are missing or wrong, or lack a permission."""
+
+
 class BackupDamaged(BackupRefused):
     """A file of a backup is missing, or its content is wrong."""

@@ -34,6 +34,7 @@ from context_node.contexts.shard.cluster_state import (
     SetReplication,
 )
 from context_node.health.cluster_view import ArchiveView, NodePolicies
+from context_node.health.services import ServiceView
 from context_node.replication.shards import NotShardLeader
 from context_node.storage.state.rows import StateDigest
 
@@ -112,6 +113,7 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     last_backup: BackupRecord | None = None
     unreachable_s: dict[int, float] = {}
     """See `MembersWatch.unreachable_s`."""
+    services: dict[str, ServiceView] = {}
 
 
 AdminCommand = MarkNode | SetReplication | RaiseLevel | AdvanceEpoch

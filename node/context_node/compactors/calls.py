@@ -164,7 +164,8 @@ def check_status(status: int, data: bytes, advices: Mapping[int, str] | None = N
         )
         text = f"The endpoint responded with status {status}{code and f' ({code})'}"
         is_refused = status in _REFUSALS or (status == 500 and _TOO_LONG.search(data))
-        raise (Refused if is_refused else RunError)("status", f"{text}{advice and f'; {advice}'}.")
+        cause = "login" if status in (401, 403) else "status"
+        raise (Refused if is_refused else RunError)(cause, f"{text}{advice and f'; {advice}'}.")
 
 
 _REFUSALS = (400, 413, 422)

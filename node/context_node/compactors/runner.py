@@ -3,7 +3,8 @@
 A context has at most one run at a time, and the node at most `compactions_max` in all. A free slot
 goes to the tenant with the fewest runs. A failed run changes nothing in the window; the next one
 begins after a pause that grows with each failure. If a configuration keeps failing for a tenant,
-that tenant's runs of it stop, and are tried again one at a time (`Circuits`).
+that tenant's runs of it stop, and are tried again one at a time (`Circuits`). Summaries then count
+as not healthy. A new key or a change of the policy ends the pause.
 """
 
 import asyncio
@@ -39,6 +40,8 @@ from context_node.contexts.api.errors import (
 from context_node.contexts.api.requests import Compact, NewMessage
 from context_node.contexts.api.results import Rewritten
 from context_node.contexts.compaction.compactors import Compactor, Plugin, Summarize, Webhook
+from context_node.health.services import HEALTHY, ServiceHealth
+from context_node.security.files import WatchedSecret
 
 logger = logging.getLogger("contextstore.compactors")
 
@@ -46,6 +49,10 @@ LOOK_S = 0.25
 """Longest time between looks at the waiting contexts."""
 
 BACKOFF_MAX_S = 600.0
+
+KEY_BACKOFF_MAX_S = 20.0
+"""The same after a missing or refused key. A context's pause is stored in the log, where a new key
+cannot end it. So it is short, and the circuit limits the calls."""
 
 PAUSED_MS = 5_000
 """Time until a context is looked at again whose endpoint has all its slots in use, or keeps
@@ -57,6 +64,13 @@ WRITE_TRIES, WRITE_PAUSE_S = 5, 0.5
 WORKING_S = 900.0
 """Time after a policy's last success in which a refusal is blamed on the context alone. Later the
 policy shows it too: providers also respond with 400 to wrong parameters, or without credit."""
+
+REFUSED_CONTEXTS_MIN = 3
+"""Summaries are not healthy if a configuration has refused this many contexts, and has accepted
+none, for `WORKING_S`."""
+
+REVIEW_S = 1.0
+"""Interval between looks at the failing configurations."""
 
 STOP_S = 2.0
 """Longest time for which a run delays the end of its node."""
@@ -73,8 +87,24 @@ class CompactorCounters:
     done: int = 0
     seconds: float = 0.0
     """Total duration of all runs."""
-    failures: dict[str, int] = field(default_factory=dict)
-    """Failed runs, by cause."""
+
+
+@dataclass(slots=True)
+class _Failing:
+    """A configuration of a tenant that has had no success since `since_s`."""
+
+    policy: str
+    compactor: Compactor
+    key: WatchedSecret
+    error: RunError
+    since_s: float
+    last_s: float
+    refused: set[str] = field(default_factory=set)
+    """Ids of contexts that it has refused, at most `REFUSED_CONTEXTS_MIN`."""
+
+    @property
+    def refuses_all(self) -> bool:
+        return len(self.refused) >= REFUSED_CONTEXTS_MIN and self.last_s - self.since_s >= WORKING_S
 
 
 class Compactors:
@@ -94,6 +124,8 @@ class Compactors:
     ) -> None:
         self.counters = CompactorCounters()
         self.circuits = Circuits()
+        self.health = ServiceHealth(HEALTHY)
+        self._failing: dict[Hashable, _Failing] = {}
         self._runs = runs
         self._compact = compact
         self._with_files = with_files
@@ -118,6 +150,7 @@ class Compactors:
         """Begin runs until cancelled."""
         try:
             async with asyncio.TaskGroup() as group:
+                group.create_task(self._keep_reviewing(), name="failing compactors")
                 while True:
                     keys = self._candidates()
                     for key in keys:
@@ -130,6 +163,28 @@ class Compactors:
                         await self._runs.due.changed(LOOK_S)
         finally:
             await self._calls.close()
+
+    async def _keep_reviewing(self) -> None:
+        """Forget the failures that no longer matter, and set the health from the others."""
+        while True:
+            for config, one in list(self._failing.items()):
+                if (
+                    one.key.has_changed()
+                    or not self._runs.is_current(one.policy, one.compactor)
+                    or self._loop.time() > one.last_s + FORGOTTEN_S
+                ):
+                    self._forget(config)
+            for config, one in self._failing.items():
+                if self.circuits.is_open(config) or one.refuses_all:
+                    self.health.set_failing(one.error.cause, f"Policy {one.policy}: {one.error}")
+                    break
+            else:
+                self.health.set_healthy()
+            await asyncio.sleep(REVIEW_S)
+
+    def _forget(self, config: Hashable) -> None:
+        self._failing.pop(config, None)
+        self.circuits.note(config, self._loop.time(), has_failed=False)
 
     def _candidates(self) -> list[Key]:
         """The contexts that may get a free slot, in order: by their tenant's number of runs, then
@@ -191,6 +246,7 @@ class Compactors:
 
     async def _finish(self, run: CompactorRun) -> None:
         config = self._tenant_of(run.context_id), repr(run.compactor)
+        key = self._watch_key(run.compactor)
         limit_s = run.compactor.timeout_s
         late = f"There was no response within {limit_s:g} s (`timeout_s`)."
         try:
@@ -206,15 +262,32 @@ class Compactors:
                     run.policy,
                     extra={"event": "compactor_paused", "policy": run.policy},
                 )
+            if error.blames_endpoint or isinstance(error, Refused):
+                self._note_failing(config, run, key, error)
             await self._fail(run, error)
         except Exception as error:
             _log_unexpected(error)
             await self._fail(run, RunError("unexpected", "Internal error; see the node's log."))
         else:
-            self.circuits.note(config, self._loop.time(), has_failed=False)
+            self._forget(config)
             self._works_until_s[run.policy] = self._loop.time() + WORKING_S
             self.counters.done += 1
             self._runs.finish(run)
+
+    def _watch_key(self, compactor: Compactor) -> WatchedSecret:
+        folder = self._options.compactor_keys_dir
+        name = compactor.key if isinstance(compactor, Summarize | Webhook) else None
+        return WatchedSecret(folder / name if folder and name else None)
+
+    def _note_failing(
+        self, config: Hashable, run: CompactorRun, key: WatchedSecret, error: RunError
+    ) -> None:
+        now_s = self._loop.time()
+        first = _Failing(run.policy, run.compactor, key, error, now_s, now_s)
+        failing = self._failing.setdefault(config, first)
+        failing.error, failing.last_s = error, now_s
+        if isinstance(error, Refused) and len(failing.refused) < REFUSED_CONTEXTS_MIN:
+            failing.refused.add(run.context_id)
 
     async def _replacement(self, run: CompactorRun) -> list[NewMessage]:
         match run.compactor:
@@ -260,8 +333,7 @@ class Compactors:
                 raise RunError("refused", error.message) from None
 
     async def _fail(self, run: CompactorRun, error: RunError) -> None:
-        counters = self.counters
-        counters.failures[error.cause] = counters.failures.get(error.cause, 0) + 1
+        self.health.count(error.cause)
         logger.warning(
             "a compaction failed: %s",
             error,
@@ -273,7 +345,8 @@ class Compactors:
                 "reason": str(error),
             },
         )
-        backoff = Backoff(self._options.backoff_s, BACKOFF_MAX_S)
+        max_s = KEY_BACKOFF_MAX_S if error.cause in ("login", "key") else BACKOFF_MAX_S
+        backoff = Backoff(self._options.backoff_s, max_s)
         pause_ms = round(1000 * backoff.pause_s(run.failures, self._jitter()))
         works = self._loop.time() < self._works_until_s.get(run.policy, 0)
         blames_policy = error.blames_endpoint or (isinstance(error, Refused) and not works)
@@ -341,6 +414,10 @@ class Circuits:
             return False
         circuit.until_s = now_s + CIRCUIT_BACKOFF.pause_s(circuit.failures - FAILURES_MAX)
         return circuit.failures == FAILURES_MAX
+
+    def is_open(self, config: Hashable) -> bool:
+        """Whether a configuration is paused, or tried with single calls."""
+        return config in self._failing and self._failing[config].failures >= FAILURES_MAX
 
     def open_count(self, now_s: float) -> int:
         """Number of configurations that are not used now."""

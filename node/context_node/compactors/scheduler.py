@@ -264,13 +264,18 @@ class Scheduler:
         found = {}
         for name, error in self._errors.items():
             is_waiting = self.due.get(error.key) is not None
-            if (is_waiting or error.at_ms > self._now_ms() - FAILURE_MS) and any(
-                policy.strategy.compactor == error.compactor
-                for replica in self._shards.all()
-                if (policy := replica.machine.policies.get(name)) and not policy.record.deleted
-            ):
+            is_recent = is_waiting or error.at_ms > self._now_ms() - FAILURE_MS
+            if is_recent and self.is_current(name, error.compactor):
                 found[name] = error.text
         return found
+
+    def is_current(self, name: str, compactor: Compactor) -> bool:
+        """Whether the policy of this name still exists, and has this compactor."""
+        return any(
+            policy.strategy.compactor == compactor
+            for replica in self._shards.all()
+            if (policy := replica.machine.policies.get(name)) and not policy.record.deleted
+        )
 
     async def take(self, request: TakeRanges) -> list[TakenRange]:
         """Reserve the ranges that are ready for a worker now, at most `request.limit`."""

@@ -613,6 +613,11 @@ class Settings:
         "`az://…`, or `file:///FOLDER` that all nodes share. Credentials come from the "
         "environment, as for backups. If not set, files stay on the nodes' disks",
     )
+    files_credentials_dir: Path | None = setting(
+        None, group=STORAGE,
+        reason="folder with the credentials for `files_url`: one file for each environment "
+        "variable, such as `AWS_SECRET_ACCESS_KEY`. A change of the files needs no restart",
+    )
 
     compactors: CompactorOptions = nested(CompactorOptions)
     embeddings: EmbeddingOptions = nested(EmbeddingOptions, "embeddings_")

@@ -49,12 +49,7 @@ class Embeddings:
         assert options.model is not None
         self._model = Model(options.model, options)
         self._store = VectorStore(data_dir)
-        self.indexer = Indexer(options.model, self._model, self._store, shards, histories, jitter)
-
-    @property
-    def is_available(self) -> bool:
-        """Whether the model has responded since its last failure."""
-        return bool(self._model.fingerprint)
+        self.indexer = Indexer(options, self._model, self._store, shards, histories, jitter)
 
     async def related(
         self, context_id: str, meta: ContextMeta, branch: Branch, text: str, wait_s: float = inf

@@ -21,6 +21,7 @@ import apsw
 
 from context_node.backoff import Backoff
 from context_node.compactors.calls import RunError
+from context_node.config.settings import EmbeddingOptions
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.shard.branches import Lineage, ancestor_id
 from context_node.contexts.shard.context import BodyRow, Context, ContextMeta, read_meta
@@ -28,10 +29,12 @@ from context_node.contexts.shard.shard_state import Event
 from context_node.contexts.window.ranges import Range
 from context_node.embeddings.model import Model, is_same_model, model_input
 from context_node.embeddings.store import EmbeddingCounters, Progress, Row, VectorStore
+from context_node.health.services import ServiceHealth
 from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import shard_for
+from context_node.security.files import WatchedSecret
 from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
 
@@ -99,7 +102,7 @@ class Indexer:
 
     def __init__(
         self,
-        name: str,
+        options: EmbeddingOptions,
         model: Model,
         store: VectorStore,
         shards: ShardDirectory,
@@ -107,7 +110,9 @@ class Indexer:
         jitter: Callable[[], float],
     ) -> None:
         self.counters = EmbeddingCounters()
-        self._name = name
+        self.health = ServiceHealth()
+        self._name = options.model or ""
+        self._key = WatchedSecret(options.key_file)
         self._model = model
         self._store = store
         self._shards = shards
@@ -183,19 +188,19 @@ class Indexer:
             return None
         return None if replica.machine.restore.is_running else replica
 
-    def _failed(self, error: Exception) -> None:
-        """Count and log an error. Not even an unexpected one stops the node."""
+    def _failed(self, error: Exception) -> RunError:
+        """Count and log an error, and return it. Not even an unexpected one stops the node."""
         if not isinstance(error, RunError):
             # Only the location and the type: the message may quote a conversation.
             where = "".join(traceback.format_tb(error.__traceback__))
             error = RunError("unexpected", f"{type(error).__name__}\n{where}")
-        failures = self.counters.failures
-        failures[error.cause] = failures.get(error.cause, 0) + 1
+        self.health.count(error.cause)
         logger.warning(
             "embeddings failed, so keywords serve: %s",
             error,
             extra={"event": "embedding_failed", "cause": error.cause, "reason": str(error)},
         )
+        return error
 
     # --- embedding ----------------------------------------------------------------------------
 
@@ -204,7 +209,7 @@ class Indexer:
         while True:
             try:
                 is_old = self._loop.time() > probed_s + PROBE_S and model.is_used
-                if not model.fingerprint or model.is_suspect or is_old:
+                if self._key.has_changed() or not model.fingerprint or model.is_suspect or is_old:
                     await self._adopt(await model.probe())
                     probed_s = self._loop.time()
                 if len(self._queue) < QUEUED_MAX // 2 and await self._scan():
@@ -218,10 +223,12 @@ class Indexer:
                 if self._queue:
                     await self._embed_batch()
                     retry = 0
+                self.health.set_healthy()
             except Exception as error:
                 model.suspend()
-                self._failed(error)
-                await asyncio.sleep(BACKOFF.pause_s(retry, self._jitter()))
+                failure = self._failed(error)
+                self.health.set_failing(failure.cause, str(failure).partition("\n")[0])
+                await self._key.wait(BACKOFF.pause_s(retry, self._jitter()))
                 retry += 1
 
     async def _adopt(self, fingerprint: bytes) -> None:

@@ -8,7 +8,7 @@ repeated. Deleted bytes leave the file and its WAL before `delete` returns.
 import json
 import os
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple, cast
 
@@ -44,8 +44,6 @@ class EmbeddingCounters:
     """Messages that the model has embedded."""
     fallbacks: int = 0
     """Queries that only keywords served."""
-    failures: dict[str, int] = field(default_factory=dict)
-    """By cause."""
 
 
 class Progress(NamedTuple):

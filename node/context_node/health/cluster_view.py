@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.health.conditions import NodeCondition
+from context_node.health.services import ServiceView
 from context_node.placement.machines import can_replace
 from context_node.placement.model import ClusterInfo, NodeInfo, ReplicaInfo, ShardInfo
 
@@ -53,16 +54,11 @@ class ShardView(msgspec.Struct, frozen=True):
 
 
 class ArchiveView(msgspec.Struct, frozen=True):
-    """The archive, of one node or of all nodes together. It is not healthy if Postgres does not
-    accept messages, or if it `is_late`: more than `archive_lag_warn_bytes` are pending. `cause` is
-    one word, as in `contextstore_archive_failures_total{cause}`, or `connecting` or `late`; it is
-    empty while the archive is healthy. `reason` is a sentence. The lag counts pending messages,
-    their bytes and the age of the oldest in seconds, for the shards that the node leads."""
+    """The lag of the archive, of one node or of all nodes together: pending messages, their bytes
+    and the age of the oldest in seconds, for the shards that the node leads. `is_late`: more than
+    `archive_lag_warn_bytes` are pending."""
 
-    is_healthy: bool
     is_late: bool
-    cause: str
-    reason: str
     lag_messages: int
     lag_bytes: int
     lag_s: float
@@ -88,7 +84,8 @@ class NodeView(msgspec.Struct, frozen=True):
     `conditions`: what is wrong with it, by name (docs/operating/troubleshooting.md). `reason`: why
     it is not ready or cannot be reached. `certificate_expires_at`: when the first of its
     certificates expires. `machine`: its setting of that name. `unreachable_s`: for how long no node
-    has reached it, without the time in which the system group had no leader."""
+    has reached it, without the time in which the system group had no leader. `services`: the
+    outside services that it has, of `files`, `archive`, `embeddings` and `summaries`."""
 
     number: int
     name: str
@@ -113,6 +110,7 @@ class NodeView(msgspec.Struct, frozen=True):
     certificate_expires_at: str | None = None
     machine: str = ""
     unreachable_s: float = 0.0
+    services: dict[str, ServiceView] = {}
 
 
 class ClusterView(msgspec.Struct, frozen=True):
@@ -121,7 +119,7 @@ class ClusterView(msgspec.Struct, frozen=True):
     `headline` says whether the cluster serves, and what is wrong. `runbook`: the sections of the
     page `/runbook` that help, the worst condition first. `last_backup` is null if there was
     none. `is_restoring`: the restore of a backup has begun and is not complete, so requests for
-    contexts get 503."""
+    contexts get 503. `services` has the worst state that a node reports of each outside service."""
 
     cluster_id: str
     node: int
@@ -139,6 +137,7 @@ class ClusterView(msgspec.Struct, frozen=True):
     runbook: tuple[str, ...] = ()
     last_backup: BackupView | None = None
     is_restoring: bool = False
+    services: dict[str, ServiceView] = {}
 
     def node_name(self, number: int) -> str:
         """The name of a node; its number if it is no longer a member."""
@@ -160,6 +159,7 @@ class SelfView(msgspec.Struct, frozen=True):
     reason: str
     version: str
     archive: ArchiveView | None = None
+    services: dict[str, ServiceView] = {}
 
 
 class NodePolicies(msgspec.Struct, frozen=True):

@@ -40,8 +40,6 @@ class NodeCondition(StrEnum):
     DISK_SLOW = "disk_slow"
     OVERLOADED = "overloaded"
     """It refuses requests because a limit was reached."""
-    COMPACTOR_PAUSED = "compactor_paused"
-    """An endpoint of its policies keeps failing and is not called."""
     CLOCK_SKEW = "clock_skew"
     """Its clock differs from those of most nodes."""
     FUTURE_TIMESTAMPS = "future_timestamps"
@@ -92,7 +90,6 @@ RUNBOOK = {
     NodeCondition.DISK_LOW: "a-disk-is-nearly-full",
     NodeCondition.DISK_SLOW: "a-disk-is-slow",
     NodeCondition.OVERLOADED: "a-node-is-overloaded",
-    NodeCondition.COMPACTOR_PAUSED: "summaries-or-webhooks-fail",
     NodeCondition.CLOCK_SKEW: "a-clock-is-skewed",
     NodeCondition.FUTURE_TIMESTAMPS: "timestamps-are-in-the-future",
     NodeCondition.CERTIFICATE_EXPIRING: "a-certificate-expires-soon",
@@ -100,9 +97,8 @@ RUNBOOK = {
 }
 """The section of the runbook for each condition. Every node serves the page at `/runbook`."""
 
-QUORUM_LOST, ARCHIVE, RESTORING, UNDER_REPLICATED = (
+QUORUM_LOST, RESTORING, UNDER_REPLICATED = (
     "shards-have-lost-their-quorum",
-    "the-archive-is-not-healthy",
     "a-restore-is-not-complete",
     "shards-are-under-replicated",
 )

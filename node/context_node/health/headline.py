@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from context_node.health import conditions
 from context_node.health.cluster_view import ClusterView, NodeView
 from context_node.health.conditions import ABSENT, MISSING, RUNBOOK, NodeCondition
+from context_node.health.services import SERVICE_RUNBOOK, OutsideService
 from context_node.placement.planner import largest_odd
 
 _PHRASES: Mapping[NodeCondition, tuple[str, str]] = {
@@ -31,10 +32,6 @@ _PHRASES: Mapping[NodeCondition, tuple[str, str]] = {
     NodeCondition.DISK_LOW: ("the disk of {} is nearly full", "the disks of {} are nearly full"),
     NodeCondition.DISK_SLOW: ("the disk of {} is slow", "the disks of {} are slow"),
     NodeCondition.OVERLOADED: ("{} is overloaded", "{} are overloaded"),
-    NodeCondition.COMPACTOR_PAUSED: (
-        "summaries or webhooks fail on {}",
-        "summaries or webhooks fail on {}",
-    ),
     NodeCondition.CLOCK_SKEW: ("the clock of {} is skewed", "the clocks of {} are skewed"),
     NodeCondition.FUTURE_TIMESTAMPS: ("timestamps on {} are in the future",) * 2,
     NodeCondition.CERTIFICATE_EXPIRING: ("the certificate of {} {}", "the certificates of {} {}"),
@@ -44,6 +41,13 @@ _PHRASES: Mapping[NodeCondition, tuple[str, str]] = {
     ),
 }
 """For one node, and for several."""
+
+_SERVICE_PHRASES = {
+    OutsideService.FILES: "the bucket of files is not healthy",
+    OutsideService.ARCHIVE: "the archive is not healthy",
+    OutsideService.EMBEDDINGS: "embeddings fail",
+    OutsideService.SUMMARIES: "summaries or webhooks fail",
+}
 
 _ARCHIVE_PHRASES = {
     "late": "the archive is late",
@@ -56,14 +60,14 @@ _ARCHIVE_PHRASES = {
     "other_archive": "the archive lacks the trimmed messages",
     "hole": "the archive lacks trimmed messages",
     "not_everywhere": "some nodes have no archive",
-    **dict.fromkeys(("unreachable", "stopped", "connecting"), "the archive is unreachable"),
+    **dict.fromkeys(("unreachable", "stopped"), "the archive is unreachable"),
 }
-"""By `ArchiveView.cause`. Other causes need the whole reason, which is in the archive's line."""
+"""By `ServiceView.cause`. Other causes need the whole reason, which is in the archive's line."""
 
 
 def headline(view: ClusterView) -> str:
-    """Whether the cluster serves, what is wrong with its nodes and its archive, and how many
-    replicas its shards have."""
+    """Whether the cluster serves, what is wrong with its nodes and its outside services, and how
+    many replicas its shards have."""
     if not view.nodes:
         return "Not serving yet. This node waits for a cluster; its log says why."
     clauses = [_phrase(condition, nodes) for condition, nodes in _by_condition(view).items()]
@@ -71,8 +75,9 @@ def headline(view: ClusterView) -> str:
         clauses.append(f"{_names(starting)} {'is' if len(starting) == 1 else 'are'} starting")
     if _is_beginning(view):
         return f"Not serving yet. {'; '.join(clauses)}."
-    if view.archive is not None and not view.archive.is_healthy:
-        clauses.append(_ARCHIVE_PHRASES.get(view.archive.cause, "the archive is not healthy"))
+    for service in _failing(view):
+        by_cause = _ARCHIVE_PHRASES if service is OutsideService.ARCHIVE else {}
+        clauses.append(by_cause.get(view.services[service].cause, _SERVICE_PHRASES[service]))
     if view.is_restoring:
         clauses.append("the restore of a backup is not complete")
     if not clauses:
@@ -101,6 +106,10 @@ def _by_condition(view: ClusterView) -> dict[NodeCondition, list[NodeView]]:
         for condition in NodeCondition
     }
     return {condition: nodes for condition, nodes in found.items() if nodes}
+
+
+def _failing(view: ClusterView) -> list[OutsideService]:
+    return [one for one in OutsideService if one in view.services and view.services[one].is_failing]
 
 
 def _is_beginning(view: ClusterView) -> bool:
@@ -193,8 +202,7 @@ def sections(view: ClusterView) -> list[str]:
         return []
     found = [conditions.QUORUM_LOST] if view.shards_leaderless else []
     found += [RUNBOOK[condition] for condition in _by_condition(view)]
-    if view.archive is not None and not view.archive.is_healthy:
-        found.append(conditions.ARCHIVE)
+    found += [SERVICE_RUNBOOK[service] for service in _failing(view)]
     if view.is_restoring:
         found.append(conditions.RESTORING)
     is_under_replicated = view.shards_under_replicated > view.shards_leaderless

@@ -1,9 +1,41 @@
 """Files with keys or secrets, which are replaced while nodes read them."""
 
+import asyncio
 import os
 import stat
 import tempfile
 from pathlib import Path
+
+LOOK_S = 1.0
+"""Interval between looks at a secret that is waited for."""
+
+
+class WatchedSecret:
+    """Notices changes of the file, or the folder of files, with the credentials of an outside
+    service. Create it before the credentials are read. Without a path it never changes."""
+
+    def __init__(self, path: Path | None) -> None:
+        self._path = path
+        self._seen = self._fingerprints()
+
+    def has_changed(self) -> bool:
+        """Whether it has changed since the last call, or else since the constructor."""
+        before, self._seen = self._seen, self._fingerprints()
+        return before != self._seen
+
+    async def wait(self, timeout_s: float) -> None:
+        """Sleep until it `has_changed`, at most `timeout_s`."""
+        while timeout_s > 0 and not self.has_changed():
+            await asyncio.sleep(min(timeout_s, LOOK_S))
+            timeout_s -= LOOK_S
+
+    def _fingerprints(self) -> object:
+        if self._path is None:
+            return None
+        try:
+            return {path: fingerprint(path) for path in self._path.iterdir()}
+        except OSError:
+            return fingerprint(self._path)
 
 
 def replace_file(path: Path, content: bytes, like: os.stat_result | None = None) -> None:

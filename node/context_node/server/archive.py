@@ -10,6 +10,7 @@ from context_node.archive.cold import ColdReads
 from context_node.archive.connections import read_file, unchecked_hosts
 from context_node.archive.postgres import Postgres, PostgresOptions
 from context_node.config.settings import ArchiverOptions
+from context_node.health.services import OutsideService
 from context_node.server.metrics import Metrics, archive_metrics
 from context_node.server.node import Node
 from context_node.server.options import cache_shares
@@ -47,7 +48,8 @@ def connect_archive(node: Node, now_ms: Callable[[], int]) -> tuple[Archiver, Me
         lambda: node.store.cluster_id,
         cache_bytes=cache_shares(node.options.memory_bytes).archive,
     )
-    node.use_archive(cold, archiver.note, archiver.health)
+    node.use_archive(cold, archiver.note, archiver.lag)
+    node.services[OutsideService.ARCHIVE] = archiver.health
     return archiver, Metrics(lambda: archive_metrics(archiver, cold))
 
 

@@ -85,22 +85,14 @@ class HealthWatch:
 
     def __post_init__(self) -> None:
         self._refused: Callable[[], int] = lambda: 0
-        self._paused: Callable[[], int] = lambda: 0
         self._credentials: Iterable[Credentials] = ()
         self._recent_rejections, self._recent_pauses = Recent(), Recent()
         self._failed_since: dict[Replica, float] = {}
         self._logged: frozenset[tuple[str, str]] = frozenset()
 
-    def use(
-        self,
-        refused: Callable[[], int],
-        paused: Callable[[], int],
-        credentials: Iterable[Credentials],
-    ) -> None:
-        """`refused` returns the number of requests that a limit has refused since the start,
-        `paused` that of the policies' endpoints that are not called because they keep failing."""
+    def use(self, refused: Callable[[], int], credentials: Iterable[Credentials]) -> None:
+        """`refused` returns the number of requests that a limit has refused since the start."""
         self._refused = refused
-        self._paused = paused
         self._credentials = credentials
 
     # --- reports ------------------------------------------------------------------------------
@@ -120,7 +112,6 @@ class HealthWatch:
             NodeCondition.DISK_LOW: space.is_low and not store.has_full_disk,
             NodeCondition.DISK_SLOW: store.has_slow_disk,
             NodeCondition.OVERLOADED: self._recent_rejections.growth >= REJECTIONS_MIN,
-            NodeCondition.COMPACTOR_PAUSED: self._paused() > 0,
             NodeCondition.CLOCK_SKEW: NodeCondition.CLOCK_SKEW in compared,
             NodeCondition.FUTURE_TIMESTAMPS: self._has_future_times(),
             NodeCondition.MACHINE_MAJORITY: NodeCondition.MACHINE_MAJORITY in compared,

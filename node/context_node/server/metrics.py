@@ -18,6 +18,7 @@ from context_node.admission.rates import KeyCounts, KeyRates
 from context_node.compactors.runner import Compactors
 from context_node.compactors.scheduler import DueContexts
 from context_node.embeddings.store import EmbeddingCounters
+from context_node.health.services import OutsideService, ServiceHealth
 from context_node.http.middlewares import counter, gauge
 from context_node.replication.audit_log import erasure_counts
 from context_node.replication.shard_directory import ShardDirectory
@@ -56,6 +57,7 @@ def node_registry(
         yield from node_metrics(node)
         yield from shard_metrics(node.shards)
         yield from _health_metrics(node)
+        yield from _service_metrics(node.services)
         yield from _compactor_metrics(compactors, node.runs.due)
         yield from _key_metrics(keyring, node.admission.rates, node.shards)
         yield from _embedding_metrics(node.embeddings)
@@ -299,16 +301,27 @@ def _health_metrics(node: Node) -> Iterator[Metric]:
     )
 
 
+def _service_metrics(services: Mapping[OutsideService, ServiceHealth]) -> Iterator[Metric]:
+    """Metrics of the outside services that the node has."""
+    healthy = GaugeMetricFamily(
+        "contextstore_service_healthy", "1 while an outside service works.", labels=["service"]
+    )
+    failures = CounterMetricFamily(
+        "contextstore_service_failures",
+        "Failed calls of an outside service, by cause.",
+        labels=["service", "cause"],
+    )
+    for service, health in services.items():
+        healthy.add_metric([service], health.view.is_healthy)
+        for cause, count in sorted(health.failures.items()):
+            failures.add_metric([service, cause], count)
+    yield from (healthy, failures)
+
+
 def archive_metrics(archiver: "Archiver", cold: "ColdReads") -> Iterator[Metric]:
     """Metrics of a node's archiver, for the shards that the node leads, and of its reads of trimmed
     messages."""
     counters = archiver.counters
-    is_healthy = counters.is_healthy and not archiver.lost_contexts
-    yield gauge(
-        "archive_healthy",
-        "1 if the archiver's last round succeeded and no archived message is lost.",
-        int(is_healthy),
-    )
     yield gauge(
         "archive_lag_messages",
         "Messages that are not archived yet, of the shards that this node leads.",
@@ -333,9 +346,6 @@ def archive_metrics(archiver: "Archiver", cold: "ColdReads") -> Iterator[Metric]
         "archive_trimmed_messages",
         "Archived messages that were removed from the nodes.",
         counters.trimmed,
-    )
-    yield by_cause(
-        "archive_failures", "Failed rounds of the archiver, by cause.", counters.failures
     )
     yield counter(
         "archive_cold_reads",
@@ -366,7 +376,6 @@ def _compactor_metrics(compactors: Compactors, due: DueContexts) -> Iterator[Met
     )
     yield gauge("compactions_running", "Runs of compactors on this node.", counters.running)
     yield counter("compactions_done", "Runs that shortened a window.", counters.done)
-    yield by_cause("compactions_failed", "Runs without a result, by cause.", counters.failures)
     yield counter("compactions_seconds", "Total duration of all runs.", counters.seconds)
     yield gauge(
         "compactor_endpoints_paused",
@@ -429,14 +438,8 @@ def _embedding_metrics(embeddings: "Embeddings | None") -> Iterator[Metric]:
     """Metrics of the embedding model and of its queue. They are 0 on a node without a model."""
     counters = EmbeddingCounters() if embeddings is None else embeddings.indexer.counters
     queued = 0 if embeddings is None else embeddings.indexer.queued
-    yield gauge(
-        "embeddings_available",
-        "1 if the embedding model has responded since its last failure.",
-        embeddings is not None and embeddings.is_available,
-    )
     yield gauge("embeddings_queued", "Contexts that wait for vectors.", queued)
     yield counter("embeddings_done", "Messages that the model embedded.", counters.messages)
-    yield by_cause("embeddings_failed", "Failures of embedding, by cause.", counters.failures)
     yield counter(
         "embeddings_fallbacks",
         "Searches of a context that only keywords served.",

@@ -24,6 +24,7 @@ from context_node.contexts.shard.shard_state import Event
 from context_node.embeddings.store import remove_vectors
 from context_node.health.cluster_view import ArchiveView
 from context_node.health.conditions import NodeCondition
+from context_node.health.services import OutsideService, ServiceHealth
 from context_node.replication.engine import Engine
 from context_node.replication.maintenance.loop import Maintenance
 from context_node.replication.maintenance.scrub import Scrub
@@ -34,6 +35,7 @@ from context_node.server.health import HealthWatch
 from context_node.server.options import NodeOptions
 from context_node.server.recovery import Recovery
 from context_node.service.appends.deltas import OpenRevisions
+from context_node.service.files.bucket import BucketWatch
 from context_node.service.files.scrub import FileScrub
 from context_node.service.files.upkeep import FileMover, IdleUploads
 from context_node.service.history import Cold, HistoryReader
@@ -102,7 +104,9 @@ class Node:
         self._make_worker = make_worker
         self._maintenance_worker = make_worker(self._loop, "checkpoint")
         self._archive_note: Callable[[Replica, Event], None] | None = None
-        self._archive_health: Callable[[], ArchiveView | None] = lambda: None
+        self._archive_lag: Callable[[], ArchiveView | None] = lambda: None
+        self.services: dict[OutsideService, ServiceHealth] = {}
+        """The outside services in use. The caller adds those of the parts that it runs."""
         self.windows = WindowCache(options.window_cache_bytes)
         self.open_revisions = OpenRevisions()
         self.recalls = RecallCounts()
@@ -115,6 +119,8 @@ class Node:
         self.overview = self.admin or self._make_status()
         self.histories = HistoryReader()
         self.embeddings = self._make_embeddings()
+        if self.embeddings is not None:
+            self.services[OutsideService.EMBEDDINGS] = self.embeddings.indexer.health
         self.expiry = Expiry(
             self.shards,
             options.rules,
@@ -131,15 +137,19 @@ class Node:
         self.service = self._make_service()
         self.idle_uploads = IdleUploads(self.shards, self.clock.now_ms)
         self.file_scrub = FileScrub(self.shards, self.service.files, options.scrub, random_bytes)
-        self.file_mover = None
+        self.file_mover = self._bucket_watch = None
         if options.bucket is not None:
-            self.file_mover = FileMover(
+            mover = self.file_mover = FileMover(
                 self.shards,
                 options.bucket,
                 lambda: self.store.cluster_id,
                 self.clock.now_ms,
                 random_bytes,
             )
+            self._bucket_watch = BucketWatch(
+                options.bucket, options.files_credentials_dir, lambda: mover.error
+            )
+            self.services[OutsideService.FILES] = self._bucket_watch.health
         self._recovery = Recovery(self.store, self.cluster, self.health, options, now_ms)
 
     def _make_store(self) -> ReplicaStore:
@@ -214,7 +224,8 @@ class Node:
             version=self.options.version,
             revision=self.options.revision,
             ready=self.state.ready,
-            archive_health=lambda: self._archive_health(),
+            archive_lag=lambda: self._archive_lag(),
+            services=self.services,
             health=self.health.report,
         )
 
@@ -289,13 +300,13 @@ class Node:
         self,
         cold: Cold,
         note: Callable[[Replica, Event], None],
-        health: Callable[[], ArchiveView | None] = lambda: None,
+        lag: Callable[[], ArchiveView | None] = lambda: None,
     ) -> None:
         """Read trimmed messages from `cold`, and pass every event of every replica to `note` before
-        subscribers get it. `note` must be quick and must not raise. `health` is for reports."""
+        subscribers get it. `note` must be quick and must not raise. `lag` is for reports."""
         self.histories.cold = cold
         self._archive_note = note
-        self._archive_health = health
+        self._archive_lag = lag
 
     def conditions(self) -> list[tuple[str, str]]:
         """The conditions of all nodes as this one knows them, each with the node's name."""
@@ -318,6 +329,8 @@ class Node:
             if not self.options.cluster.renew_removed:
                 raise
             await self._open()
+        if self._bucket_watch is not None:
+            self._lasting_tasks.spawn(self._bucket_watch.run(), "bucket")
         if self.embeddings is not None:
             self._lasting_tasks.spawn(self.embeddings.indexer.run(), "embeddings")
         else:

@@ -17,13 +17,14 @@ from typing import NamedTuple
 import msgspec
 
 from context_node import __version__
-from context_node.backup.destination import Destination, open_destination
+from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupError
 from context_node.cluster.members import address
 from context_node.config.settings import MIB, ClusterOptions, Settings
 from context_node.contexts.shard.commands import NEWEST, Defaults, Rules
 from context_node.security.tls import Credentials
 from context_node.server.exits import CannotStart
+from context_node.service.files.bucket import open_bucket
 from context_node.service.preparation import defaults_for
 from context_node.storage.disk import REAL_DISK, DiskAccess
 from context_node.storage.sqlite import Synchronous
@@ -216,7 +217,10 @@ def _file_bucket(settings: Settings) -> Destination | None:
     """The object storage of files, if there is one. Raises CannotStart for an invalid URL."""
     if settings.files_url is None:
         return None
+    # Unusable credentials do not prevent a start. The node reports them, and waits for new ones.
+    with suppress(BackupError):
+        return open_bucket(settings.files_url, settings.files_credentials_dir)
     try:
-        return open_destination(settings.files_url, os.environ)
+        return open_bucket(settings.files_url, None)
     except BackupError as error:
         raise CannotStart(f"files_url: {error}") from error

@@ -40,6 +40,7 @@ from context_node.compactors.runner import Compactors
 from context_node.config.settings import Settings
 from context_node.contexts.api.errors import Overloaded, Unavailable
 from context_node.contexts.api.requests import ListContexts
+from context_node.health.services import OutsideService
 from context_node.http.app import build_app
 from context_node.http.server import HttpServer, serve
 from context_node.security.api_keys import KeyFileError, KeyRing, keys_from_environment
@@ -180,6 +181,7 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
         jitter=random.random,
         tenant_of=(lambda _: "") if keyring is None else keyring.tenant_of,
     )
+    node.services[OutsideService.SUMMARIES] = compactors.health
     http_api = build_http_api(node, keyring, secrets, archive_metrics, compactors)
     # Listen before the node is ready, so that probes find a live process and clients get the reason
     # for the wait.
@@ -191,7 +193,6 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
     tasks.spawn(watch_memory(options.memory_bytes, node.windows.release), "memory")
     node.health.use(
         lambda: server.environment.refused_overload,
-        compactors.paused_count,
         [one for one in (client_tls, peer_tls) if one is not None],
     )
     try:

@@ -18,7 +18,7 @@ from context_operator.credentials.context_keys import ContextKeyKeeper
 from context_operator.credentials.entries import Unusable, entries
 from context_operator.credentials.tls_keeper import TlsKeeper
 from context_operator.kube_client import KubeClient
-from context_operator.resources import embeddings, identity, names
+from context_operator.resources import buckets, embeddings, identity, names
 from context_operator.resources.spec import Cluster, Object
 
 
@@ -120,6 +120,7 @@ class CredentialKeeper:
             names.compactor_keys(name),
             *([postgres.secret_ref.name] if postgres is not None else []),
             *([entry.name] if (entry := embeddings.secret(cluster)) is not None else []),
+            *filter(None, [buckets.node_secret(cluster.spec.files.object_storage)]),
         ]
         found = [await self._get("Secret", cluster, one) or {} for one in mounted]
         keys = entries(found[0]).get(names.KEYS_FILE, "")

@@ -10,7 +10,7 @@ from typing import Any
 
 from context_node.health.cluster_view import NodeView
 from context_node.health.conditions import ABSENT
-from context_operator.planning import archive_health, health, machine_status, upgrade, wording
+from context_operator.planning import health, machine_status, service_health, upgrade, wording
 from context_operator.planning.observed import Desired, Observed, offers_tls
 from context_operator.planning.scaling import KEEPS_FACTOR, smallest_size
 from context_operator.planning.shortfall import SILENCE, find_shortfall
@@ -28,6 +28,7 @@ def build_status(
     ready = sum(pod.is_ready for pod in pods)
     fault = health.fault(cluster, observed, outcome)
     fault = machine_status.with_lost_machines(fault, cluster, desired, observed)
+    fault = fault or service_health.fault(cluster, observed)
     stall = health.stall(outcome)
     pending = health.pending(cluster, desired, observed, outcome)
     operation = _operation(cluster, outcome, pending, now)
@@ -57,7 +58,7 @@ def build_status(
                 (machine_status.KIND, *machine_status.condition(cluster, observed)),
                 ("Rebalancing", *_rebalancing(outcome)),
                 ("ScaleAllowed", *_scale_allowed(desired, observed, outcome)),
-                (archive_health.KIND, *archive_health.condition(cluster, observed)),
+                *service_health.conditions(cluster, observed),
                 ("BackupHealthy", *_backup_healthy(outcome)),
                 ("StorageResized", *_storage_resized(outcome)),
                 (upgrade.KIND, *upgrade.condition(cluster, desired, observed, now)),

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 
 from context_node.health import conditions
 from context_node.health.conditions import ABSENT, MISSING, RUNBOOK, NodeCondition
+from context_node.health.services import SERVICE_RUNBOOK, OutsideService
 
 Rule = dict[str, object]
 
@@ -135,8 +136,27 @@ CONDITION_ALERTS = {
         "The machine of {} holds a majority of some shards.",
     ),
 }
-"""Name, time, severity and summary of the alert for each condition. `COMPACTOR_PAUSED` has one for
-all nodes together: they call the same endpoints."""
+"""Name, time, severity and summary of the alert for each condition."""
+
+SERVICE_ALERTS = {
+    OutsideService.FILES: (
+        *("FilesNotHealthy", "2m", "critical"),
+        "The bucket of files fails: windows with files get 503.",
+    ),
+    OutsideService.ARCHIVE: (
+        *("ArchiveNotHealthy", "10m", "warning"),
+        "History is not copied to Postgres and accumulates on the nodes' disks.",
+    ),
+    OutsideService.EMBEDDINGS: (
+        *("EmbeddingsNotHealthy", "10m", "warning"),
+        "The embedding model fails: search and recall compare only words.",
+    ),
+    OutsideService.SUMMARIES: (
+        *("SummariesNotHealthy", "10m", "warning"),
+        "Summaries or webhooks keep failing: windows lose their oldest turns instead.",
+    ),
+}
+"""The same for each outside service. One alert covers all nodes: they call the same service."""
 
 
 def rules(runbook: str, target: Target | None = None) -> list[Rule]:
@@ -151,7 +171,7 @@ def rules(runbook: str, target: Target | None = None) -> list[Rule]:
     if target is not None:
         own = {"namespace": target.namespace, "context_cluster": target.name}
         recorded["labels"], labels = own, {**target.labels, **own}
-    groups = (_of_nodes, _of_shards, _of_requests, _of_copies)
+    groups = (_of_nodes, _of_shards, _of_requests, _of_services, _of_copies)
     found: list[Rule] = [
         {
             "alert": f"ContextStore{alert.name}",
@@ -277,33 +297,24 @@ def _of_requests(target: Target | None) -> Iterator[Alert]:
         "The key {{ $labels.key }} uses {{ $value | humanizePercentage }} of its storage limit.",
         "a-tenant-is-near-its-storage-limit",
     )
-    yield Alert(
-        "CompactorPaused",
-        f"{_highest(target, 'compactor_endpoints_paused')} > 0",
-        "10m",
-        "warning",
-        "Summaries or webhooks keep failing: windows lose their oldest turns instead.",
-        RUNBOOK[NodeCondition.COMPACTOR_PAUSED],
-    )
+
+
+def _of_services(target: Target | None) -> Iterator[Alert]:
+    for service, (name, after, severity, summary) in SERVICE_ALERTS.items():
+        healthy = _series(target, "service_healthy", f'service="{service}"')
+        expression = f"min by ({CLUSTER}) ({healthy}) == 0"
+        yield Alert(name, expression, after, severity, summary, SERVICE_RUNBOOK[service])
 
 
 def _of_copies(target: Target | None) -> Iterator[Alert]:
     """The archive and backups."""
-    yield Alert(
-        "ArchiveNotHealthy",
-        f"min by ({CLUSTER}) ({_series(target, 'archive_healthy')}) == 0",
-        "10m",
-        "warning",
-        "History is not copied to Postgres and accumulates on the nodes' disks.",
-        conditions.ARCHIVE,
-    )
     yield Alert(
         "ArchiveLate",
         f"{_highest(target, 'archive_late')} == 1",
         "1m",
         "critical",
         "More than archive_lag_warn_bytes of history wait for Postgres and fill the disks.",
-        conditions.ARCHIVE,
+        SERVICE_RUNBOOK[OutsideService.ARCHIVE],
     )
     for name in target.problems if target else ():
         yield Alert(

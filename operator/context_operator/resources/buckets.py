@@ -3,6 +3,8 @@
 from context_operator.resources.spec import Destination, Object, ObjectStorage
 
 TRUST_DIR = "/etc/contextstore/trust"
+CREDENTIALS_VOLUME = "files-credentials"
+CREDENTIALS_DIR = "/etc/contextstore/files"
 
 Bucket = Destination | ObjectStorage
 
@@ -19,9 +21,34 @@ def environment(bucket: Bucket) -> dict[str, str]:
 
 
 def credentials(bucket: Bucket) -> list[Object]:
-    """The container's `envFrom`."""
+    """The `envFrom` of a Job's container."""
     secret = bucket.credentials_secret_ref
     return [] if secret is None else [{"secretRef": {"name": secret.name}}]
+
+
+def node_secret(bucket: ObjectStorage | None) -> str | None:
+    """The name of the Secret with the nodes' credentials, if there is one."""
+    return None if bucket is None or (ref := bucket.credentials_secret_ref) is None else ref.name
+
+
+def node_settings(bucket: ObjectStorage | None) -> dict[str, str]:
+    """The settings of the nodes; empty without a bucket."""
+    folder = {"files_credentials_dir": CREDENTIALS_DIR} if node_secret(bucket) else {}
+    return {} if bucket is None else {"files_url": bucket.url, **folder}
+
+
+def node_volumes(bucket: ObjectStorage | None) -> list[Object]:
+    """`volumes`, and the credentials as files, so that running pods get new ones. Pods start even
+    if that Secret is missing."""
+    source = {"secretName": node_secret(bucket), "optional": True, "defaultMode": 0o440}
+    own = [{"name": CREDENTIALS_VOLUME, "secret": source}] if node_secret(bucket) else []
+    return [*own, *volumes(bucket)]
+
+
+def node_mounts(bucket: ObjectStorage | None) -> list[Object]:
+    """The mounts of `node_volumes`."""
+    own = {"name": CREDENTIALS_VOLUME, "mountPath": CREDENTIALS_DIR, "readOnly": True}
+    return [own, *mounts(bucket)] if node_secret(bucket) else mounts(bucket)
 
 
 def volumes(bucket: Bucket | None) -> list[Object]:

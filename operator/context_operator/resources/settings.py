@@ -1,6 +1,6 @@
 """The settings of the nodes as environment variables, the same for all pods of a cluster."""
 
-from context_operator.resources import embeddings, names
+from context_operator.resources import buckets, embeddings, names
 from context_operator.resources.spec import Cluster, Object, parse_duration_s
 
 PREFIX = "CONTEXTSTORE_"
@@ -91,7 +91,7 @@ def settings(cluster: Cluster) -> dict[str, str]:
         **tls_files(cluster),
         **archive(cluster),
         **embeddings.settings(cluster),
-        **({} if (bucket := spec.files.object_storage) is None else {"files_url": bucket.url}),
+        **buckets.node_settings(spec.files.object_storage),
         "log_format": "json",
         "drain_s": "5",
     }

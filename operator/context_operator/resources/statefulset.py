@@ -197,7 +197,7 @@ def pod_template(cluster: Cluster, image: str, *, assigns_user: bool = False) ->
             ),
             *archive_volume(cluster),
             *embeddings.volumes(cluster),
-            *buckets.volumes(spec.files.object_storage),
+            *buckets.node_volumes(spec.files.object_storage),
             *template.volumes,
         ],
         **placement(cluster, {"matchLabels": names.selector(meta.name)}),
@@ -297,7 +297,6 @@ def container(cluster: Cluster, image: str) -> Object:
         **({"imagePullPolicy": spec.image_pull_policy} if spec.image_pull_policy else {}),
         "args": ["serve"],
         "env": [*environment, *spec.pod_template.env],
-        **({"envFrom": found} if bucket and (found := buckets.credentials(bucket)) else {}),
         "ports": [
             {"name": "http", "containerPort": names.CLIENT_PORT, "protocol": "TCP"},
             {"name": "peers", "containerPort": names.PEER_PORT, "protocol": "TCP"},
@@ -335,7 +334,7 @@ def container(cluster: Cluster, image: str) -> Object:
                 else []
             ),
             *embeddings.mounts(cluster),
-            *buckets.mounts(bucket),
+            *buckets.node_mounts(bucket),
             *spec.pod_template.volume_mounts,
         ],
         "terminationMessagePolicy": "FallbackToLogsOnError",

@@ -8,9 +8,8 @@ shard, starts the cluster twice, or removes a member that has replicas.
 
 from dataclasses import dataclass, field
 
-import msgspec
-
 from context_node.admin.balancer import shards_in_need
+from context_node.cluster.status.overview import combined_archive
 from context_node.health.cluster_view import (
     ArchiveView,
     ClusterView,
@@ -20,6 +19,7 @@ from context_node.health.cluster_view import (
     cluster_info,
     with_repairs,
 )
+from context_node.health.services import ServiceView
 from context_node.placement.model import AddLearner, Promote, Remove, Step, TransferLeader
 from context_node.placement.planner import plan as plan_placement
 from context_operator.planning import steps
@@ -50,7 +50,9 @@ class World:
     factor: int = 3
     repair_after_s: float = 0.0
     archives: dict[int, ArchiveView] = field(default_factory=dict)
-    """The archive health that each ordinal's node reports."""
+    """The lag of the archive that each ordinal's node reports."""
+    services: dict[int, dict[str, ServiceView]] = field(default_factory=dict)
+    """The outside services that each ordinal's node reports."""
 
     level: int = 1
     revisions: dict[str, int] = field(default_factory=dict)
@@ -80,7 +82,7 @@ class World:
             for shard in ordinary
         )
         leaderless = sum(shard.leader is None for shard in ordinary)
-        archive = self._archive()
+        archive = combined_archive(list(self.archives.values()))
         return ClusterView(
             ID,
             1,
@@ -117,17 +119,8 @@ class World:
             0,
             archive,
             secrets,
+            services=self.services.get(ordinal, {}) if is_alive else {},
         )
-
-    def _archive(self) -> ArchiveView | None:
-        views = list(self.archives.values())
-        if not views:
-            return None
-        worst = min(views, key=lambda one: one.is_healthy)
-        sums = {
-            name: sum(getattr(one, name) for one in views) for name in ("lag_messages", "lag_bytes")
-        }
-        return msgspec.structs.replace(worst, lag_s=max(one.lag_s for one in views), **sums)
 
     def held(self, member: int) -> int:
         return sum(member in replicas for _, replicas in self.shards.values())

@@ -250,7 +250,7 @@ async def status(
     watches: bool,
 ) -> None:
     """Show in one sentence whether the cluster serves and what is wrong, then its nodes, shards and
-    archive. Also for a node without a cluster.
+    outside services. Also for a node without a cluster.
 
     The exit code is 1 if a shard has no leader or too few replicas, or a restore is not complete.
 

@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 
 from context_node.health.cluster_view import (
-    ArchiveView,
     ClusterView,
     NodeView,
     ReplicaView,
@@ -13,6 +12,7 @@ from context_node.health.cluster_view import (
 )
 from context_node.health.conditions import ABSENT, NodeCondition
 from context_node.health.headline import headline, reasons, sections
+from context_node.health.services import CONNECTING, OutsideService
 
 SYSTEM_NAME = "system"
 NODE_COLUMNS = (
@@ -43,9 +43,9 @@ MARKS = {
 
 
 def status_text(view: ClusterView, url: str, with_shards: bool = False) -> str:
-    """The state of the cluster in one sentence, the reasons, where to read on, its archive and its
-    nodes, and the shards that need attention. `with_shards` includes all shards. `url` is that of a
-    node."""
+    """The state of the cluster in one sentence, the reasons, where to read on, its outside services
+    and its nodes, and the shards that need attention. `with_shards` includes all shards. `url` is
+    that of a node."""
     tables = table([NODE_COLUMNS, *map(_node_row, view.nodes)])
     shown = [shard for shard in view.shards if with_shards or needs_attention(shard)]
     listed = shown if with_shards else shown[:SHARDS_MAX]
@@ -59,7 +59,7 @@ def status_text(view: ClusterView, url: str, with_shards: bool = False) -> str:
         *(f"What to do: {url}/runbook#{section}" for section in sections(view)),
         "",
         *_summary(view),
-        archive_line(view),
+        *service_lines(view),
         backup_line(view),
         "",
         *tables,
@@ -105,19 +105,26 @@ def backup_line(view: ClusterView) -> str:
     return f"last backup: {last.started_at[:19]}Z ({last.name}, {bytes_text(last.bytes)})"
 
 
-def archive_line(view: ClusterView) -> str:
-    """The state of the archive, combined for all nodes, in one line."""
-    archive = view.archive
-    if archive is None:
-        return "archive: off"
-    pending = f"{archive.lag_messages:,} messages ({bytes_text(archive.lag_bytes)}) pending"
-    if archive.lag_messages:
-        pending += f", the oldest for {age_text(archive.lag_s)}"
-    silent = [node.name for node in view.nodes if node.is_alive and node.archive is None]
-    unknown = f"; no report from {', '.join(silent)}" if silent else ""
-    if archive.is_healthy:
-        return f"archive: healthy, {pending}{unknown}"
-    return f"archive: NOT HEALTHY, {pending}{unknown}: {archive.reason}"
+def service_lines(view: ClusterView) -> list[str]:
+    """One line for each outside service, with its state on all nodes together."""
+    lines = []
+    for service in OutsideService:
+        if (found := view.services.get(service)) is None:
+            unset = "on the nodes' disks" if service is OutsideService.FILES else "off"
+            lines.append(f"{service}: {unset}")
+            continue
+        lag = _lag_text(view) if service is OutsideService.ARCHIVE else ""
+        state = f"healthy{lag}" if found.is_healthy else f"NOT HEALTHY{lag}: {found.reason}"
+        lines.append(f"{service}: {state}")
+    return lines
+
+
+def _lag_text(view: ClusterView) -> str:
+    if (archive := view.archive) is None:
+        return ""
+    pending = f", {archive.lag_messages:,} messages ({bytes_text(archive.lag_bytes)}) pending"
+    oldest = f", the oldest for {age_text(archive.lag_s)}" if archive.lag_messages else ""
+    return pending + oldest
 
 
 def _node_row(node: NodeView) -> tuple[str, ...]:
@@ -127,7 +134,7 @@ def _node_row(node: NodeView) -> tuple[str, ...]:
     states = [] if not node.is_alive else ["ready" if is_ready else "starting"]
     conditions = (_condition_text(condition) for condition in node.conditions)
     state = ", ".join([*states, *conditions, *(name for name, is_set in flags if is_set)])
-    archive = _archive_cell(node.archive)
+    archive = _archive_cell(node)
     held = str(node.replicas), str(node.leaders)
     return (
         str(node.number),
@@ -152,10 +159,11 @@ def _disk_cell(node: NodeView) -> str:
     return "-" if node.disk_free_bytes is None else f"{bytes_text(node.disk_free_bytes)} free"
 
 
-def _archive_cell(archive: ArchiveView | None) -> str:
-    if archive is None:
+def _archive_cell(node: NodeView) -> str:
+    if node.archive is None:
         return "-"
-    return f"{'ok' if archive.is_healthy else archive.cause} {bytes_text(archive.lag_bytes)}"
+    cause = node.services.get(OutsideService.ARCHIVE, CONNECTING).cause
+    return f"{cause or 'ok'} {bytes_text(node.archive.lag_bytes)}"
 
 
 def age_text(seconds: float) -> str:

@@ -18,6 +18,7 @@ from context_node.health.cluster_view import (
     ShardView,
 )
 from context_node.health.headline import headline, sections
+from context_node.health.services import combined_services
 from context_node.placement.planner import largest_odd
 from context_node.replication.shards import SYSTEM_SHARD, host_node
 
@@ -54,7 +55,8 @@ def cluster_view(
         shards_under_replicated=len(under),
         nodes=nodes,
         shards=shards,
-        archive=combined_archive({node.name: node.archive for node in nodes if node.is_alive}),
+        archive=combined_archive([node.archive for node in nodes if node.archive is not None]),
+        services=combined_services({node.name: node.services for node in nodes if node.is_alive}),
         last_backup=_last_backup(alive.values()),
         is_restoring=any(
             one.is_leader and one.is_restoring
@@ -113,6 +115,7 @@ def _node(
         revision=status.revision,
         has_slow_disk=status.has_slow_disk,
         archive=status.archive,
+        services=status.services,
         secrets=status.secrets,
         conditions=health.conditions,
         reason=status.reason or health.reason,
@@ -200,31 +203,12 @@ def _blind(replica_id: int, known: ReplicaStatus) -> ReplicaView:
     return ReplicaView(replica_id, host_node(replica_id), replica_id in known.voters, False, 0)
 
 
-def combined_archive(views: Mapping[str, ArchiveView | None]) -> ArchiveView | None:
-    """The archive health of all living nodes, from their reports by name. None if no node has an
-    archive.
-
-    Of several failures it shows the one with the most pending bytes. If only some nodes have an
-    archive it is not healthy: the shards that the others lead are not archived.
-    """
-    known = [view for view in views.values() if view is not None]
+def combined_archive(known: Sequence[ArchiveView]) -> ArchiveView | None:
+    """The lag of several nodes together. None if no node has an archive."""
     if not known:
         return None
-    worst = min(known, key=lambda view: (view.is_healthy, -view.lag_bytes))
-    silent = sorted(name for name, view in views.items() if view is None)
-    if worst.is_healthy and silent:
-        reason = (
-            f"Nodes without an archive: {', '.join(silent)}. The shards that they lead are not"
-            " archived; give all nodes the same archive settings."
-        )
-        worst = msgspec.structs.replace(
-            worst, is_healthy=False, cause="not_everywhere", reason=reason
-        )
     return ArchiveView(
-        is_healthy=worst.is_healthy,
         is_late=any(view.is_late for view in known),
-        cause=worst.cause,
-        reason=worst.reason,
         lag_messages=sum(view.lag_messages for view in known),
         lag_bytes=sum(view.lag_bytes for view in known),
         lag_s=max(view.lag_s for view in known),

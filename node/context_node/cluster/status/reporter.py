@@ -7,7 +7,7 @@ A node without a cluster describes itself as a cluster of one node.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -25,6 +25,7 @@ from context_node.contexts.shard.cluster_state import NodeRecord
 from context_node.contexts.shard.policies import Policy
 from context_node.health.cluster_view import ArchiveView, ClusterView, NodePolicies, SelfView
 from context_node.health.conditions import NodeCondition, Readiness
+from context_node.health.services import OutsideService, ServiceHealth, ServiceView
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import FIRST_NODE, ReplicaStore
 
@@ -39,9 +40,14 @@ class LocalStatus:
     revision: int
     ready: Callable[[], Readiness]
     """Returns whether the node serves, and the reason if it does not."""
-    archive_health: Callable[[], ArchiveView | None]
+    archive_lag: Callable[[], ArchiveView | None]
     """Returns None without an archive."""
+    services: Mapping[OutsideService, ServiceHealth]
     health: Callable[[], NodeHealth]
+
+    def service_views(self) -> dict[str, ServiceView]:
+        """The outside services of this node, by name."""
+        return {service.value: health.view for service, health in self.services.items()}
 
     def describe(self, number: int) -> NodeStatus:
         """The status of this node as node `number`, without the fields that need a cluster."""
@@ -54,7 +60,8 @@ class LocalStatus:
             replicas=tuple(map(describe_replica, self.store.shards.all())),
             revision=self.revision,
             has_slow_disk=self.store.has_slow_disk,
-            archive=self.archive_health(),
+            archive=self.archive_lag(),
+            services=self.service_views(),
             health=self.health(),
             last_backup=self.store.shards.last_backup,
         )
@@ -125,7 +132,8 @@ class StatusReporter:
             is_ready=is_ready,
             reason=reason,
             version=self.local.version,
-            archive=self.local.archive_health(),
+            archive=self.local.archive_lag(),
+            services=self.local.service_views(),
         )
 
     async def send_notice(self, conditions: tuple[str, ...], reason: str) -> None:

@@ -20,7 +20,7 @@ from hashlib import sha256
 from typing import Final
 
 from context_node.backup.destination import Destination
-from context_node.backup.errors import BackupError, BackupFailed
+from context_node.backup.errors import BackupDamaged, BackupError
 from context_node.backup.file_objects import encode_object
 from context_node.contexts.api.errors import ApiError, Unavailable, accepted
 from context_node.contexts.shard.file_state import EndUpload, MoveFile, split_chunks
@@ -97,6 +97,8 @@ class FileMover:
     cluster_id: Callable[[], str]
     now_ms: Callable[[], int]
     random_bytes: Callable[[int], bytes]
+    error: BackupError | None = None
+    """How the object storage failed in the last round."""
     _led: dict[int, _Led] = field(default_factory=dict)
     _round: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -123,6 +125,7 @@ class FileMover:
         async with self._round, asyncio.TaskGroup() as group:
             for _ in range(SHARDS_AT_ONCE):
                 group.create_task(take_turns())
+        self.error = next((one for one in errors if not isinstance(one, BackupDamaged)), None)
         if errors:
             logger.warning(
                 "the object storage of files failed",
@@ -159,7 +162,7 @@ class FileMover:
             ]
             await replica.stored()
             if damaged:
-                raise BackupFailed(f"The file {damaged[0].hex()} does not match its hash here.")
+                raise BackupDamaged(f"The file {damaged[0].hex()} does not match its hash here.")
 
     async def _move(self, replica: Replica, term: int, digest: bytes, size: int) -> bool:
         """Returns False if the content is damaged."""

@@ -1,4 +1,4 @@
-"""The condition ArchiveHealthy: the nodes' reports become a reason, a sentence and an event.
+"""The conditions of outside services: the nodes' reports become a reason, a sentence and an event.
 Missing reports change nothing."""
 
 from typing import Any
@@ -14,7 +14,8 @@ from context_node.health.cluster_view import (
     ShardView,
     bytes_text,
 )
-from context_operator.planning.archive_health import coarse_lag, to_reason
+from context_node.health.services import CONNECTING, HEALTHY, OutsideService, ServiceView
+from context_operator.planning.service_health import coarse_lag, to_reason
 from support.kubernetes.operator_runner import Operator, Run
 
 ARCHIVE: dict[str, Any] = {"postgres": {"secretRef": {"name": "pg", "key": "uri"}}}
@@ -22,19 +23,10 @@ KIND = "ArchiveHealthy"
 SHARD = ShardView(0, False, 1, 1, 1, False, 0, [ReplicaView(1, 1, True, True, 1)])
 
 
-def healthy(lag_messages: int = 0, lag_bytes: int = 0, lag_s: float = 0.0) -> ArchiveView:
-    return ArchiveView(True, False, "", "", lag_messages, lag_bytes, lag_s)
-
-
-def ill(
-    cause: str,
-    reason: str,
-    lag_messages: int = 0,
-    lag_bytes: int = 0,
-    lag_s: float = 0.0,
-    is_late: bool = False,
-) -> ArchiveView:
-    return ArchiveView(False, is_late, cause, reason, lag_messages, lag_bytes, lag_s)
+def report(operator: Operator, service: str, view: ServiceView, *ordinals: int) -> None:
+    """Let these nodes, or all three, report a service."""
+    for ordinal in ordinals or range(3):
+        operator.cluster.world.services.setdefault(ordinal, {})[service] = view
 
 
 def reported(operator: Operator) -> tuple[str, str]:
@@ -65,37 +57,35 @@ def test_the_condition_exists_from_the_first_reconcile_on(run: Run) -> None:
 
 def test_the_condition_follows_the_nodes_reports_and_changes_are_events(run: Run) -> None:
     async def check(operator: Operator) -> None:
-        archives = operator.cluster.world.archives
         operator.wish(replicas=3, archive=ARCHIVE)
         await operator.reconcile()
         assert reported(operator) == ("Unknown", "NoResponse")
         await operator.rest(3)
         # Nodes of an older version do not report, and nodes that just started have not connected.
-        archives[0] = healthy()
-        archives[1] = ill("connecting", "It has not been connected yet.")
+        report(operator, "archive", HEALTHY, 0)
+        report(operator, "archive", CONNECTING, 1)
         await operator.reconcile()
         assert reported(operator) == ("Unknown", "Connecting")
         assert "demo-1, demo-2 have" in operator.condition(KIND)["message"]
-        archives.update({ordinal: healthy() for ordinal in range(3)})
+        report(operator, "archive", HEALTHY)
         await operator.reconcile()
         assert reported(operator) == ("True", "Copying")
         assert events(operator) == []
-        archives[1] = ill(
-            "unreachable", "Postgres cannot be reached: [Errno 111]", 3_000, 5 << 20, 70.0
-        )
+        unreachable = ServiceView(False, "unreachable", "Postgres cannot be reached: [Errno 111]")
+        report(operator, "archive", unreachable, 1)
         await operator.reconcile()
         assert reported(operator) == ("False", "PostgresUnreachable")
         assert operator.condition(KIND)["message"].startswith(
-            "demo-1: Postgres cannot be reached: [Errno 111]. Appends still work."
+            "demo-1: Postgres cannot be reached: [Errno 111]. Appends still work"
         )
         assert events(operator) == [("Warning", "PostgresUnreachable")]
-        archives[1] = ill("login", "Postgres: password authentication failed", 3_000, 5 << 20, 70.0)
+        report(operator, "archive", ServiceView(False, "login", "Postgres: no"), 1)
         await operator.reconcile()
         assert reported(operator) == ("False", "LoginRefused")
         # A pod that restarts counts neither as healthy nor as unhealthy.
-        archives[1] = ill("connecting", "It has not been connected yet.")
+        report(operator, "archive", CONNECTING, 1)
         await operator.reconcile()
-        archives[1] = healthy()
+        report(operator, "archive", HEALTHY, 1)
         await operator.reconcile()
         assert reported(operator) == ("True", "Copying")
         assert events(operator) == [("Warning", "PostgresUnreachable"), ("Normal", KIND)]
@@ -106,10 +96,7 @@ def test_the_condition_follows_the_nodes_reports_and_changes_are_events(run: Run
 
 def test_a_restarted_operator_reports_the_end_of_an_earlier_failure(run: Run) -> None:
     async def check(operator: Operator) -> None:
-        archives = operator.cluster.world.archives
-        archives.update(
-            {ordinal: ill("stopped", "Postgres: shutting down") for ordinal in range(3)}
-        )
+        report(operator, "archive", ServiceView(False, "stopped", "Postgres: shutting down"))
         operator.wish(replicas=3, archive=ARCHIVE)
         await operator.rest(3)
         assert reported(operator) == ("False", "PostgresStopped")
@@ -117,7 +104,7 @@ def test_a_restarted_operator_reports_the_end_of_an_earlier_failure(run: Run) ->
         operator.wish(replicas=3, archive=ARCHIVE, limits={"partsMax": 3})
         await operator.reconcile()
         operator.crashes_at = lambda _point: False
-        archives.update({ordinal: healthy() for ordinal in range(3)})
+        report(operator, "archive", HEALTHY)
         await operator.rest(3)
         assert events(operator) == [("Warning", "PostgresStopped"), ("Normal", KIND)]
 
@@ -126,15 +113,9 @@ def test_a_restarted_operator_reports_the_end_of_an_earlier_failure(run: Run) ->
 
 def test_a_late_archive_is_reported_with_its_backlog(run: Run) -> None:
     async def check(operator: Operator) -> None:
-        archives = operator.cluster.world.archives
-        archives.update(
-            {
-                ordinal: ill(
-                    "late", "Messages arrive faster.", 1_000_000, 1 << 30, 4_000.0, is_late=True
-                )
-                for ordinal in range(3)
-            }
-        )
+        report(operator, "archive", ServiceView(False, "late", "Messages arrive faster."))
+        lag = ArchiveView(True, 1_000_000, 1 << 30, 4_000.0)
+        operator.cluster.world.archives.update(dict.fromkeys(range(3), lag))
         operator.wish(replicas=3, archive=ARCHIVE)
         await operator.rest(3)
         assert reported(operator) == ("False", "LagHigh")
@@ -148,58 +129,57 @@ def test_a_late_archive_is_reported_with_its_backlog(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.parametrize("service", ["files", "embeddings", "summaries"])
+def test_each_service_has_a_condition_and_events_and_the_bucket_degrades_the_cluster(
+    run: Run, service: str
+) -> None:
+    async def check(operator: Operator) -> None:
+        kind = f"{service.capitalize()}Healthy"
+        report(operator, service, HEALTHY)
+        operator.wish(
+            replicas=3,
+            files={"objectStorage": {"url": "s3://files"}},
+            embeddings={"endpoint": "http://model", "model": "m"},
+        )
+        await operator.rest(3)
+        assert operator.condition(kind)["status"] == "True"
+        report(operator, service, ServiceView(False, "login", "No."), 2)
+        await operator.reconcile()
+        assert operator.condition(kind)["reason"] == "LoginRefused"
+        assert operator.condition("Degraded")["status"] == str(service == "files")
+        report(operator, service, HEALTHY)
+        await operator.reconcile()
+        assert operator.condition("Ready")["status"] == "True"
+        reasons = [one["reason"] for one in operator.kubernetes.all("Event")]
+        assert reasons.count("LoginRefused") == reasons.count(kind) == 1
+
+    run(check)
+
+
 def test_a_growing_lag_rarely_changes_the_sentence() -> None:
     sentences = {
-        coarse_lag(healthy(count, 400 * count, 31 + count / 100))
+        coarse_lag(ArchiveView(False, count, 400 * count, 31 + count / 100))
         for count in range(1_000, 100_000, 100)
     }
     assert len(sentences) < 30
 
 
-def test_the_command_line_shows_the_backlog_and_nodes_that_do_not_report() -> None:
-    def node(number: int, archive: ArchiveView | None, is_alive: bool = True) -> NodeView:
-        return NodeView(
-            number,
-            f"n{number}",
-            "",
-            "",
-            "",
-            is_alive,
-            is_alive,
-            "1",
-            1,
-            False,
-            False,
-            False,
-            1,
-            1,
-            archive,
+def test_the_command_line_shows_each_service_and_the_backlog() -> None:
+    def text(archive: ArchiveView | None, /, **services: ServiceView) -> str:
+        node = NodeView(
+            *(1, "n1", "", "", "", True, True, "1", 1, False, False, False, 1, 1, archive),
+            services=services,
         )
+        view = ClusterView("c", 1, 0, 1, 3, 1, 1, 0, 0, [node], [SHARD], archive, services=services)
+        return status_text(view, "")
 
-    def line(archive: ArchiveView | None, *nodes: NodeView) -> str:
-        view = ClusterView("c", 1, 0, 1, 3, 1, 1, 0, 0, list(nodes), [SHARD], archive)
-        text = status_text(view, "").splitlines()
-        return next(one for one in text if one.startswith("archive: "))
-
-    assert line(None, node(1, None)) == "archive: off"
-    assert (
-        line(healthy(), node(1, healthy()), node(2, None, is_alive=False))
-        == "archive: healthy, 0 messages (0 B) pending"
-    )
-    well = healthy(1_200, 3 << 20, 4.0)
-    assert (
-        line(well, node(1, well), node(2, None))
-        == "archive: healthy, 1,200 messages (3.0 MiB) pending, the oldest for 4.0 s; "
-        "no report from n2"
-    )
-    bad = ill("login", "Postgres: no", 5, 2048, 300.0)
-    assert (
-        line(bad, node(1, bad))
-        == "archive: NOT HEALTHY, 5 messages (2.0 KiB) pending, the oldest for 5 min: Postgres: no"
-    )
-    assert "login 2.0 KiB" in status_text(
-        ClusterView("c", 1, 0, 1, 3, 1, 1, 0, 0, [node(1, bad)], [SHARD], bad), ""
-    )
+    assert "\narchive: off\nembeddings: off\nsummaries: healthy\n" in text(None, summaries=HEALTHY)
+    well = text(ArchiveView(False, 1_200, 3 << 20, 4.0), archive=HEALTHY)
+    assert "\narchive: healthy, 1,200 messages (3.0 MiB) pending, the oldest for 4.0 s\n" in well
+    refused = ServiceView(False, "login", "No.")
+    bad = text(ArchiveView(False, 5, 2048, 300.0), archive=refused, files=refused)
+    assert "archive: NOT HEALTHY, 5 messages (2.0 KiB) pending, the oldest for 5 min: No." in bad
+    assert "\nfiles: NOT HEALTHY: No.\n" in bad and "login 2.0 KiB" in bad
 
 
 @pytest.mark.parametrize(
@@ -208,11 +188,11 @@ def test_the_command_line_shows_the_backlog_and_nodes_that_do_not_report() -> No
         ("login", "LoginRefused"),
         ("too_many_connections", "TooManyConnections"),
         ("a new word", "Unknown"),
-        ("", "Unknown"),
+        ("", "Copying"),
     ],
 )
 def test_reasons_have_the_form_that_kubernetes_requires(cause: str, reason: str) -> None:
-    assert to_reason(cause) == reason
+    assert to_reason(OutsideService.ARCHIVE, cause) == reason
 
 
 def test_sizes_and_ages_are_short() -> None:

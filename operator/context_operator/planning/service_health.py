@@ -1,0 +1,196 @@
+"""The conditions of the outside services, from the nodes' reports about them. Pure.
+
+A node without a report counts neither as healthy nor as unhealthy.
+"""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from context_node.health.cluster_view import ArchiveView, bytes_text
+from context_node.health.services import CONNECTING, SERVICE_RUNBOOK, OutsideService
+from context_operator.planning.observed import Observed
+from context_operator.planning.steps import Diagnosis
+from context_operator.resources.spec import Cluster, Object
+
+RUNBOOK = "docs/operating/troubleshooting.md"
+
+FRESH_S = 30.0
+"""Age up to which a message only waits for the next copy."""
+
+
+@dataclass(frozen=True, slots=True)
+class Wording:
+    """How the status speaks of a service."""
+
+    kind: str
+    """The type of its condition."""
+    is_configured: Callable[[Cluster], bool]
+    unset: str
+    """The message if it is not configured."""
+    works: str
+    """The message while it is healthy."""
+    effect: str
+    """What its failure means for apps."""
+    reasons: Mapping[str, str] = field(default_factory=dict)
+    """The condition's reason by a node's cause, where `to_reason` would not give it."""
+
+
+SERVICES = {
+    OutsideService.ARCHIVE: Wording(
+        "ArchiveHealthy",
+        lambda cluster: cluster.spec.archive.postgres is not None,
+        "There is no archive: spec.archive.postgres is not set.",
+        "History is copied to Postgres.",
+        "Appends still work, but Postgres lacks some history.",
+        {
+            "": "Copying",
+            "unreachable": "PostgresUnreachable",
+            "timeout": "PostgresTimeout",
+            "permission": "PermissionDenied",
+            "disk_full": "PostgresDiskFull",
+            "stopped": "PostgresStopped",
+            "foreign": "ForeignArchive",
+            "late": "LagHigh",
+        },
+    ),
+    OutsideService.FILES: Wording(
+        "FilesHealthy",
+        lambda cluster: cluster.spec.files.object_storage is not None,
+        "Files are on the nodes' volumes: spec.files.objectStorage is not set.",
+        "The bucket of files works.",
+        "Windows with files that are in the bucket may get 503.",
+    ),
+    OutsideService.EMBEDDINGS: Wording(
+        "EmbeddingsHealthy",
+        lambda cluster: (
+            cluster.spec.embeddings is not None or "embeddings_model" in cluster.spec.config
+        ),
+        "There is no embedding model: spec.embeddings is not set.",
+        "The embedding model works.",
+        "Search and recall compare only words.",
+    ),
+    OutsideService.SUMMARIES: Wording(
+        "SummariesHealthy",
+        lambda _: True,  # Apps can create policies through the API.
+        "",
+        "No summary model, webhook or plugin keeps failing.",
+        "Windows lose their oldest turns instead of getting summaries.",
+    ),
+}
+
+_REASONS = {"": "Working", "login": "LoginRefused", "key": "KeyMissing", "status": "ErrorStatus"}
+
+
+def conditions(cluster: Cluster, observed: Observed) -> list[tuple[str, bool | None, str, str]]:
+    """Type, status, reason and message of the condition of each service."""
+    return [(SERVICES[one].kind, *_condition(one, cluster, observed)) for one in SERVICES]
+
+
+def fault(cluster: Cluster, observed: Observed) -> Diagnosis | None:
+    """A failure that degrades the cluster. Only without the bucket do reads of windows fail."""
+    is_healthy, _, message = _condition(OutsideService.FILES, cluster, observed)
+    return Diagnosis("FilesUnavailable", message) if is_healthy is False else None
+
+
+def _condition(
+    service: OutsideService, cluster: Cluster, observed: Observed
+) -> tuple[bool | None, str, str]:
+    words, view = SERVICES[service], observed.view
+    if not words.is_configured(cluster):
+        return None, "NotConfigured", words.unset
+    reports = {
+        node.name: node.services.get(service, CONNECTING)
+        for node in (view.nodes if view is not None else ())
+        if node.is_alive and node.number in observed.ordinals
+    }
+    if view is None or not reports:
+        return None, "NoResponse", "No node reports its state."
+    archive = view.archive if service is OutsideService.ARCHIVE else None
+    lag = "" if archive is None else f" {coarse_lag(archive)}"
+    if failing := sorted(name for name, one in reports.items() if one.is_failing):
+        first = reports[failing[0]]
+        where = "" if len(failing) == len(reports) else f"{', '.join(failing)}: "
+        lag = lag if archive is not None and archive.lag_messages else ""
+        return (
+            False,
+            to_reason(service, first.cause),
+            f"{where}{first.reason.rstrip('.')}. {words.effect}{lag}"
+            f" Runbook: {RUNBOOK}#{SERVICE_RUNBOOK[service]}",
+        )
+    if silent := sorted(name for name, one in reports.items() if not one.is_healthy):
+        has = "has" if len(silent) == 1 else "have"
+        return None, "Connecting", f"{', '.join(silent)} {has} not connected yet."
+    return True, to_reason(service, ""), f"{words.works}{lag}"
+
+
+def to_reason(service: OutsideService, cause: str) -> str:
+    """The condition's reason for a node's cause, in CamelCase as Kubernetes requires."""
+    return (
+        {**_REASONS, **SERVICES[service].reasons}.get(cause)
+        or "".join(word.capitalize() for word in cause.split("_") if word.isalnum())
+        or "Unknown"
+    )
+
+
+def coarse_lag(archive: ArchiveView) -> str:
+    """The backlog of the archive, in words that rarely change."""
+    if archive.lag_s <= FRESH_S and not archive.is_late:
+        return f"No message has been pending for more than {FRESH_S:g} seconds."
+    count, size = _coarse(archive.lag_messages), bytes_text(_coarse(archive.lag_bytes))
+    age = _coarse_age(archive.lag_s)
+    late = " This is more than archive_lag_warn_bytes, and fills the nodes' disks."
+    pending = f"About {count:,} messages ({size}) are pending, the oldest for {age}."
+    return pending + late if archive.is_late else pending
+
+
+def _coarse(number: int) -> int:
+    """Round down to a power of two."""
+    return 1 << max(0, number.bit_length() - 1)
+
+
+def _coarse_age(seconds: float) -> str:
+    """The age as a text that changes only a few times an hour."""
+    steps = (
+        (60, "some seconds"),
+        (300, "more than a minute"),
+        (900, "more than 5 minutes"),
+        (3600, "more than 15 minutes"),
+    )
+    for limit, words in (
+        *steps,
+        (6 * 3600, "more than an hour"),
+        (86400, "more than 6 hours"),
+        (2 * 86400, "more than a day"),
+    ):
+        if seconds < limit:
+            return words
+    return f"more than {seconds // 86400:.0f} days"
+
+
+class Transitions:
+    """Finds when a service becomes healthy and when it ceases to be. An unknown state is
+    skipped."""
+
+    def __init__(self) -> None:
+        self._was: dict[str, bool] = {}
+
+    def events(
+        self, before: Sequence[Object], now: Sequence[Object]
+    ) -> Iterator[tuple[str, str, str]]:
+        """An event (type, reason, sentence) for each transition. `before` are the conditions in
+        the status: the operator may have been restarted after it reported a failure."""
+        for kind in (words.kind for words in SERVICES.values()):
+            was = self._was.setdefault(kind, _known(before, kind, True))
+            is_healthy = self._was[kind] = _known(now, kind, was)
+            if is_healthy == was:
+                continue
+            found = next(one for one in now if one["type"] == kind)
+            if is_healthy:
+                yield "Normal", kind, found["message"]
+            else:
+                yield "Warning", found["reason"], f"{kind} is False. {found['message']}"
+
+
+def _known(found: Sequence[Object], kind: str, otherwise: bool) -> bool:
+    status = next((one["status"] for one in found if one["type"] == kind), "Unknown")
+    return otherwise if status == "Unknown" else bool(status == "True")
