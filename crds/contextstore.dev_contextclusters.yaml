@@ -71,6 +71,19 @@ spec:
                   message: set image or version, not both; version is a tag of the operator's own image
                 - rule: "!has(self.bootstrap) || has(self.backup) || has(self.bootstrap.fromBackup.backupRef) || has(self.bootstrap.fromBackup.destination)"
                   message: bootstrap.fromBackup needs either backupRef or destination, unless spec.backup has the destination
+                - rule: >-
+                    !has(oldSelf.files) || !has(oldSelf.files.objectStorage)
+                    || (has(self.files) && has(self.files.objectStorage) && self.files.objectStorage.url == oldSelf.files.objectStorage.url)
+                    || (has(self.files) && has(self.files.abandonUrl) && self.files.abandonUrl == oldSelf.files.objectStorage.url)
+                  message: files.objectStorage cannot be removed or get another url, because the bucket has the only copy of its files; if it has none, or you have copied them, set files.abandonUrl to the old url
+                - rule: >-
+                    !has(oldSelf.archive) || !has(oldSelf.archive.tailKeep) || !has(oldSelf.archive.postgres)
+                    || (has(self.archive) && has(self.archive.tailKeep) && has(self.archive.postgres)
+                    && (has(self.archive.postgres.schema) ? self.archive.postgres.schema : 'contextstore')
+                    == (has(oldSelf.archive.postgres.schema) ? oldSelf.archive.postgres.schema : 'contextstore'))
+                    || (has(self.archive) && has(self.archive.abandonSchema) && self.archive.abandonSchema
+                    == (has(oldSelf.archive.postgres.schema) ? oldSelf.archive.postgres.schema : 'contextstore'))
+                  message: the archive has the only copy of trimmed messages, so archive.postgres, its schema and tailKeep must stay; raise tailKeep to stop trimming, or, if you have copied the tables or give them up, set archive.abandonSchema to the old schema (contextstore by default)
               properties:
                 replicas:
                   description: Number of nodes. `kubectl scale` changes it. The cluster keeps the nodes that its replication factor needs.
@@ -180,6 +193,7 @@ spec:
                         schema:
                           description: Schema of the tables, created if missing. Each cluster needs its own. The default is `contextstore`.
                           type: string
+                          maxLength: 63
                           pattern: '^[a-z_][a-z0-9_]{0,62}$'
                         flushInterval:
                           description: Interval between copies, such as 1s or 5m. The default is 5s.
@@ -191,11 +205,19 @@ spec:
                       description: >-
                         Number of the newest messages of each context that stay on the nodes. Older
                         ones are removed there once they are archived, and read from Postgres. By
-                        default the nodes keep all messages.
+                        default the nodes keep all messages. Once it is set, it cannot be removed,
+                        and neither can the archive or its schema change, without `abandonSchema`.
                       type: integer
                       format: int64
                       minimum: 0
                       maximum: 1000000000
+                    abandonSchema:
+                      description: >-
+                        The schema in use, to confirm that the cluster may stop using it despite
+                        `tailKeep`. Trimmed messages that you have not copied are lost. Remove the
+                        field afterwards.
+                      type: string
+                      maxLength: 63
                   x-kubernetes-validations:
                     - rule: "!has(self.tailKeep) || has(self.postgres)"
                       message: archive.tailKeep needs archive.postgres
@@ -250,7 +272,7 @@ spec:
                         region: &region {type: string, minLength: 1, maxLength: 64, description: Region of an S3 bucket.}
                         credentialsSecretRef: &credentials
                           description: >-
-                            Secret whose entries become environment variables: `AWS_ACCESS_KEY_ID` and
+                            Secret whose entries are named like environment variables: `AWS_ACCESS_KEY_ID` and
                             `AWS_SECRET_ACCESS_KEY`; `GOOGLE_SERVICE_ACCOUNT_KEY`; or
                             `AZURE_STORAGE_ACCOUNT_NAME` and `AZURE_STORAGE_ACCOUNT_KEY`.
                           type: object
@@ -331,13 +353,19 @@ spec:
                         optional: {type: boolean, default: false, description: "If true, the cluster starts empty if the destination has no backup. So one manifest serves the first day and a recovery."}
                         resources: *job_resources
                 files:
-                  description: Where the files of messages are; by default on the nodes' volumes. A change restarts the nodes one by one.
+                  description: Where the files of messages are; by default on the nodes' volumes. A change restarts the nodes one by one; a changed Secret with credentials does not.
                   type: object
                   properties:
+                    abandonUrl:
+                      description: >-
+                        The `objectStorage.url` in use, to confirm that the cluster may stop using
+                        it. Files that you have not copied are lost. Remove the field afterwards.
+                      type: string
+                      maxLength: 512
                     objectStorage:
                       description: >-
-                        A bucket to which files move. Once it has files, it must stay; to change
-                        `url`, copy them first. For workload identity, set
+                        A bucket to which files move. It has their only copy, so it cannot be removed
+                        or get another `url` without `abandonUrl`. For workload identity, set
                         `podTemplate.serviceAccountName`.
                       type: object
                       required: [url]
@@ -495,7 +523,7 @@ spec:
                         'renew_removed', 'api_keys',
                         'api_keys_file', 'tls_cert_file', 'tls_key_file', 'peer_tls_cert_file', 'peer_tls_key_file',
                         'peer_tls_ca_file', 'archive_postgres',
-                        'archive_postgres_file', 'open', 'log_format', 'drain_s']))
+                        'archive_postgres_file', 'archive_schema', 'archive_tail_keep', 'files_url', 'files_credentials_dir', 'open', 'log_format', 'drain_s']))
                       message: config must not contain a setting that the operator sets itself, such as port, shards, join or api_keys
                 rebalance:
                   description: Moves of replicas and leaders.
@@ -709,7 +737,7 @@ spec:
                   x-kubernetes-validations:
                     - rule: "!has(self.env) || self.env.all(one, !one.name.startsWith('CONTEXTSTORE_'))"
                       message: podTemplate.env must not contain settings of the nodes (CONTEXTSTORE_…); use config, limits or defaults
-                    - rule: "!has(self.volumes) || self.volumes.all(one, !(one.name in ['data', 'keys', 'cluster', 'compactor-keys', 'embeddings', 'tmp', 'tls', 'peer-tls', 'archive', 'trust']))"
+                    - rule: "!has(self.volumes) || self.volumes.all(one, !(one.name in ['data', 'keys', 'cluster', 'compactor-keys', 'embeddings', 'files-credentials', 'tmp', 'tls', 'peer-tls', 'archive', 'trust']))"
                       message: podTemplate.volumes must not have a name that the operator uses, such as data, keys, tls or tmp
                     - rule: "(!has(self.containers) || self.containers.all(one, one.name != 'node')) && (!has(self.initContainers) || self.initContainers.all(one, one.name != 'node'))"
                       message: podTemplate cannot have a container with the name node, which the operator uses
@@ -865,7 +893,8 @@ spec:
                 conditions:
                   description: >-
                     Ready, Available, Progressing, Degraded, Stalled, SurvivesMachineLoss, Rebalancing, ScaleAllowed,
-                    ArchiveHealthy, BackupHealthy, StorageResized, UpgradeFinalized and Paused. All are present from the first reconcile on.
+                    ArchiveHealthy, FilesHealthy, EmbeddingsHealthy, SummariesHealthy,
+                    BackupHealthy, StorageResized, UpgradeFinalized and Paused. All are present from the first reconcile on.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]

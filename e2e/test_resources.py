@@ -2,6 +2,7 @@
 a shard."""
 
 import json
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -60,6 +61,7 @@ BAD: list[tuple[dict[str, Any], str]] = [
     ({"backup": {"destination": {"url": "s3://b"}, "retention": {"keepFor": "6m"}}}, "6min"),
     ({"resources": {"limits": {"memory": "64Mi"}}}, "at least 256Mi"),
     ({"resources": {"limits": {"memory": 512}}}, "at least 256Mi"),
+    ({"config": {"files_url": "s3://b"}}, "sets itself"),
     ({"archive": {"tailKeep": 100}}, "needs archive.postgres"),
     (
         {"archive": {"postgres": {"secretRef": {"name": "pg"}}, "tailKeep": -1}},
@@ -109,6 +111,43 @@ UNCHANGEABLE: list[tuple[dict[str, Any], str]] = [
     ({"storage": {"size": "500Mi"}}, "cannot shrink"),
     ({"storage": {"storageClassName": "zonal"}}, "cannot be changed"),
 ]
+
+
+POSTGRES = {"secretRef": {"name": "pg"}}
+ONLY_COPIES = {
+    "files": {"objectStorage": {"url": "s3://old"}},
+    "archive": {"postgres": POSTGRES, "tailKeep": 10},
+}
+LOSING: list[tuple[dict[str, Any], str]] = [
+    ({"files": None}, "set files.abandonUrl"),
+    ({"files": {"objectStorage": {"url": "s3://new"}}}, "set files.abandonUrl"),
+    ({"files": {"objectStorage": None, "abandonUrl": "s3://new"}}, "set files.abandonUrl"),
+    ({"archive": None}, "set archive.abandonSchema"),
+    ({"archive": {"tailKeep": None}}, "set archive.abandonSchema"),
+    ({"archive": {"postgres": {"schema": "other"}}}, "set archive.abandonSchema"),
+]
+ALLOWED: list[dict[str, Any]] = [
+    {"files": {"objectStorage": {"region": "eu-west-1"}}},
+    {"files": {"objectStorage": {"url": "s3://new"}, "abandonUrl": "s3://old"}},
+    {"archive": {"tailKeep": 1000, "postgres": {"schema": "contextstore"}}},
+    {"archive": {"postgres": None, "tailKeep": None, "abandonSchema": "contextstore"}},
+]
+
+
+def test_a_change_that_loses_the_only_copy_needs_a_confirmation(
+    another: Callable[..., Cluster],
+) -> None:
+    cluster = another("only-copies", replicas=1, **ONLY_COPIES)
+
+    def try_change(change: dict[str, Any]) -> None:
+        patch = ("--type=merge", "--dry-run=server", "-p", json.dumps({"spec": change}))
+        kubectl("-n", cluster.namespace, "patch", f"ctxc/{cluster.name}", *patch)
+
+    for change, message in LOSING:
+        with pytest.raises(Failed, match=message):
+            try_change(change)
+    for change in ALLOWED:
+        try_change(change)
 
 
 BAD_NAMES = [

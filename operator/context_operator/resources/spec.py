@@ -77,6 +77,8 @@ class ObjectStorage(_SpecPart, frozen=True, rename="camel", kw_only=True, omit_d
 
 class FilesSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     object_storage: ObjectStorage | None = None
+    abandon_url: str | None = None
+    """Only the rules of the CRD read it."""
 
 
 class Retention(_SpecPart, frozen=True, rename="camel", kw_only=True):
@@ -127,6 +129,8 @@ class PostgresSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
 class ArchiveSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     postgres: PostgresSpec | None = None
     tail_keep: int | None = None
+    abandon_schema: str | None = None
+    """Only the rules of the CRD read it."""
 
 
 class SecretEntry(_SpecPart, frozen=True, rename="camel"):
