@@ -48,6 +48,7 @@ def minio(operator: str, image: str, environment: Environment) -> Iterator[Minio
         kubectl("delete", "namespace", "bucket", "--wait=false")
 
 
+@pytest.mark.core
 def test_a_wrong_password_of_the_bucket_is_reported_and_the_right_one_needs_no_restart(
     another: Callable[..., Cluster], minio: MinioPod, request: pytest.FixtureRequest
 ) -> None:
