@@ -41,6 +41,7 @@ from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_
 from context_node.contexts.render import render_window, window_metadata
 from context_node.contexts.shard.commands import Defaults, Rules
 from context_node.contexts.shard.context import (
+    LONG_ITEMS,
     Config,
     Context,
     ContextMeta,
@@ -372,7 +373,12 @@ class WindowReads(Operations):
             entry.stamp, epoch = None, context.epoch
             view = await self._view(replica, context, request)
             is_in_doubt = may_exceed(view, model)
-            if is_in_doubt and (not counts_new_items or entry.other_count.exceeds(view)):
+            is_refitted = is_in_doubt and (not counts_new_items or entry.other_count.exceeds(view))
+            is_copied = view.window is context.window and (is_refitted or request.explain)
+            if is_copied and context.window.unloaded.unread_count > LONG_ITEMS:
+                await replica.load_window(context_id)  # The cache may have dropped the items again.
+                continue
+            if is_refitted:
                 view = await fitted_to_model(view, model or "", self.preparer, context)
                 is_in_doubt = False
             if request.explain:
