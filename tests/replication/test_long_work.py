@@ -10,6 +10,8 @@ import pytest
 
 from context_node.contexts.shard.context import LONG_ITEMS
 from context_node.contexts.window import extents
+from context_node.replication import replica
+from context_node.replication.maintenance.context_cache import context_bytes
 from context_node.storage.state import prepared_rows
 from support.nodes.running_nodes import BY_HAND, append
 from support.nodes.served_nodes import served
@@ -59,6 +61,38 @@ async def test_s1_no_turn_of_the_event_loop_restores_a_long_window(
 
     assert by_turn.total() >= COUNT
     assert all(count <= LONG_ITEMS for turn, count in by_turn.items() if turn is not None)
+
+
+@pytest.mark.parametrize(
+    ("method", "path"), [("DELETE", "/messages/5"), ("POST", "/fork")], ids=["erase", "fork"]
+)
+async def test_s1_the_cache_counts_the_window_of_an_adopted_copy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str, path: str
+) -> None:
+    """It is measured at once, because on a follower no request uses the context afterwards."""
+    async with served(tmp_path, shards=1, maintenance=BY_HAND) as one:
+        await one.chat("chat", token_budget=40_000)
+        for _ in range(COUNT // 500):
+            await append(one.node.service, "chat", *["Hello."] * 500)
+        await one.node.flush_all()
+        one.node.forget_all()
+        cache, held = one.node.maintenance.cache, one.node.node.shards.replica_for("chat")
+        adopt, uncounted = replica.adopt, list[int]()
+
+        def measure() -> None:
+            cache.shrink()
+            uncounted.append(sum(map(context_bytes, held.machine.contexts.values())) - cache.bytes)
+
+        def adopt_after_a_round(*machines: Any) -> None:
+            cache.shrink()
+            adopt(*machines)
+            asyncio.get_running_loop().call_soon(measure)
+
+        monkeypatch.setattr(replica, "adopt", adopt_after_a_round)
+
+        await one.ask(method, f"/contexts/chat{path}", {} if method == "POST" else None)
+
+    assert uncounted == [0]
 
 
 async def test_s1_the_words_of_a_large_batch_are_hashed_in_a_thread(

@@ -401,6 +401,7 @@ class Replica:
             result, event = self.machine.apply(index, whole, found)
         else:
             adopt(self.machine, copied[0])
+            self.used.update(dict.fromkeys(copied[0].contexts))  # The cache must measure it again.
             result, event = copied[1]
         audit = self.machine.changes.audit
         if len(audit) > recorded and is_own and self.shard != SYSTEM_SHARD:
