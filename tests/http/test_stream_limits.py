@@ -142,6 +142,22 @@ async def test_an_export_counts_the_files_that_it_reads_ahead(tmp_path: Path) ->
         await until(lambda: held_bytes(api) == 0, "the memory to be released")
 
 
+async def test_an_export_that_is_not_read_does_not_hold_up_the_next_for_ever(
+    tmp_path: Path,
+) -> None:
+    admission = Admission(AdmissionLimits(in_flight_bytes_max=16 * MIB))  # as with 256 MiB
+    limits = HttpLimits(stream_write_timeout_s=1)
+    async with node_api(tmp_path, shards=1, limits=limits, admission=admission) as api:
+        await api.call("PUT", "/v1/contexts/c2", {})
+        await append(api, photo(12 * MIB))
+        async with api.session.get(f"{api.server.url}{CHAT}/export") as unread:
+            small = await asyncio.wait_for(api.get("/v1/contexts/c2/export"), 15)
+
+            assert small.status == 200
+            with pytest.raises(aiohttp.ClientError):
+                await unread.read()
+
+
 async def test_a_client_waits_above_its_share_and_another_does_not() -> None:
     budget = new_budget(8 * MIB)
     first, second, other = (StreamMemory(budget, client) for client in ("a", "a", "b"))

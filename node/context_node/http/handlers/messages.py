@@ -1,5 +1,6 @@
 """Handlers for stored messages: read, export, search, erase, patch and pin them."""
 
+import asyncio
 import logging
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -224,11 +225,15 @@ async def send_lines(
             call.environment.access.check_still_allowed(call.identity, Scope.READ)
             if chunk:
                 call.environment.metrics.bytes_out += len(chunk)
-                await response.write(chunk)
+                # Other exports may wait for the memory of this one.
+                async with asyncio.timeout(call.environment.limits.stream_write_timeout_s):
+                    await response.write(chunk)
             chunk = await anext(chunks, None)
         await response.write_eof()
     except ConnectionError:
         pass  # The client disconnected.
+    except TimeoutError:
+        call.abort()
     except Exception as error:
         fields = {"context_id": context_id}
         if isinstance(error, ApiError):
