@@ -323,6 +323,8 @@ class Scheduler:
             return None
         context, plan, compactor = found
         await replica.load_window(context.id)
+        if replica.context(context.id) is not context:  # It was purged, or read again.
+            return None
         version = context.meta.version
         # Items never change, but the window gets more of them.
         window = context.window.copy()
