@@ -62,7 +62,7 @@ TEST_PYTHON := $(WITH) postgres,helm,node,minio $(BIN)/python
 test: $(VENV)/.tests ## Run the tests, in about four minutes (ARGS="tests/contexts -k pins")
 	PYTHONHASHSEED=0 $(TEST_PYTHON) $(TESTS)
 
-e2e: setup ## Test the operator on a local Kubernetes (ARGS="-m core" for ten minutes instead of hours)
+e2e: setup ## Test the operator on a local Kubernetes (ARGS="-m core" for 20 minutes instead of hours)
 	cd e2e && ../$(BIN)/python -m pytest -c pytest.ini $(ARGS)
 
 lint: setup ## Check format, types, layers, locks, workflows and the Rust crate
