@@ -95,8 +95,9 @@ async def test_s1_the_cache_counts_the_window_of_an_adopted_copy(
     assert uncounted == [0]
 
 
+@pytest.mark.parametrize("hay", [["hay " * 20_000], ["hay"] * 256], ids=["bytes", "parts"])
 async def test_s1_the_words_of_a_large_batch_are_hashed_in_a_thread(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hay: list[str]
 ) -> None:
     threads, words_of = set[threading.Thread](), prepared_rows.words_of
     monkeypatch.setattr(
@@ -106,7 +107,11 @@ async def test_s1_the_words_of_a_large_batch_are_hashed_in_a_thread(
     )
     async with served(tmp_path, shards=1, maintenance=BY_HAND) as one:
         await one.chat("chat")
-        await append(one.node.service, "chat", "hay " * 100_000, "hay " * 100_000 + "needle")
+        batch = [
+            {"role": "user", "parts": [{"type": "text", "text": text} for text in texts]}
+            for texts in (hay, ["needle"], *[hay] * 15)
+        ]
+        await one.ask("POST", "/contexts/chat/messages", {"messages": batch})
 
         await one.node.flush_all()
 

@@ -18,6 +18,12 @@ from context_node.storage.state.packing import pack, unpack, unpacked_bytes
 UNPREPARED_BYTES_MAX = 512 << 10
 """Size of messages that a flush may prepare itself. That takes some 30 ms."""
 
+PART_BYTES = 200
+"""To find the words of a part takes as long as so many more bytes would."""
+
+CHECKED_BYTES_MIN = 64 << 10
+"""Smaller changes cannot have enough parts to matter."""
+
 Words = tuple[int, bytes]
 """The number of a message's words, and the sorted 32-bit hashes of the different ones."""
 
@@ -47,12 +53,13 @@ class PreparedRows:
 
     def work_for(self, changes: Changes) -> Callable[[], None] | None:
         """What prepares these changes, in any thread; None if little is left."""
-        if changes.pending_bytes <= UNPREPARED_BYTES_MAX and not changes.loaded:
+        if changes.pending_bytes < CHECKED_BYTES_MIN and not changes.loaded:
             return None
         new = [row[1:] for row in changes.messages if row[1:] not in self._packed]
         batches = [one.batch for one in changes.loaded] if self._has_index else []
         loaded = [each for batch in batches for each in batch.messages if each not in self._words]
-        size = sum([len(body) for body, _ in new]) + sum(map(unpacked_bytes, loaded))
+        size = sum([len(body) + PART_BYTES * body.count(b'"type":') for body, _ in new])
+        size += sum(map(unpacked_bytes, loaded))
         return partial(self._prepare, new, loaded) if size > UNPREPARED_BYTES_MAX else None
 
     def _prepare(self, new: list[tuple[bytes, bytes]], loaded: list[bytes]) -> None:
