@@ -235,6 +235,8 @@ def test_a_namespace_that_is_created_again_keeps_its_keys_and_owners(
         saved = await lose_namespace(operator, keeps_volumes=True)
         if is_restoring:
             saved["ConfigMap", "demo-identity"]["data"][names.RESTORE] = names.RESTORE_PENDING
+            source = {"fromBackup": {"backupRef": {"name": "missing"}}}
+            saved["ContextCluster", "demo"]["spec"]["bootstrap"] = source
 
         for kind in dict.fromkeys([*first, *(kind for kind, _ in saved)]):
             for (its, name), one in saved.items():
@@ -244,7 +246,7 @@ def test_a_namespace_that_is_created_again_keeps_its_keys_and_owners(
             assert operator.cluster.policies == policies
         if is_restoring:
             assert rights(operator, key) is None
-            del kubernetes.get("ConfigMap", "apps", "demo-identity")["data"][names.RESTORE]
+            del kubernetes.get("ContextCluster", "apps", "demo")["spec"]["bootstrap"]
 
         assert await ready(operator) == key
         await operator.reconcile_for(65, 35)
