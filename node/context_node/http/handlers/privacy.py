@@ -9,6 +9,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET
 
+from context_node.admission.scheduler import in_slices
 from context_node.contexts.api.errors import ContextNotFound, InvalidRequest
 from context_node.contexts.shard.audit import AuditEvent, AuditFilter, subject_hash
 from context_node.contexts.window.items import timestamp
@@ -124,7 +125,7 @@ async def get_audit(call: Call, query: AuditQuery) -> AuditResponse:
     before = None if query.cursor is None else _position(query.cursor)
     page = await call.service.audit.audit(wanted, before, query.limit)
     cursor = None if page.next is None else "-".join(map(str, page.next))
-    return AuditResponse(list(map(_event_response, page.events)), cursor)
+    return AuditResponse(await in_slices(map(_event_response, page.events)), cursor)
 
 
 def _selector(call: Call, prefix: str, metadata: Mapping[str, str]) -> Selector:

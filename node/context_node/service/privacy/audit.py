@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from context_node.admission.scheduler import next_slice
+from context_node.admission.scheduler import take_turn
 from context_node.contexts.api.errors import ApiError, accepted
 from context_node.contexts.shard.audit import AuditEvent, AuditFilter, NoteCall
 from context_node.replication.audit_log import log_event
@@ -68,10 +68,10 @@ class Audit(Operations):
         at_ms, last_shard, number = before or (NUMBER_MAX, 0, 0)
         found: list[tuple[AuditPosition, AuditEvent]] = []
         for shard in (*range(self.shards.count), SYSTEM_SHARD):
-            await next_slice()
             below = NUMBER_MAX if shard < last_shard else -NUMBER_MAX
             below = number if shard == last_shard else below
             events = await self.shard_audit(shard, wanted, (at_ms, below), limit + 1)
+            await take_turn()
             found += [(AuditPosition(event.at_ms, shard, at), event) for at, event in events]
             found = sorted(found, key=lambda one: one[0], reverse=True)[: limit + 1]
         following = found[limit - 1][0] if len(found) > limit else None
@@ -86,6 +86,7 @@ class Audit(Operations):
         await replica.read_barrier()
         if replica.machine.changes.audit or replica.machine.changes.restored_events:
             await replica.stored()
+        await take_turn()
         own = newest_first(wanted, before, limit, OWN, is_in_order=not replica.machine.reached_ms)
         restored = newest_first(wanted, before, limit, RESTORED, is_in_order=True)
         return read_events([*replica.store.query(*own), *replica.store.query(*restored)])
