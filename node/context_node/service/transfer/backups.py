@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeVar
 
-from context_node.admission.scheduler import gather_all
+from context_node.admission.scheduler import gather_all, take_turn
 from context_node.backup import catalog, pages
 from context_node.backup.errors import BackupRefused
 from context_node.backup.format import Restored
@@ -63,6 +63,10 @@ PAUSE_FACTOR = 2.0
 PAUSE_S_MAX = 0.25
 
 SHARDS_AT_ONCE = 32
+
+PURGED_AT_ONCE = 25
+"""Number of repeated erasures that one call proposes together. A replica applies the committed ones
+of all calls in one step."""
 
 REMOVED_AT_ONCE = 100
 """Number of contexts that one call removes from each shard, to cancel a restore."""
@@ -280,12 +284,12 @@ class Backups(Operations):
         progress = replica.machine.restore
         is_restoring(progress, backup)
         restored = progress.incarnation_base
-        purges = [
-            self.writes.purge_command(replica, name, actor, restored)
-            for name, seq in erasures
-            if not seq
-        ]
-        await purge_all(replica, purges)
+        names = [name for name, seq in erasures if not seq]
+        for start in range(0, len(names), PURGED_AT_ONCE):
+            await take_turn()
+            some = names[start : start + PURGED_AT_ONCE]
+            purges = [self.writes.purge_command(replica, name, actor, restored) for name in some]
+            await purge_all(replica, purges)
         for name, seq in erasures:
             if seq:
                 await self.erasures.erase_restored(replica, name, restored, seq, actor)
