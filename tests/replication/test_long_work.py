@@ -13,6 +13,7 @@ from context_node.contexts.window import extents
 from context_node.replication import replica
 from context_node.replication.maintenance.context_cache import context_bytes
 from context_node.storage.state import prepared_rows
+from support.machine.waiting import until
 from support.nodes.running_nodes import BY_HAND, append
 from support.nodes.served_nodes import served
 from support.raft.entry_tape import EntryTape
@@ -93,6 +94,22 @@ async def test_s1_the_cache_counts_the_window_of_an_adopted_copy(
         await one.ask(method, f"/contexts/chat{path}", {} if method == "POST" else None)
 
     assert uncounted == [0]
+
+
+async def test_s1_a_write_waits_for_one_long_command_and_not_for_all(tmp_path: Path) -> None:
+    async with served(tmp_path, shards=1) as one:
+        await one.chat("chat", token_budget=40_000)
+        await one.chat("small")
+        for _ in range(COUNT // 500):
+            await append(one.node.service, "chat", *["Hello."] * 500)
+        writes, held = one.node.service.writes, one.node.node.shards.replica_for("chat")
+        pins = [asyncio.create_task(writes.pin("chat", seq, True)) for seq in range(1, 6)]
+        await until(lambda: held.in_flight, "the first pin")
+
+        await append(one.node.service, "small", "Hello.")
+
+        assert sum(pin.done() for pin in pins) <= 2
+        await asyncio.gather(*pins)
 
 
 @pytest.mark.parametrize("hay", [["hay " * 20_000], ["hay"] * 256], ids=["bytes", "parts"])

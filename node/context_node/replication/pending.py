@@ -36,7 +36,10 @@ RETRY_TICKS = 10
 not know the old request."""
 
 WAIT_TICKS_MAX = 50
-"""Ticks after which a waiting read is refused: there is no leader, or it reaches no majority."""
+"""Ticks after which a waiting read is refused."""
+
+NO_LEADER = "This shard has no leader now; try again shortly."
+IS_BEHIND = "This node has not applied the shard's newest writes yet; try again shortly."
 
 SNAPSHOT_RETRY_TICKS = 50
 """Ticks after which a snapshot is announced again to a member that has fetched no part of it. The
@@ -198,8 +201,8 @@ class PendingReads:
             if tick - asked >= RETRY_TICKS:
                 del self._asked[context]
                 self._unasked += readers
-        self._unasked = [reader for reader in self._unasked if _is_in_time(reader, tick)]
-        self._ahead = [each for each in self._ahead if _is_in_time(each[1], tick)]
+        self._unasked = [one for one in self._unasked if _is_in_time(one, tick, NO_LEADER)]
+        self._ahead = [one for one in self._ahead if _is_in_time(one[1], tick, IS_BEHIND)]
 
     def fail(self, reason: str) -> None:
         """Refuse all waiting reads."""
@@ -288,14 +291,12 @@ def _give_up(proposal: Proposal) -> None:
         proposal.result.set_exception(outcome_unknown())
 
 
-def _is_in_time(reader: Reader, tick: int) -> bool:
+def _is_in_time(reader: Reader, tick: int, reason: str) -> bool:
     """Whether a read may keep waiting. If not, refuse it."""
     if tick - reader.since < WAIT_TICKS_MAX:
         return True
     if not reader.future.done():
-        reader.future.set_exception(
-            Unavailable("This shard has no leader now; try again shortly.", retry_after_s=1)
-        )
+        reader.future.set_exception(Unavailable(reason, retry_after_s=1))
     return False
 
 
@@ -313,6 +314,8 @@ class ApplyPace:
         """Is called in each pause, to free memory."""
         self.copying = asyncio.Lock()
         """Held during `Replica.on_copy` for a long window, which takes much memory."""
+        self.proposing = asyncio.Lock()
+        """Held from the proposal of a command for a long window until it is applied."""
         self._loop = loop
 
     def pause(self, shard: int, *, is_long: bool) -> None:

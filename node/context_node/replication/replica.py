@@ -8,7 +8,8 @@ Invariant: `machine.changes` contains exactly the changes of the entries after `
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from contextvars import Context as TaskContext
 from dataclasses import dataclass
@@ -17,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from context_node.admission.scheduler import next_slice, room_bytes
+from context_node.admission.scheduler import next_slice, room_bytes, thread_job
 from context_node.contexts.api.errors import Overloaded, StorageLimitExceeded, Unavailable
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.api.views import Totals
@@ -88,6 +89,8 @@ from context_node.storage.disk import DiskSpace
 from context_node.storage.errors import StorageCorrupt, StorageError
 from context_node.storage.state.rows import Applied, ContextRow, state_changes
 from context_node.storage.state.state_store import StateStore
+
+logger = logging.getLogger("contextstore.node")
 
 TOO_MANY_WRITES = "Too many writes are pending in this shard; try again shortly."
 
@@ -226,16 +229,27 @@ class Replica:
 
     # --- requests -----------------------------------------------------------------------------
 
-    def propose(
-        self, command: Command, result: "asyncio.Future[CommandResult] | None" = None
-    ) -> "asyncio.Future[CommandResult]":
-        """Propose a command. The future returns the result once the entry is durable, committed and
-        applied (H3). The caller may pass its own future.
+    def propose(self, command: Command) -> Awaitable[CommandResult]:
+        """Propose a command. Its result arrives once the entry is durable, committed and applied
+        (H3). A command for a long window first waits until the node's earlier ones are applied:
+        in the log, all later requests of its shard would wait with it.
 
         Raises `Overloaded` if too many writes are pending, `StorageLimitExceeded` if the command
         does not fit into the room of this task's request, and `Unavailable` if it does not fit
         on the disk or this replica does not lead.
         """
+        if self._pace is not None and isinstance(command, WindowCommand) and self._is_long(command):
+            return self._propose_in_turn(command, self._pace.proposing)
+        return self._propose(command)
+
+    async def _propose_in_turn(self, command: Command, turn: asyncio.Lock) -> CommandResult:
+        async with thread_job(), turn:  # Admission control refuses a client with many such jobs.
+            return await self._propose(command)
+
+    def _is_long(self, command: WindowCommand) -> bool:
+        return has_long_window(self.machine, self.context(command.context_id), command)
+
+    def _propose(self, command: Command) -> "asyncio.Future[CommandResult]":
         if self.write_error is not None:
             raise Unavailable(self.write_error, retry_after_s=1)
         if self.is_behind:
@@ -271,8 +285,7 @@ class Replica:
         except ReplicaPanicked as error:
             self.stop(error)
             raise Unavailable(str(self.failure)) from None
-        if result is None:
-            result = self._loop.create_future()
+        result: asyncio.Future[CommandResult] = self._loop.create_future()
         self._proposals.add(index, Proposal(term, command, len(data), result))
         self.room.charge(command, len(data))
         self._on_work(self)
@@ -434,14 +447,14 @@ class Replica:
             after = self._pace.pauses_after
             if after is not None and (after == self.shard or type(command) is not AppendMessages):
                 return True
-            if self._applying is None and isinstance(command, WindowCommand):
-                context = self.context(command.context_id)
-                if has_long_window(self.machine, context, command) or (
-                    reads_rows and self._flush_work()
-                ):
-                    # It is no part of the request in whose callback the entry was committed.
-                    work = self._apply_to_copy(index, command)
-                    self._applying = self._loop.create_task(work, context=TaskContext())
+            if (
+                self._applying is None
+                and isinstance(command, WindowCommand)
+                and (self._is_long(command) or (reads_rows and self._flush_work()))
+            ):
+                # It is no part of the request in whose callback the entry was committed.
+                work = self._apply_to_copy(index, command)
+                self._applying = self._loop.create_task(work, context=TaskContext())
         is_applying = self._applying is not None and not self._applying.done()
         return is_applying or (reads_rows and self.storing.locked())
 
@@ -457,6 +470,10 @@ class Replica:
                 is_long=True,
             )
         except Exception:
+            logger.exception(
+                "a command failed in its thread, and is applied again on the event loop",
+                extra={"event": "apply_repeated", "shard": self.shard},
+            )
             return None
 
     def _decode(self, data: bytes) -> Command:
