@@ -68,7 +68,7 @@ class NamedPolicies(Operations):
     _growing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held from the check of the size of all policies until the new one is applied."""
     _copying: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Held for one copy of a large policy."""
+    """Held for one copy of a large policy, or of a restored one."""
 
     @write(On.SYSTEM_LEADER)
     async def put_policy(self, name: str, request: PutPolicy) -> NamedPolicyView:
@@ -145,10 +145,8 @@ class NamedPolicies(Operations):
     async def reconcile(self) -> None:
         """Copy every policy to the shards that lack it: the node may have stopped between a PUT and
         its copies."""
-        system = self.shards.replica(SYSTEM_SHARD)
-        await system.read_barrier()
-        for policy in list(system.machine.policies.values()):
-            await self._copy(policy.record)
+        for record in await self._records():
+            await self._copy(record)
 
     async def keep_copying(self) -> None:
         """In a cluster: keep copying policies from this node's replica of the system group to the
@@ -174,12 +172,18 @@ class NamedPolicies(Operations):
             )
             raise OutcomeUnknown(text, retry_after_s=1) from None
 
-    async def copy_all(self, replica: Replica, records: list[PolicyRecord]) -> bool:
-        """Copy policies to one shard. Returns whether it has them; if not, it has a new leader."""
+    async def copy_all(self, replica: Replica) -> bool:
+        """Copy all policies to one shard. Returns whether it has them; if not, it has a new
+        leader."""
+        records = await self._records()
         for record in records:
-            if _lacks(replica, record):
-                await self._copy_to(replica, record)
+            await self._copy_in_turn(replica, record)
         return not any(_lacks(replica, record) for record in records)
+
+    async def _records(self) -> list[PolicyRecord]:
+        system = self.shards.replica(SYSTEM_SHARD)
+        await system.read_barrier()
+        return [policy.record for policy in system.machine.policies.values()]
 
     async def _copy(self, record: PolicyRecord) -> None:
         due = [one for one in self.shards.replicas() if one.leads and _lacks(one, record)]
@@ -187,9 +191,12 @@ class NamedPolicies(Operations):
             await gather_all(self._copy_to(replica, record) for replica in due)
             return
         for replica in due:
-            async with self._copying:
-                if _lacks(replica, record):
-                    await self._copy_to(replica, record)
+            await self._copy_in_turn(replica, record)
+
+    async def _copy_in_turn(self, replica: Replica, record: PolicyRecord) -> None:
+        async with self._copying:
+            if _lacks(replica, record):
+                await self._copy_to(replica, record)
 
     async def _copy_to(self, replica: Replica, record: PolicyRecord) -> None:
         async def attempt() -> None:

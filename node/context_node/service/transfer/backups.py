@@ -211,7 +211,7 @@ class Backups(Operations):
             with suppress(ApiError):
                 await self._on_all_shards(partial(self.reopen_shard, backup=backup))
             raise
-        return await self.add_policies(backup, policies)
+        return await self._add_policies(backup, policies)
 
     async def cancel_restore(self, actor: Actor) -> ClusterRestore:
         """Undo a part of a restore that is not complete: remove its contexts, and then open the
@@ -250,13 +250,11 @@ class Backups(Operations):
     async def add_policies(self, name: str, policies: list[PolicyRecord]) -> ClusterRestore:
         """Give all shards the policies of the backup or archive with this name, once."""
         await self._check_policies(policies)
-        merged = await self.restore_policies(name, policies)
-        await self._on_all_shards(partial(self.copy_policies, records=merged))
-        kept = [
-            own.name
-            for own, restored in zip(merged, policies, strict=True)
-            if not has_same_settings(own, restored)
-        ]
+        return await self._add_policies(name, policies)
+
+    async def _add_policies(self, name: str, policies: list[PolicyRecord]) -> ClusterRestore:
+        kept = await self.restore_policies(name, policies)
+        await self._on_all_shards(self.copy_policies)
         return ClusterRestore((await self.get_restore()).shards, kept)
 
     @write(On.SHARD_LEADER)
@@ -327,28 +325,29 @@ class Backups(Operations):
         await self.shards.replica(shard).propose(EndRestore(self.now_ms(), backup, 0, True))
 
     @write(On.SYSTEM_LEADER)
-    async def restore_policies(
-        self, backup: str, records: list[PolicyRecord]
-    ) -> list[PolicyRecord]:
-        """Add the policies of a backup. Returns those that the cluster then has by their names."""
+    async def restore_policies(self, backup: str, records: list[PolicyRecord]) -> list[str]:
+        """Add the policies of a backup. Returns the names of those that keep other settings."""
         system = self.shards.replica(SYSTEM_SHARD)
-        check_total_size(
-            system, [one for one in records if one.name not in system.machine.policies]
-        )
-        accepted(await system.propose(RestorePolicies(self.now_ms(), backup, records)))
+        await system.read_barrier()
         policies = system.machine.policies
+        if system.machine.restore.backup != backup:
+            check_total_size(system, [one for one in records if one.name not in policies])
+            accepted(await system.propose(RestorePolicies(self.now_ms(), backup, records)))
         if any(record.name not in policies for record in records):
             raise Unprocessable("The restore of this backup began with other policies.")
-        return [policies[record.name].record for record in records]
+        return [
+            one.name for one in records if not has_same_settings(policies[one.name].record, one)
+        ]
 
     @write(On.SHARD_LEADER)
-    async def copy_policies(self, shard: int, records: list[PolicyRecord]) -> None:
-        """Give a shard these policies of the system group, before its contexts refer to them."""
-        if not await self.policies.copy_all(self.shards.replica(shard), records):
+    async def copy_policies(self, shard: int) -> None:
+        """Give a shard the policies of the system group, before its contexts refer to them."""
+        if not await self.policies.copy_all(self.shards.replica(shard)):
             raise Unavailable("The shard has a new leader; try again shortly.", retry_after_s=1)
 
     async def _check_policies(self, policies: list[PolicyRecord]) -> None:
         for record in policies:
+            await take_turn()
             check_policy(record)
             check_numbers(record.token_budget, None, None, record.tokenizer)
             await check_countable(record.preamble, self.policies.defaults.tokenizer)
