@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 from context_node.contexts.api.requests import PolicyChoice, PutContext, PutPolicy
-from context_node.replication.pending import Reader
+from context_node.replication.pending import WAIT_TICKS_MAX, Reader
 from context_node.replication.shards import shard_for
 from support.disks.stored_text import files_with
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
@@ -70,6 +70,7 @@ def test_h5_a_read_waits_until_its_read_index_is_applied(tmp_path: Path) -> None
         reader = Reader(asyncio.get_running_loop().create_future(), replica.ticks)
         replica.reads._asked[b"asked"] = (replica.ticks, [reader])
         replica.reads.serve([(replica.applied_index + 1, b"asked")], replica.applied_index)
+        replica.reads.tick(replica.ticks + WAIT_TICKS_MAX, is_applying=True)  # long entries
         assert not reader.future.done()
         context_id = next(each for each in map(str, range(100)) if shard_for(each, SHARDS) == 0)
         await append(leader.service, context_id, "the entry that it waits for")

@@ -193,8 +193,9 @@ class PendingReads:
                 reader.future.set_result(None)
         self._ahead = waiting
 
-    def tick(self, tick: int) -> None:
-        """Repeat requests that may be lost, and refuse reads that have waited too long."""
+    def tick(self, tick: int, *, is_applying: bool) -> None:
+        """Repeat requests that may be lost, and refuse reads that have waited too long. Those
+        with an index keep waiting while the replica `is_applying` long entries."""
         if not self:
             return
         for context, (asked, readers) in list(self._asked.items()):
@@ -202,7 +203,8 @@ class PendingReads:
                 del self._asked[context]
                 self._unasked += readers
         self._unasked = [one for one in self._unasked if _is_in_time(one, tick, NO_LEADER)]
-        self._ahead = [one for one in self._ahead if _is_in_time(one[1], tick, IS_BEHIND)]
+        if not is_applying:
+            self._ahead = [one for one in self._ahead if _is_in_time(one[1], tick, IS_BEHIND)]
 
     def fail(self, reason: str) -> None:
         """Refuse all waiting reads."""

@@ -335,7 +335,7 @@ class Replica:
         self._proposals.tick(self.ticks, self.election_ticks)
         if self.failure is not None or self.is_installing:
             return
-        self.reads.tick(self.ticks)
+        self.reads.tick(self.ticks, is_applying=bool(self.deferred))
         if self.announced and self.announced.retry(self.ticks):
             self._on_work(self)
         if self.group.tick() or self.reads.has_unasked:

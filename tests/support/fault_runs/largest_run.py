@@ -178,6 +178,10 @@ class LargestRun(ClusterRun):
         probes = [_Probe(machine, row) for machine in self.machines]
         try:
             await work(row)
+            for machine in self.machines:  # A list waits until a node has applied all entries.
+                with suppress(aiohttp.ClientError):
+                    async with self._session.get(f"{machine.url}/v1/contexts?limit=1") as response:
+                        await response.read()
             while not self._dead():
                 before_s = [probe.cpu_s for probe in probes]
                 await asyncio.sleep(0.3)
