@@ -128,6 +128,7 @@ class MessageErasures(Operations):
         with suppress(Unavailable):
             await gather_all(self.hide_copies(shard, original, actor) for shard in hiding)
         result = await self.erase_copy(context_id, own.incarnation, seq, actor)
+        on_progress()
         # Clients may fork a holder until it is hidden.
         while left := await self._unerased(original):
             await self._erase_all(left, seq, actor, on_progress)
@@ -166,10 +167,10 @@ class MessageErasures(Operations):
         async def erase(holder: Holder) -> None:
             with suppress(ContextNotFound):
                 await self.erase_copy(holder.id, holder.incarnation, seq, actor)
+            on_progress()
 
         for first in range(0, len(holders), ERASURES_AT_ONCE):
             await gather_all(map(erase, holders[first : first + ERASURES_AT_ONCE]))
-            on_progress()
 
     async def _unerased(self, original: Original) -> list[Holder]:
         return [each for each in await self._holders(original) if not each.is_erased]
