@@ -1,6 +1,7 @@
 """`make bench NAME=versions REF=COMMIT`: compares the speed of this checkout with another commit.
 
-    versions.py COMMIT [node cluster steps] [--rounds 12] [--seconds 2] [--only WORD] [--this REF]
+    versions.py COMMIT [node cluster steps cold] [--rounds 12] [--seconds 2]
+                [--only WORD] [--this REF]
 
 The other commit is cloned and set up in `build/versions/`, once. Nodes of both versions run at the
 same time, and rounds alternate between them, so that a drift of the machine's speed affects both.
@@ -16,26 +17,31 @@ import statistics
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
+from urllib.request import Request, urlopen
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "node"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "peers"))
-
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "report"))
 
 import loads
 import scaling
 import systems
+from dialogue import Dialogue, Message
 from peer_builds import build
-from processes import Server, node_server
+from processes import Server, node_server, threads_cpu_s
 from support.formats.datasets import SAMPLE, read_conversations
 
 ROOT = Path(__file__).resolve().parents[2]
 STEPS = {"one agent": (1, 1, 0), "32 agents": (32, 1, 0), "10 steps a second": (1, 32, 0.1)}
 """The number of agents, that of the chats of each, and the pause after a step."""
+COLD_TOKENS = 1_000_000
 
 
 class Round(NamedTuple):
@@ -186,8 +192,56 @@ def take_steps(
     return Round(rate, 1e6 * sum(cores) / rate)
 
 
+def compare_cold_steps(
+    this: Path, other: Path, folder: Path, only: str, rounds: int, _seconds: int
+) -> None:
+    """Compare the first step in a window of a million tokens after a restart of its node."""
+    conversations = read_conversations(SAMPLE)
+    for format in ("openai", "anthropic"):
+        if only in (name := f"a cold step, {format}"):
+            ours = ColdChat(folder / f"cold-{format}", this, Dialogue(conversations, format))
+            theirs = ColdChat(folder / f"other-{format}", other, Dialogue(conversations, format))
+            compare(name, ours.first_step, theirs.first_step, rounds)
+
+
+class ColdChat:
+    """A long chat on a node that runs only for one step. Its client has the window."""
+
+    def __init__(self, folder: Path, command: Path, dialogue: Dialogue) -> None:
+        self._start = partial(node_server, folder, "--log-level", "error", command=command)
+        self._format, self._said = dialogue.format, dialogue.begin(0)
+        self._base = "none"
+        with self._start() as server:
+            body = b'{"token_budget":2000000}'
+            url, headers = f"{server.url}/v1/contexts/long", {"Content-Type": "application/json"}
+            urlopen(Request(url, body, headers, method="PUT")).close()
+            for _ in range(round(COLD_TOKENS / dialogue.message_tokens / 100)):
+                self._step(server, [said.message for said in islice(self._said, 100)])
+
+    def first_step(self) -> Round:
+        with self._start() as server:
+            # A node loads its vocabulary and its table of models once, for all its chats.
+            hello = {"message": {"role": "user", "content": "Hi"}, "window": {"format": "openai"}}
+            systems.ask(f"{server.url}/v1/contexts/short/messages?create=true", hello)
+            time.sleep(1)
+            before_s, begun = threads_cpu_s(server.process.pid), time.monotonic()
+            self._step(server, [next(self._said).message])
+            took_s = time.monotonic() - begun
+            return Round(1 / took_s, 1e6 * (threads_cpu_s(server.process.pid) - before_s))
+
+    def _step(self, server: Server, messages: list[Message]) -> None:
+        body = {"messages": messages, "window": {"format": self._format, "base": self._base}}
+        response, _ = systems.ask(f"{server.url}/v1/contexts/long/messages", body)
+        self._base = response["window"]["base"]
+
+
 def main() -> int:
-    kinds = {"node": compare_nodes, "cluster": compare_clusters, "steps": compare_steps}
+    kinds = {
+        "node": compare_nodes,
+        "cluster": compare_clusters,
+        "steps": compare_steps,
+        "cold": compare_cold_steps,
+    }
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
