@@ -71,7 +71,7 @@ async def test_an_append_returns_the_window_also_when_it_creates_or_is_repeated(
 
 @pytest.mark.parametrize(
     "window",
-    [{"format": "xml"}, {"budget_tokens": 0}, {"at_version": 1}, {"base": "a" * 2000}, "openai"],
+    [{"format": "xml"}, {"budget_tokens": 0}, {"at_version": 1}, {"base": "a" * 5000}, "openai"],
 )
 async def test_an_append_with_invalid_options_for_its_window_appends_nothing(window: Any) -> None:
     async with http_api() as api:

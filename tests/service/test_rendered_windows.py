@@ -45,6 +45,7 @@ ACTIONS = {
     "fork": 0.5,
     "purge": 1,
     "fold": 3,
+    "evict": 3,
     "restart": 1,
     "move_leader": 2,
 }
@@ -106,13 +107,14 @@ async def live_through(
         note_counts(node, seen)
     assert {name for name in formats.FORMATS if seen[name]} == set(formats.FORMATS)
     assert seen["only_new"] > seen["reads"] / 3, seen
+    assert seen["restores"], seen
     assert seen["hits"] > seen["reads"] / 3, seen
     return seen
 
 
 def note_counts(node: NodeLife, seen: Counter[str]) -> None:
     counts = node.node.windows.counts
-    seen.update(hits=counts.hits, evictions=counts.evictions)
+    seen.update(hits=counts.hits, evictions=counts.evictions, restores=counts.restores)
 
 
 @asynccontextmanager
@@ -261,6 +263,10 @@ class Life:
         node = self._random.choice(self._nodes)
         await node.flush_all()
         node.forget_all()
+
+    async def evict(self) -> None:
+        for node in self._nodes:
+            node.node.windows.forget(self._id)
 
     async def restart(self) -> None:
         node = self._random.choice(self._nodes)

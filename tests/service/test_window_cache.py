@@ -12,6 +12,7 @@ from context_node.contexts.api.requests import Append, PutContext, ReadWindow
 from context_node.server import process
 from context_node.service import preparation
 from context_node.service.windows import rendering
+from context_node.service.windows.checkpoints import Checkpoints
 from context_node.service.windows.rendering import Variant
 from context_node.service.windows.window_reads import WindowCache
 from context_node.tokens.cache import VocabularyCache
@@ -133,7 +134,7 @@ def test_windows_that_fit_only_compressed_stay_and_are_patched_as_they_are(
 
 
 def test_most_reads_hit_if_contexts_take_turns_and_a_tenth_does_not_fit() -> None:
-    cache, hits = WindowCache(100 * 4_000), 0
+    cache, hits = WindowCache(100 * 4_000, Checkpoints(tuple, "")), 0
     for number in range(110 * 20):
         entry = cache.entry(0, f"c{number % 110}", Variant("parts"))
         hits += entry.size_bytes > 0

@@ -402,7 +402,7 @@ class _Source(NamedTuple):
     """None for a file."""
 
 
-class Citations(msgspec.Struct):
+class Citations(msgspec.Struct, array_like=True):
     """Keeps a citation only while its source is in the window, and lets it point at that source.
 
     Claude and Bedrock count documents and search results through the whole request. When one
@@ -427,6 +427,10 @@ class Citations(msgspec.Struct):
     @property
     def size_bytes(self) -> int:
         return self._source_bytes + self._urls.size_bytes
+
+    @property
+    def has_sources(self) -> bool:
+        return bool(self._source_bytes)
 
     def begin(self, message: Message) -> None:
         """Go on with the next message."""

@@ -27,6 +27,8 @@ class Repairs(msgspec.Struct):
 
     tool_names: frozenset[str] | None = None
     """Of the tools in the request; None if they are not all known."""
+    added_names: frozenset[str] = frozenset()
+    """Of those that messages have defined."""
     has_short_mark: bool = False
 
     def repaired(self, block: Any, is_anthropics: bool, reasons: list[str]) -> Any:
@@ -63,9 +65,10 @@ class Repairs(msgspec.Struct):
             return False
         tool = object_or_empty(block.get("tool")) or block  # `tool_addition`, `tool_removal`
         if tool.get("type") == "tool_definition":
-            self.tool_names |= {str(object_or_empty(tool.get("definition")).get("name"))}
+            self.added_names |= {str(object_or_empty(tool.get("definition")).get("name"))}
         name = str(tool.get("tool_name") or tool.get("name"))
-        return tool.get("type") == "tool_reference" and name not in self.tool_names
+        is_known = name in self.tool_names or name in self.added_names
+        return tool.get("type") == "tool_reference" and not is_known
 
 
 def without_top_union(value: Any) -> Any:

@@ -11,10 +11,10 @@ Invariant: a step that would change anything before the seam raises `CrossesSeam
 only has to guess well: a bad guess costs time, never a wrong request.
 """
 
+from array import array
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from itertools import accumulate
-from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import msgspec
@@ -321,7 +321,7 @@ class ChangesWindow(CrossesSeam):
     """The change may reach every earlier message, so an earlier seam does not help."""
 
 
-class Counts(msgspec.Struct, frozen=True):
+class Counts(msgspec.Struct, frozen=True, array_like=True):
     """How often names have occurred, in 8 bytes each. A set of the call ids of one window would
     take ten times as much, and would be copied at each seam."""
 
@@ -346,6 +346,10 @@ class Counts(msgspec.Struct, frozen=True):
             buckets[digest[0] % _BUCKETS] += digest
         return Counts(tuple(buckets))
 
+    def checksum(self) -> int:
+        """Equal for the same names in any order."""
+        return sum(array("Q", b"".join(self._buckets))) % 2**64
+
     @property
     def size_bytes(self) -> int:
         return sum(map(len, self._buckets)) + 50 * len(self._buckets)
@@ -366,7 +370,7 @@ class LastTurn(NamedTuple):
     has_calls: bool = False
 
 
-class Seam(msgspec.Struct):
+class Seam(msgspec.Struct, array_like=True):
     """What the messages before a seam mean for those behind it. The steps get a copy, and move it
     behind the messages that they write. Its values are replaced, never changed."""
 
@@ -385,7 +389,7 @@ class Seam(msgspec.Struct):
     calls: Counts = Counts()
     """The ids that the calls came with."""
     unanswered_calls: Counts = Counts()
-    running_calls: Mapping[str, tuple[str, str]] = MappingProxyType({})
+    running_calls: Mapping[str, tuple[str, str]] = {}
     """Calls that take further results, by the id that they came with: id and name as sent."""
     approvals: Counts = Counts()
     role: str = ""
@@ -393,7 +397,7 @@ class Seam(msgspec.Struct):
     names: Counts = Counts()
     """What the dialect may send once only, such as the ids of UI messages."""
     of_dialect: Any = None
-    """Other small facts, in a type of the dialect's own."""
+    """Other small facts, in a tuple of the dialect's own. After `Writer.restored` it is a list."""
 
     @property
     def size_bytes(self) -> int:

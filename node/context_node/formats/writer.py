@@ -49,6 +49,7 @@ from context_node.formats.repairs import Repairs, without_top_union
 from context_node.formats.turns import (
     Arrangement,
     ChangesWindow,
+    Counts,
     CrossesSeam,
     Entry,
     Omissions,
@@ -125,6 +126,18 @@ class _Run(msgspec.Struct):
     omitted: Omissions
 
 
+class _Saved(msgspec.Struct, array_like=True):
+    """A writer without what `begin` gives it, and with a checksum in place of `Seam.calls`."""
+
+    rewrites: tuple[Rewrite, ...]
+    seam: Seam
+    calls_checksum: int
+    room: Room
+    repairs: Repairs
+    taken: Taken | None
+    unplaced: frozenset[Entry]
+
+
 class Writer(msgspec.Struct, frozen=True):
     """A position in a window, with what later messages depend on. It never changes, so it can be
     used any number of times."""
@@ -157,6 +170,35 @@ class Writer(msgspec.Struct, frozen=True):
         sources = self._taken.citations.size_bytes if self._taken else 0
         instructions = len(compact(self._instructions)) if self._instructions else 0
         return 1500 + self._seam.size_bytes + sources + instructions
+
+    def saved(self) -> bytes | None:
+        """The position behind a settled message, for `restored`. None if it has words of a
+        message: the titles and texts of documents."""
+        if self._taken and self._taken.citations.has_sources:
+            return None
+        saved = _Saved(
+            self._target.rewrites,
+            replace(self._seam, calls=Counts()),
+            self._seam.calls.checksum(),
+            self._room,
+            replace(self._repairs, tool_names=None),
+            self._taken,
+            self._unplaced,
+        )
+        return msgspec.msgpack.encode(saved)
+
+    def restored(self, packed: bytes, call_ids: Iterable[str]) -> "Writer | None":
+        """This writer from `begin`, moved to a position that one with the same arguments has
+        `saved`. `call_ids` are those of the calls before it; None if the writer saw others."""
+        saved = msgspec.msgpack.decode(packed, type=_Saved)
+        if saved.calls_checksum:
+            saved.seam.calls = Counts().plus(call_ids)
+        if saved.seam.calls.checksum() != saved.calls_checksum:
+            return None
+        target = self._target._replace(rewrites=saved.rewrites)
+        repairs = replace(saved.repairs, tool_names=self._repairs.tool_names)
+        state = saved.seam, saved.room, repairs, saved.taken
+        return Writer(target, self._measure, *state, _unplaced=saved.unplaced)
 
     def write(self, messages: Sequence[Message], settle_max: int | None = None) -> Step | None:
         """Write the messages from this position on. Only the first `settle_max` may be settled.

@@ -1,16 +1,16 @@
-"""The key with which a node without a cluster secret signs its stream tickets.
+"""The key with which a node without a cluster secret signs stream tickets and checkpoints.
 
-It is in the data directory: after a restart, browsers open their streams again with old tickets.
+It is in the data directory, because clients come back with both after a restart.
 """
 
 import os
 from pathlib import Path
 
-NAME = "ticket.key"
+NAME = "signing.key"
 KEY_BYTES = 32
 
 
-def ticket_key(data_dir: Path) -> bytes:
+def signing_key(data_dir: Path) -> bytes:
     """Read the key, or create it. Raises `OSError`."""
     path = data_dir / NAME
     if path.exists() and len(key := path.read_bytes()) == KEY_BYTES:

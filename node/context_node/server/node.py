@@ -8,6 +8,8 @@ import asyncio
 import zlib
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from context_node.admission.scheduler import Admission
@@ -30,6 +32,7 @@ from context_node.replication.maintenance.loop import Maintenance
 from context_node.replication.maintenance.scrub import Scrub
 from context_node.replication.replica import Replica, ReplicaOptions
 from context_node.replication.replica_store import ReplicaStore
+from context_node.security.signing_key import signing_key
 from context_node.server.cluster_parts import ClusterParts
 from context_node.server.health import HealthWatch
 from context_node.server.options import NodeOptions
@@ -46,6 +49,7 @@ from context_node.service.search.recalls import RecallCounts, Recaller
 from context_node.service.search.searcher import Searcher
 from context_node.service.service import NodeState, Service, ServiceParts
 from context_node.service.streams.subscriptions import notify_subscriptions
+from context_node.service.windows.checkpoints import Checkpoints
 from context_node.service.windows.window_reads import WindowCache
 from context_node.storage.data_directory import DataDirectory
 from context_node.storage.disk import Worker
@@ -107,7 +111,8 @@ class Node:
         self._archive_lag: Callable[[], ArchiveView | None] = lambda: None
         self.services: dict[OutsideService, ServiceHealth] = {}
         """The outside services in use. The caller adds those of the parts that it runs."""
-        self.windows = WindowCache(options.window_cache_bytes)
+        checkpoints = Checkpoints(self.signing_keys, options.version)
+        self.windows = WindowCache(options.window_cache_bytes, checkpoints)
         self.open_revisions = OpenRevisions()
         self.recalls = RecallCounts()
         self.store = self._make_store()
@@ -153,6 +158,18 @@ class Node:
             )
             self.services[OutsideService.FILES] = self._bucket_watch.health
         self._recovery = Recovery(self.store, self.cluster, self.health, options, now_ms)
+
+    def signing_keys(self) -> tuple[bytes, ...]:
+        """The keys for what clients bring back, newest first. All nodes of a cluster share one.
+        Raises `OSError`."""
+        if self.cluster is not None:
+            return self.cluster.connections.secrets.keys(b"ctxp signing")
+        return (self._own_key,)
+
+    @cached_property
+    def _own_key(self) -> bytes:
+        """Read at its first use: then the data directory exists."""
+        return signing_key(Path(self.options.data_dir))
 
     def _make_store(self) -> ReplicaStore:
         options = self.options

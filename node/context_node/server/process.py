@@ -20,10 +20,9 @@ import resource
 import signal
 import sys
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -45,7 +44,6 @@ from context_node.http.app import build_app
 from context_node.http.server import HttpServer, serve
 from context_node.security.api_keys import KeyFileError, KeyRing, keys_from_environment
 from context_node.security.cluster_secrets import ClusterSecrets, SecretError
-from context_node.security.ticket_key import ticket_key
 from context_node.security.tls import Credentials, TlsError, TlsFiles
 from context_node.server.exits import WORK_FAILED, CannotStart, stopped_by
 from context_node.server.memory import free_memory, tune_allocator, watch_memory
@@ -188,7 +186,7 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
         tenant_of=(lambda _: "") if keyring is None else keyring.tenant_of,
     )
     node.services[OutsideService.SUMMARIES] = compactors.health
-    http_api = build_http_api(node, keyring, secrets, archive_metrics, compactors)
+    http_api = build_http_api(node, keyring, archive_metrics, compactors)
     # Listen before the node is ready, so that probes find a live process and clients get the reason
     # for the wait.
     server = await listen(http_api, settings, client_tls)
@@ -249,7 +247,6 @@ def limit_vocabularies(node: Node) -> None:
 def build_http_api(
     node: Node,
     keyring: KeyRing | None,
-    secrets: ClusterSecrets | None,
     archive_metrics: Metrics | None,
     compactors: Compactors,
 ) -> web.Application:
@@ -274,7 +271,7 @@ def build_http_api(
         tracer=tracer,
         admin=node.admin,
         overview=node.overview,
-        ticket_keys=ticket_keys(settings, secrets),
+        ticket_keys=node.signing_keys,
     )
 
 
@@ -295,16 +292,6 @@ def allowed_hosts(settings: Settings) -> tuple[str, ...]:
     if not settings.cluster.is_on:
         return settings.allowed_hosts
     return (*settings.allowed_hosts, client_url(settings, settings.port).partition("://")[2])
-
-
-def ticket_keys(
-    settings: Settings, secrets: ClusterSecrets | None
-) -> Callable[[], tuple[bytes, ...]]:
-    """The keys of stream tickets, read at the first ticket: then the data directory exists."""
-    if secrets is not None:
-        return lambda: secrets.keys(b"ctxp ticket")
-    own = cache(ticket_key)
-    return lambda: (own(settings.data_dir),)
 
 
 def connections_max(settings: Settings) -> int:

@@ -104,7 +104,7 @@ MESSAGE = {
 Base = Annotated[
     str,
     Meta(
-        max_length=1024,
+        max_length=4096,
         description="Asks for a patch: the `base` of the window that you have, or `none`. The"
         " response has `keep` and the next `base`.",
     ),

@@ -8,6 +8,8 @@ from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
+import msgspec
+
 from context_node.formats.acceptance import ANYWHERE, CACHE_MARKS_MAX, ModelRules
 from context_node.formats.turns import (
     SYSTEM,
@@ -94,7 +96,7 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
     """`{"system": […], "messages": […]}`, for `messages.create`. `system` is "" if there is
     none."""
     seam = arranged.seam
-    before: _Before = seam.of_dialect or _Before()
+    before = msgspec.convert(seam.of_dialect or (), _Before)
     system: list[Part] = []
     systems: list[Message] = []
     written: list[tuple[str, list[Piece], list[Part]]] = []

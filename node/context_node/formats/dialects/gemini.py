@@ -220,7 +220,7 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
     config). `system_instruction` is None if there is none."""
     system: list[Part] = []
     seam = arranged.seam
-    before: _Content | None = seam.of_dialect
+    before = _outline(*seam.of_dialect) if seam.of_dialect else None
     contents = [before] if before else []
     for turn in arranged.turns:
         if turn.speaker == SYSTEM and rules.system != ANYWHERE:
@@ -238,7 +238,8 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
             _say(contents, _Content(turn.speaker, list(turn.pieces), parts), rules)
     written = [_content(each, omitted) for each in contents if each is not before]
     if written:
-        seam.of_dialect = _outline(contents[-1])
+        ends = contents[-1].pieces[:1] + contents[-1].pieces[-1:]
+        seam.of_dialect = contents[-1].role, [(each.kind, each.original and {}) for each in ends]
     return {"system_instruction": {"parts": system} if system else None, "contents": written}
 
 
@@ -248,12 +249,10 @@ class _Content(msgspec.Struct, gc=False):
     parts: list[Part]
 
 
-def _outline(content: _Content) -> _Content:
+def _outline(role: str, ends: list[tuple[int, dict[str, Any] | None]]) -> _Content:
     """Stands for the last content before a seam. It has no parts, and of its first and last piece
     only what `_say` reads."""
-    ends = content.pieces[:1] + content.pieces[-1:]
-    pieces = [Piece(each.kind, {}, {}, 0, original=each.original and {}) for each in ends]
-    return _Content(content.role, pieces, [])
+    return _Content(role, [Piece(kind, {}, {}, 0, original=came) for kind, came in ends], [])
 
 
 def _content(content: _Content, omitted: Omissions) -> dict[str, Any]:

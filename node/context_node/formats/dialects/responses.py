@@ -248,7 +248,7 @@ class _Answers:
     """
 
     def __init__(self, arranged: Arrangement, omitted: Omissions) -> None:
-        before: _Before = arranged.seam.of_dialect or _Before()
+        before = _Before(*arranged.seam.of_dialect or ())
         newest, last, self._has_reasoning, self._lost_reasoning = before
         self._omitted = omitted
         answers: list[int] = [last]

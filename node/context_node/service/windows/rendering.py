@@ -13,6 +13,9 @@ A base names a few prefixes of the client's arrays. A `Prefix` is a number of el
 digest, which also covers the name of the member. So a base names content only: any node can check
 it, and a node keeps nothing about its clients. A client keeps only what has the same digest here,
 so a patch is never wrong.
+
+The base of a long window also has a checkpoint. A window that is restored from it lacks the JSON
+before it, so its document `serves` only clients that have that.
 """
 
 from array import array as packed_array
@@ -34,10 +37,12 @@ from context_node import formats
 from context_node.admission.scheduler import in_thread, next_slice
 from context_node.contexts.api.views import WindowMetadata
 from context_node.contexts.render import preamble_settings
+from context_node.contexts.shard.context import Epoch
 from context_node.contexts.window.preambles import Preamble
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import file_keys, inline_bytes, may_have_files
 from context_node.service.lookups import about_model
+from context_node.service.windows.checkpoints import SEPARATOR, Checkpoint, Checkpoints, Prefix
 from context_node.tokens.counting import may_block
 from context_node.tokens.media import measure
 
@@ -58,7 +63,6 @@ CHUNK_BYTES = 128 * 1024
 PACKED_BYTES_MIN = 16 * 1024
 """Fewer bytes compress badly, so `pack` leaves them."""
 
-Prefix = tuple[int, bytes]
 _PREFIX = Struct(f">I{DIGEST_BYTES}s")
 
 _decode = msgspec.json.Decoder().decode
@@ -111,6 +115,7 @@ class Member(NamedTuple):
     """A member that a client keeps whole or not at all, such as `tools`."""
 
     json: bytes
+    """Empty if it is from a checkpoint."""
     digest: bytes
 
 
@@ -127,13 +132,15 @@ class Elements:
         b"".join(elements.read(1))    # b'{"role":"assistant"}'
 
     The array only grows. Its text is the elements with commas between them. Each prefix of the
-    array has a digest of its content, which a client's base can name."""
+    array has a digest of its content, which a client's base can name. It may begin behind a prefix
+    whose text it `lacks`."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, lacks: Prefix | None = None) -> None:
         self.name = name
-        self.count = 0
-        self._digests = bytearray(_empty_digest(name))
-        """Of the first 0, 1, 2, … elements."""
+        self.first, digest = lacks or (0, _empty_digest(name))
+        self.count = self.first
+        self._digests = bytearray(digest)
+        """Of the prefixes from length `first` on."""
         self._starts = packed_array("I")
         """Where each element begins in the text."""
         self._chunks: list[bytes] = []
@@ -147,7 +154,7 @@ class Elements:
     @property
     def size_bytes(self) -> int:
         """The memory that it takes."""
-        return self._chunks_bytes + len(self._newest) + (DIGEST_BYTES + 4) * self.count
+        return self._chunks_bytes + len(self._newest) + (DIGEST_BYTES + 4) * len(self._starts)
 
     @property
     def can_pack(self) -> bool:
@@ -155,8 +162,9 @@ class Elements:
         return self._packed_count < len(self._chunks) or len(self._newest) >= PACKED_BYTES_MIN
 
     def digest(self, count: int) -> bytes:
-        """The digest of the first `count` elements, in [0, `self.count`]."""
-        return bytes(self._digests[count * DIGEST_BYTES : (count + 1) * DIGEST_BYTES])
+        """The digest of the first `count` elements, at most `self.count`. Empty below `first`."""
+        start = (count - self.first) * DIGEST_BYTES
+        return bytes(self._digests[start : start + DIGEST_BYTES]) if start >= 0 else b""
 
     def extend(self, elements: Iterable[bytes]) -> None:
         """Add elements, each as JSON."""
@@ -176,7 +184,7 @@ class Elements:
         """The text of the elements from this position on, in pieces."""
         if position >= self.count:
             return []
-        start = self._starts[position]
+        start = self._starts[position - self.first]
         first = bisect_right(self._chunk_starts, start) - 1
         pieces = [
             _decompress(chunk) if number < self._packed_count else chunk
@@ -209,7 +217,7 @@ class Array:
 
     def __init__(self, settled: Elements, rest: Sequence[bytes]) -> None:
         self.name = settled.name.encode()
-        self.count = settled.count + len(rest)
+        self.first, self.count = settled.first, settled.count + len(rest)
         self._settled = settled
         self._rest = rest
         self._digests = list(accumulate(rest, _chained, initial=settled.digest(settled.count)))
@@ -239,12 +247,17 @@ class Array:
 
 
 class Document:
-    """A window's JSON object. `metadata` is an object with the members that each response has."""
+    """A window's JSON object. `metadata` is an object with the members that each response has, and
+    `checkpoint` the end of its base."""
 
     def __init__(
-        self, arrays: Sequence[Array], members: Mapping[str, Member], metadata: bytes
+        self,
+        arrays: Sequence[Array],
+        members: Mapping[str, Member],
+        metadata: bytes,
+        checkpoint: bytes = b"",
     ) -> None:
-        self._arrays = arrays
+        self._arrays, self._checkpoint = arrays, checkpoint
         # Sorted, because the order in which they were settled depends on the reads (W5).
         self._members = sorted(members.items())
         self._metadata = metadata
@@ -273,6 +286,12 @@ class Document:
         pieces.append(self._metadata[1:])
         return pieces, bool(keep)
 
+    def serves(self, base: str | None) -> bool:
+        """Whether a client with this base has all that the document lacks. `render` needs that."""
+        prefixes = _read_base(base) if base else []
+        has_arrays = all(each.kept_count(prefixes) >= each.first for each in self._arrays)
+        return has_arrays and all(json or (0, at) in prefixes for _, (json, at) in self._members)
+
     def continues(self, base: str | None) -> bool:
         """Whether a client with this base has the beginning of the messages."""
         return bool(base and self._arrays[0].kept_count(_read_base(base)))
@@ -281,13 +300,13 @@ class Document:
         prefixes = [prefix for array in self._arrays for prefix in array.prefixes()]
         prefixes += [(0, each.digest) for _, each in self._members]
         packed = b"".join([_PREFIX.pack(*prefix) for prefix in prefixes])
-        return urlsafe_b64encode(packed).rstrip(b"=") or b"none"
+        return (urlsafe_b64encode(packed).rstrip(b"=") or b"none") + self._checkpoint
 
 
 class _Encoded(NamedTuple):
     """A `formats.Written` as JSON."""
 
-    members: Mapping[str, Member]
+    members: dict[str, Member]
     elements: Sequence[bytes]
     omitted: Sequence[bytes]
 
@@ -295,21 +314,26 @@ class _Encoded(NamedTuple):
 class RenderedWindow:
     """One caller at a time may render. If it is cancelled, the next goes on where it stopped."""
 
-    def __init__(self, variant: Variant) -> None:
-        self.variant = variant
+    def __init__(self, context_id: str, variant: Variant, checkpoints: Checkpoints) -> None:
+        self._context_id, self.variant, self._checkpoints = context_id, variant, checkpoints
         self.document: Document | None = None
         """The whole window after a successful `render`. It has stubs, never contents."""
         self.file_bytes = 0
         """The size of the base64 that the stubs of the document stand for."""
+        self._has_shared_epoch = False
+        """Whether other nodes know the epoch too. That of a fitted or a past window is local."""
         self._origin: object = None
         self._given_count = 0
         """The number of items that a writer has seen since the origin."""
         self._begin_again()
 
     def _begin_again(self) -> None:
+        self.is_restored = False
         self._writer: formats.Writer | None = None
         self._position = 0
         """The number of settled items."""
+        self._checkpoint, self._unsaved_bytes = b"", 0
+        """The newest, and the size of the items that were settled since."""
         self._members: dict[str, Member] = {}
         self._elements = Elements("messages")
         self._omitted = Elements("omitted")
@@ -325,7 +349,7 @@ class RenderedWindow:
         members = sum(len(each.json) for each in self._members.values())
         writer = 0 if self._writer is None else self._writer.size_bytes
         arrays = self._elements.size_bytes + self._omitted.size_bytes
-        return arrays + members + writer + self._rest_bytes
+        return arrays + members + writer + self._rest_bytes + len(self._checkpoint)
 
     @property
     def can_pack(self) -> bool:
@@ -335,7 +359,7 @@ class RenderedWindow:
     @property
     def is_begun(self) -> bool:
         """False if the next `render` begins from nothing."""
-        return self._writer is not None or bool(self._position)
+        return self._writer is not None
 
     def pack(self) -> None:
         """Compress what is settled."""
@@ -347,11 +371,30 @@ class RenderedWindow:
         unless the sealed items have only grown at their end."""
         self.document = None
         # Equal origins have equal writers. `prefix_hash` covers instructions and tools.
-        origin = epoch, self.variant.model_names(metadata), metadata.rewrites, metadata.prefix_hash
-        if origin != self._origin:
+        variant, rewrites = self.variant, metadata.rewrites or ()
+        writer = variant, variant.model_names(metadata), rewrites, metadata.prefix_hash
+        if (origin := (self._context_id, epoch, writer)) != self._origin:
             self._origin, self._given_count = origin, 0
+            self._has_shared_epoch = isinstance(epoch, Epoch)
             self._begin_again()
         return self._position
+
+    def checkpoint_in(self, base: str) -> Checkpoint | None:
+        """The checkpoint of a base, if it is of the window that `resume` was last called for."""
+        return self._checkpoints.verified(base, self._origin) if self._has_shared_epoch else None
+
+    def restore(self, found: Checkpoint, writer: formats.Writer, last_body: bytes) -> bool:
+        """Move from the beginning to a checkpoint, if it stands behind the item `last_body`."""
+        if _chained(b"", last_body) != found.last_digest:
+            return False
+        self.is_restored, self._writer = True, writer
+        self._position = self._given_count = found.position
+        self._members = {name: Member(b"", digest) for name, digest in found.members.items()}
+        self._elements = Elements(writer.list_name, found.elements)
+        self._omitted = Elements("omitted", found.omitted)
+        self._settled_file_bytes = found.file_bytes
+        self._checkpoint = self._checkpoints.signed(found, self._origin) or b""
+        return True
 
     async def render(
         self,
@@ -391,7 +434,7 @@ class RenderedWindow:
             else:
                 step, settled, rest = written
                 self._writer = step.writer
-                self._settle(settled, step.settled_messages)
+                self._settle(settled, bodies[start : start + step.settled_messages])
                 if end == len(bodies):
                     break
             await next_slice()
@@ -410,6 +453,7 @@ class RenderedWindow:
     ) -> None:
         """Stored messages need no writer: their JSON is the elements."""
         if not self._position:
+            self._writer = formats.begin(formats.PARTS)
             settings = preamble_settings(preamble).items()
             self._members = {name: member(name, json) for name, json in settings}
         sealed, start = bodies[: max(0, sealed_count - self._position)], 0
@@ -418,7 +462,7 @@ class RenderedWindow:
                 await next_slice()
             end = _slice_end(sealed, start, start)
             self.file_keys |= file_keys(sealed[start:end])
-            self._settle(_Encoded({}, sealed[start:end], ()), end - start)
+            self._settle(_Encoded({}, sealed[start:end], ()), sealed[start:end])
             start = end
         self.file_keys |= file_keys(bodies[len(sealed) :])
         rest = self._for_clients(_Encoded({}, bodies[len(sealed) :], ()))
@@ -435,23 +479,44 @@ class RenderedWindow:
         texts = [*encoded.elements, *(each.json for each in encoded.members.values())]
         return sum([inline_bytes(text, self.file_keys) for text in texts])
 
-    def _settle(self, settled: _Encoded, item_count: int) -> None:
+    def _settle(self, settled: _Encoded, bodies: Sequence[bytes]) -> None:
         if self.file_keys:
             settled = self._for_clients(settled)
             if size := self._file_bytes(settled):
                 self._settled_keys = self.file_keys
                 self._settled_file_bytes += size
-        self._position += item_count
+        self._position += len(bodies)
+        self._unsaved_bytes += sum(map(len, bodies))
         self._members.update(settled.members)
         self._elements.extend(settled.elements)
         self._omitted.extend(settled.omitted)
+        if self._unsaved_bytes >= SLICE_BYTES and self._has_shared_epoch:
+            self._checkpoint = self._new_checkpoint(bodies[-1]) or self._checkpoint
+            self._unsaved_bytes = 0
 
     def _finish(self, arrays: Sequence[Array], rest: _Encoded, metadata: bytes) -> None:
         members = (each.json for each in rest.members.values())
         texts = [metadata, *rest.elements, *rest.omitted, *members]
         self._rest_bytes = sum(map(len, texts)) + 100 * (len(texts) + len(self.file_keys))
-        self.file_bytes = self._settled_file_bytes + self._file_bytes(rest) if self.file_keys else 0
-        self.document = Document(arrays, {**self._members, **rest.members}, metadata)
+        self.file_bytes = self._settled_file_bytes
+        if self.file_keys:
+            self.file_bytes += self._file_bytes(rest)
+        self.document = Document(arrays, self._members | rest.members, metadata, self._checkpoint)
+
+    def _new_checkpoint(self, last_body: bytes) -> bytes | None:
+        if self._writer is None or (writer := self._writer.saved()) is None:
+            return None
+        elements, omitted = self._elements, self._omitted
+        checkpoint = Checkpoint(
+            self._position,
+            _chained(b"", last_body),
+            (elements.count, elements.digest(elements.count)),
+            (omitted.count, omitted.digest(omitted.count)),
+            {name: each.digest for name, each in self._members.items()},
+            self._settled_file_bytes,
+            writer,
+        )
+        return self._checkpoints.signed(checkpoint, self._origin)
 
 
 def never_joined(metadata: WindowMetadata) -> list[dict[str, Any]]:
@@ -503,6 +568,6 @@ def _empty_digest(name: str) -> bytes:
 def _read_base(base: str) -> list[Prefix]:
     """The prefixes in a base; none if no node has made it."""
     try:
-        return list(_PREFIX.iter_unpack(urlsafe_b64decode(base + "==")))
+        return list(_PREFIX.iter_unpack(urlsafe_b64decode(base.partition(SEPARATOR)[0] + "==")))
     except (ValueError, StructError):
         return []

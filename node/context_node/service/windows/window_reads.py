@@ -67,6 +67,7 @@ from context_node.service.lookups import (
 )
 from context_node.service.preparation import MessagePreparer, count_preamble, defaults_for
 from context_node.service.routing import On, Operations, read
+from context_node.service.windows.checkpoints import SEPARATOR, Checkpoints, read_call_ids
 from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.rendering import RenderedWindow, Variant
 
@@ -192,6 +193,8 @@ class WindowCounts:
     hits: int = 0
     """Reads that rendered only new messages, or none."""
     writes_from_nothing: int = 0
+    restores: int = 0
+    """Reads that began at the checkpoint of their base."""
     patches: int = 0
     evictions: int = 0
 
@@ -207,8 +210,8 @@ class WindowCache:
     A full cache first compresses windows, the least recently used first. Only then does it drop
     some."""
 
-    def __init__(self, bytes_max: int) -> None:
-        self.size_bytes = 0
+    def __init__(self, bytes_max: int, checkpoints: Checkpoints) -> None:
+        self.size_bytes, self.checkpoints = 0, checkpoints
         self.counts = WindowCounts()
         self._bytes_max = bytes_max
         self._by_context: dict[str, dict[Variant, Entry]] = {}
@@ -223,7 +226,8 @@ class WindowCache:
         variants = self._by_context.setdefault(context_id, {})
         entry = variants.get(variant)
         if entry is None:
-            entry = Entry(shard, context_id, RenderedWindow(variant), position=len(self._entries))
+            rendered = RenderedWindow(context_id, variant, self.checkpoints)
+            entry = Entry(shard, context_id, rendered, position=len(self._entries))
             variants[variant] = entry
             self._entries.append(entry)
         self._uses += 1
@@ -333,20 +337,28 @@ class WindowReads(Operations):
         if request.at_version is None:
             entry = cache.entry(replica.shard, context_id, variant)
         else:
-            entry = Entry(replica.shard, context_id, RenderedWindow(variant))
+            rendered = RenderedWindow(context_id, variant, cache.checkpoints)
+            entry = Entry(replica.shard, context_id, rendered)
         try:
             # Before the lock: a read that waits for the lock may hold the memory.
             if size := _whole_window_bytes(entry, require_context(replica, context_id), request):
                 await reserve_memory(size)
             # Reads that wait here find the window rendered.
             async with entry.lock:
-                if size and _needs_items(entry, require_context(replica, context_id), request):
-                    await replica.load_window(context_id)
-                version = await self._render(replica, context_id, request, entry)
-                document = entry.rendered.document
-                assert document is not None
-                if request.etag is not None and _has_tag(request.etag, document.etag):
-                    return WindowJson(None, document.etag, version)
+                if request.base and SEPARATOR in request.base and not request.explain:
+                    await self._restore(replica, request.base, request, entry)
+                while True:
+                    if size and _needs_items(entry, require_context(replica, context_id), request):
+                        await replica.load_window(context_id)
+                    version = await self._render(replica, context_id, request, entry)
+                    document = entry.rendered.document
+                    assert document is not None
+                    if request.etag is not None and _has_tag(request.etag, document.etag):
+                        return WindowJson(None, document.etag, version)
+                    if not entry.rendered.is_restored or document.serves(request.base):
+                        break
+                    entry.rendered = RenderedWindow(context_id, variant, cache.checkpoints)
+                    entry.stamp = entry.epoch = None
                 _check_files(entry.rendered.file_bytes)
                 pieces, is_patch = document.render(request.base)
                 cache.counts.patches += is_patch
@@ -356,6 +368,29 @@ class WindowReads(Operations):
             raise
         finally:
             cache.account(entry)
+
+    async def _restore(
+        self, replica: Replica, base: str, request: ReadWindow, entry: Entry
+    ) -> None:
+        """Move an entry that has nothing of the stored window to the checkpoint of a base."""
+        context, rendered = require_context(replica, entry.context_id), entry.rendered
+        if not _needs_items(entry, context, request) or replica.machine.follows_newer_policy(
+            context
+        ):
+            return
+        view = present_view(replica, context, self.rules.window_items_max)
+        if may_exceed(view, request.model_family or request.model):
+            return  # All items must be counted.
+        entry.stamp, metadata = None, view.metadata()
+        found = None if rendered.resume(view.epoch, metadata) else rendered.checkpoint_in(base)
+        if found is None or found.position > view.sealed_count:
+            return
+        last = view.window.items_from(found.position - 1)[0]
+        call_ids = await read_call_ids(context, replica.rows(context.ordinal), found.position)
+        writer = rendered.variant.begin(metadata, view.preamble).restored(found.writer, call_ids)
+        if writer is not None and rendered.restore(found, writer, last.body):
+            entry.epoch = view.epoch
+            self.cache.counts.restores += 1
 
     async def _render(
         self, replica: Replica, context_id: str, request: ReadWindow, entry: Entry
@@ -613,7 +648,8 @@ def _whole_window_bytes(entry: Entry, context: Context, request: ReadWindow) -> 
         return 0
     if document is None or _needs_items(entry, context, request):
         return size
-    return 0 if request.etag == document.etag or document.continues(request.base) else size
+    is_patch = document.continues(request.base) and document.serves(request.base)
+    return 0 if is_patch or request.etag == document.etag else size
 
 
 def _needs_items(entry: Entry, context: Context, request: ReadWindow) -> bool:
