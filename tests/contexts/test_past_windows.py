@@ -128,6 +128,16 @@ def test_a_version_with_an_earlier_form_of_a_message_is_gone() -> None:
     assert [len(shard.past_window(version)["messages"]) for version in (0, 3, 4)] == [0, 1, 2]
 
 
+def test_an_open_message_of_a_result_without_a_call_enters_with_its_next_revision() -> None:
+    shard = StoredShard()
+    shard.put()
+    shard.append(Message("user", (("result", "a", 0),), "m", open=True))
+    shard.append(assistant(10))
+    shard.append(Message("user", (("text", 5),), "m", open=True))
+    assert live(shard.window()) == {1, 2}
+    assert compared(shard.past_window(3)) == compared(shard.window())
+
+
 @pytest.mark.generated
 @settings(max_examples=examples(100))
 @given(

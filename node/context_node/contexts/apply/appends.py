@@ -244,8 +244,12 @@ def _former(context: Context, row: IdRow) -> tuple["Former", Window]:
         window.unload_closed(seq)  # the message and its unit remain as `recent`
     items = window.recent if is_at_end else window.items if is_visible else ()
     own = [item for item in items if item.is_message(seq)]
-    # A message that a compaction has removed does not return.
-    is_blank = is_visible and all(part.is_unseen() for part in info.parts)
+    # A message that a compaction has removed does not return. One that the window lacks without a
+    # rewrite has never been in it: it had only results without a call.
+    is_blank = is_visible and (
+        info.first_version > window.rewritten_version
+        or all(part.is_unseen() for part in info.parts)
+    )
     rest, is_rewritten = without_message(window, seq) if is_at_end else (window, False)
     former = Former(
         row=row,
