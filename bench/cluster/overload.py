@@ -61,6 +61,8 @@ def main() -> None:
     options = parser.parse_args()
     build("overload")
     os.environ["CONTEXTSTORE_API_KEYS"] = f"{HEAVY_KEY}=read+write+admin,{OTHER_KEY}"
+    # The daily scrub begins 30 s after a start, so it would slow only some of the phases.
+    os.environ["CONTEXTSTORE_SCRUB_INTERVAL_S"] = "0"
     opener = urllib.request.build_opener()
     opener.addheaders = [("Authorization", f"Bearer {HEAVY_KEY}")]
     urllib.request.install_opener(opener)
