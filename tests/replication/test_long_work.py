@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from context_node.contexts.shard.commands import Compare
 from context_node.contexts.shard.context import LONG_ITEMS
 from context_node.contexts.window import extents
 from context_node.replication import replica
@@ -112,16 +113,22 @@ async def test_s1_a_write_waits_for_one_long_command_and_not_for_all(tmp_path: P
         await asyncio.gather(*pins)
 
 
-@pytest.mark.parametrize("hay", [["hay " * 20_000], ["hay"] * 256], ids=["bytes", "parts"])
-async def test_s1_the_words_of_a_large_batch_are_hashed_in_a_thread(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hay: list[str]
+@pytest.mark.parametrize("is_compared", [False, True], ids=["flush", "comparison"])
+@pytest.mark.parametrize(
+    "hay", [["hay " * 20_000], ["hay " * 2_000], ["hay"] * 256], ids=["large", "many", "parts"]
+)
+async def test_s1_no_turn_of_the_event_loop_hashes_the_words_of_a_large_batch(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hay: list[str], is_compared: bool
 ) -> None:
-    threads, words_of = set[threading.Thread](), prepared_rows.words_of
-    monkeypatch.setattr(
-        prepared_rows,
-        "words_of",
-        lambda body: threads.add(threading.current_thread()) or words_of(body),  # type: ignore[func-returns-value]
-    )
+    turn, by_turn, words_of = 0, Counter[int | None](), prepared_rows.words_of
+
+    def counted(body: bytes) -> prepared_rows.Words:
+        by_turn[turn if threading.current_thread() is threading.main_thread() else None] += len(
+            body
+        )
+        return words_of(body)
+
+    monkeypatch.setattr(prepared_rows, "words_of", counted)
     async with served(tmp_path, shards=1, maintenance=BY_HAND) as one:
         await one.chat("chat")
         batch = [
@@ -129,10 +136,21 @@ async def test_s1_the_words_of_a_large_batch_are_hashed_in_a_thread(
             for texts in (hay, ["needle"], *[hay] * 15)
         ]
         await one.ask("POST", "/contexts/chat/messages", {"messages": batch})
+        held = one.node.node.shards.replica_for("chat")
 
-        await one.node.flush_all()
+        async def store() -> None:
+            if is_compared:
+                await held.propose(Compare(0, "mark"))
+            await one.node.flush_all()
 
-        assert threads and threading.main_thread() not in threads
+        storing = asyncio.create_task(store())
+        while not storing.done():
+            await asyncio.sleep(0)
+            turn += 1
+        await storing
+
+        assert by_turn.total() > 100_000
+        assert all(size < 20_000 for turn, size in by_turn.items() if turn is not None)
         found = await one.ask("GET", "/contexts/chat/search?q=needle")
         assert [hit["seq"] for hit in found["results"]] == [2]
 

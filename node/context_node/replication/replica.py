@@ -9,7 +9,7 @@ Invariant: `machine.changes` contains exactly the changes of the entries after `
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from contextvars import Context as TaskContext
 from dataclasses import dataclass
@@ -88,6 +88,7 @@ from context_node.replication.pending import (
 from context_node.replication.shards import NOT_LED, SYSTEM_SHARD, NotShardLeader, host_node
 from context_node.storage.disk import DiskSpace
 from context_node.storage.errors import StorageCorrupt, StorageError
+from context_node.storage.state.prepared_rows import Step
 from context_node.storage.state.rows import Applied, ContextRow, state_changes
 from context_node.storage.state.state_store import StateStore
 
@@ -106,6 +107,10 @@ BATCH_ENTRIES, BATCH_ENTRY_BYTES = 32, 16 << 10
 
 FLUSH_PREPARATIONS = 3
 """How often a flush is prepared while more changes arrive. Then it holds them up."""
+
+SLICE_BYTES, THREAD_ABOVE_BYTES = 8 << 10, 64 << 10
+"""Size of the messages that are prepared for a flush in one turn, and of one that needs a thread.
+Smaller ones are faster on the event loop, which a thread would keep from the interpreter's lock."""
 
 SCANNED_AT_ONCE = 200
 """Number of contexts that a scan yields before other tasks run."""
@@ -457,16 +462,23 @@ class Replica:
             after = self._pace.pauses_after
             if after is not None and (after == self.shard or type(command) is not AppendMessages):
                 return True
-            if (
-                self._applying is None
-                and isinstance(command, WindowCommand)
-                and (self._is_long(command) or (reads_rows and self._flush_work()))
-            ):
+            if self._applying is None and (work := self._long_work(index, command, reads_rows)):
                 # It is no part of the request in whose callback the entry was committed.
-                work = self._apply_to_copy(index, command)
                 self._applying = self._loop.create_task(work, context=TaskContext())
         is_applying = self._applying is not None and not self._applying.done()
         return is_applying or (reads_rows and self.storing.locked())
+
+    def _long_work(
+        self, index: int, command: Command, reads_rows: bool
+    ) -> Coroutine[None, None, tuple[Machine, CommandOutcome] | None] | None:
+        if isinstance(command, WindowCommand):
+            is_long = self._is_long(command) or (reads_rows and self._flush_work())
+            return self._apply_to_copy(index, command) if is_long else None
+        return self._prepare_alone() if type(command) is Compare and self._flush_work() else None
+
+    async def _prepare_alone(self) -> None:
+        async with self.storing:
+            await self.prepare_flush()
 
     async def _apply_to_copy(
         self, index: int, command: WindowCommand
@@ -714,14 +726,22 @@ class Replica:
             ) from error
 
     async def prepare_flush(self) -> None:
-        """Do most of the work of a large flush in a thread. The caller holds `storing`."""
+        """Do most of the work of a large flush in slices. The caller holds `storing`."""
         for _ in range(FLUSH_PREPARATIONS):
-            if (work := self._flush_work()) is None:
+            if not (steps := self._flush_work()):
                 return
-            await asyncio.to_thread(work)
+            sliced_bytes = 0
+            for size_bytes, run in steps:
+                if size_bytes > THREAD_ABOVE_BYTES:
+                    await asyncio.to_thread(run)
+                    continue
+                run()
+                if (sliced_bytes := sliced_bytes + size_bytes) >= SLICE_BYTES:
+                    sliced_bytes = 0
+                    await asyncio.sleep(0)
 
-    def _flush_work(self) -> Callable[[], None] | None:
-        return self.store.prepared.work_for(self.machine.changes)
+    def _flush_work(self) -> list[Step]:
+        return self.store.prepared.steps_for(self.machine.changes)
 
     def flush(self) -> None:
         """Write applied changes to the state database, in one transaction with the applied index.

@@ -62,8 +62,8 @@ from context_node.messages.parts import (
 from context_node.replication.replica import Replica
 from context_node.tokens.rates import find_rates
 
-STEP_MESSAGES_MAX = 32
-"""Number of short messages that are prepared in one step, in about a millisecond."""
+STEP_MESSAGES_MAX, STEP_CHARS_MAX = 32, 4096
+"""How much of a batch is prepared in one step, in about a millisecond."""
 
 Result = TypeVar("Result")
 
@@ -87,7 +87,8 @@ class MessagePreparer:
         key. `strategy` may ask for compressed results, and for the costs of identifiers. Raises
         `Overloaded` if the tokenizer does not fit into the memory."""
         await tokens.load(tokenizer)
-        if len(messages) <= STEP_MESSAGES_MAX and not are_long(messages):
+        chars_max = STEP_CHARS_MAX if len(messages) > 1 else tokens.THREAD_CHARS_MIN
+        if len(messages) <= STEP_MESSAGES_MAX and not are_long(messages, chars_max):
             return prepare_all(messages, tokenizer, has_key, model, strategy)
         if len(messages) > 1:
             # A thread would wait for the interpreter's lock after each new word.
@@ -238,15 +239,17 @@ async def count_open_cuts(
         accepted(await replica.propose(command))
 
 
-def are_long(messages: Sequence[NewMessage]) -> bool:
-    """Whether the messages take so long to count that a thread must do it."""
+def are_long(messages: Sequence[NewMessage], chars_max: int = tokens.THREAD_CHARS_MIN) -> bool:
+    """Whether the messages take longer to count than so many characters. By default, a thread must
+    then do it."""
     characters = 0
     for message in messages:
         for part in message.parts:
             if part["type"] != "text" or type(text := part.get("text")) is not str:
-                return tokens.needs_thread([part for message in messages for part in message.parts])
+                parts = [part for message in messages for part in message.parts]
+                return tokens.needs_thread(parts, chars_max)
             characters += len(text)
-    return characters > tokens.THREAD_CHARS_MIN
+    return characters > chars_max
 
 
 def prepare_all(

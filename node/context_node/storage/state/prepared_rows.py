@@ -1,13 +1,15 @@
 """Compresses pending messages and hashes their words ahead of a flush, which holds the event loop.
 
-    if work := prepared.work_for(changes):
-        await asyncio.to_thread(work)
+    for step in prepared.steps_for(changes):
+        step.run()
+        await asyncio.sleep(0)
 
 The results are looked up by content, so the changes may go on in the meantime.
 """
 
 from collections.abc import Callable
 from functools import partial
+from typing import NamedTuple
 
 from context_node._native import hash_words
 from context_node.contexts.shard.changes import Changes
@@ -15,17 +17,24 @@ from context_node.messages.texts import message_text
 from context_node.search.words import iter_stems
 from context_node.storage.state.packing import pack, unpack, unpacked_bytes
 
-UNPREPARED_BYTES_MAX = 512 << 10
-"""Size of messages that a flush may prepare itself. That takes some 30 ms."""
+UNPREPARED_BYTES_MAX = 64 << 10
+"""Size of messages that a flush may prepare itself. That takes some 4 ms."""
 
 PART_BYTES = 200
 """To find the words of a part takes as long as so many more bytes would."""
 
-CHECKED_BYTES_MIN = 64 << 10
+CHECKED_BYTES_MIN = 16 << 10
 """Smaller changes cannot have enough parts to matter."""
 
 Words = tuple[int, bytes]
 """The number of a message's words, and the sorted 32-bit hashes of the different ones."""
+
+
+class Step(NamedTuple):
+    """Prepares one message, in any thread. Its time grows with `size_bytes`."""
+
+    size_bytes: int
+    run: Callable[[], None]
 
 
 def words_of(body: bytes) -> Words:
@@ -51,21 +60,24 @@ class PreparedRows:
     def loaded_words(self, packed: bytes) -> Words:
         return (self._words and self._words.get(packed)) or words_of(unpack(packed)[0])
 
-    def work_for(self, changes: Changes) -> Callable[[], None] | None:
-        """What prepares these changes, in any thread; None if little is left."""
+    def steps_for(self, changes: Changes) -> list[Step]:
+        """What prepares these changes; nothing if little is left."""
         if changes.pending_bytes < CHECKED_BYTES_MIN and not changes.loaded:
-            return None
+            return []
         new = [row[1:] for row in changes.messages if row[1:] not in self._packed]
         batches = [one.batch for one in changes.loaded] if self._has_index else []
         loaded = [each for batch in batches for each in batch.messages if each not in self._words]
-        size = sum([len(body) + PART_BYTES * body.count(b'"type":') for body, _ in new])
-        size += sum(map(unpacked_bytes, loaded))
-        return partial(self._prepare, new, loaded) if size > UNPREPARED_BYTES_MAX else None
+        steps = [
+            Step(len(body) + PART_BYTES * body.count(b'"type":'), partial(self._add, body, info))
+            for body, info in new
+        ]
+        steps += [Step(unpacked_bytes(each), partial(self._add_loaded, each)) for each in loaded]
+        return steps if sum([step.size_bytes for step in steps]) > UNPREPARED_BYTES_MAX else []
 
-    def _prepare(self, new: list[tuple[bytes, bytes]], loaded: list[bytes]) -> None:
-        for body, info in new:
-            self._packed[body, info] = pack(body, info)
-            if self._has_index:
-                self._words[body] = self.words(body)
-        for packed in loaded:
-            self._words[packed] = self.loaded_words(packed)
+    def _add(self, body: bytes, info: bytes) -> None:
+        self._packed[body, info] = pack(body, info)
+        if self._has_index:
+            self._words[body] = self.words(body)
+
+    def _add_loaded(self, packed: bytes) -> None:
+        self._words[packed] = self.loaded_words(packed)
