@@ -367,9 +367,10 @@ class Replica:
 
     def apply(self, committed: Sequence[CommittedEntry], now: float) -> None:
         """Apply committed entries in order and complete the writes that this replica proposed."""
+        may_batch = self.has_peers and self._may_batch(committed)
         if self.deferred:
             committed, self.deferred = [*self.deferred, *committed], ()
-        if self.has_peers and self._may_batch(committed):
+        if may_batch:
             self.deferred = committed
             return
         self._loaded_bytes = 0
@@ -396,12 +397,12 @@ class Replica:
                 self.dirty_since = now
 
     def _may_batch(self, committed: Sequence[CommittedEntry]) -> bool:
-        """Whether these entries can wait for the next tick, because nobody waits for them. Only
-        appends do: local reads must not show what was erased (H8)."""
+        """Whether these entries can wait for the next tick with the `deferred` ones, because nobody
+        waits for them. Only appends do: local reads must not show what was erased (H8)."""
         is_awaited = self.group.is_leader or self.awaits_commits or self.reads or self._waiting
         return (
             not (is_awaited or self.is_batch_due)
-            and len(committed) < BATCH_ENTRIES
+            and len(self.deferred) + len(committed) < BATCH_ENTRIES
             and all(
                 kind == EntryKind.NORMAL and len(data) < BATCH_ENTRY_BYTES and is_append(data)
                 for _, _, kind, data in committed
