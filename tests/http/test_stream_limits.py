@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -11,7 +12,8 @@ from typing import Any
 import aiohttp
 import pytest
 
-from context_node.admission.scheduler import Admission
+from context_node.admission.fair_queue import SLICE_S
+from context_node.admission.scheduler import Admission, next_slice
 from context_node.admission.streams import FILE_BYTES, StreamBudget, StreamMemory
 from context_node.config.settings import MIB, AdmissionLimits, HttpLimits
 from context_node.security.api_keys import KeyRing, create_key
@@ -170,6 +172,26 @@ async def test_a_client_waits_above_its_share_and_another_does_not() -> None:
     await waiting
 
     assert budget.admission.queue.held_bytes == 2 * MIB
+
+
+async def test_s1_streams_that_send_files_share_the_slices_of_one_client() -> None:
+    now_s, turn, by_turn = 0.0, 0, Counter[int]()
+    budget = StreamBudget(Admission(clock=lambda: now_s), 64 * MIB)
+
+    async def send() -> None:
+        nonlocal now_s
+        async with StreamMemory(budget, "app").sending_file():
+            for _ in range(3):
+                now_s += 2 * SLICE_S
+                by_turn[turn] += 1
+                await next_slice()
+
+    sending = asyncio.gather(*[send() for _ in range(20)])
+    while not sending.done():
+        await asyncio.sleep(0)
+        turn += 1
+
+    assert by_turn.total() == 60 and max(by_turn.values()) == 1
 
 
 async def test_an_open_message_counts_and_comes_whole_if_it_does_not_fit(tmp_path: Path) -> None:

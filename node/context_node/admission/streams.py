@@ -54,6 +54,7 @@ class StreamMemory:
         self._budget, admission = budget, budget.admission
         self._ticket = admission.queue.arrive((client, Lane.STREAMS), 0, admission.clock(), False)
         self.flow = self._ticket.flow
+        self._turns = f"files of {client}", Lane.STREAMS  # `flow` gets none while it holds much.
         self._held_bytes = self._kept_bytes = 0
 
     def hold(self, size: int) -> None:
@@ -88,7 +89,8 @@ class StreamMemory:
 
     @asynccontextmanager
     async def sending_file(self) -> AsyncIterator[None]:
-        """Wait until the stream may hold `FILE_BYTES` more, and count them in the block."""
+        """Wait until the stream may hold `FILE_BYTES` more, and count them in the block. There,
+        `next_slice` shares the time of one client among all its streams."""
         budget, senders = self._budget, self._budget.senders
 
         def fits() -> bool:
@@ -99,7 +101,9 @@ class StreamMemory:
         senders[self.flow] += 1
         self.hold(self._held_bytes + FILE_BYTES)
         try:
-            yield
+            with await budget.admission.admit(self._turns, is_new=False) as admitted:
+                admitted.may_be_refused = False
+                yield
         finally:
             senders -= Counter([self.flow])
             self.hold(self._held_bytes - FILE_BYTES)
