@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
+from context_node.contexts.apply import rewrites
 from context_node.contexts.shard.commands import Compare
-from context_node.contexts.shard.context import LONG_ITEMS
+from context_node.contexts.shard.context import LONG_BYTES, LONG_ITEMS
 from context_node.contexts.window import extents
 from context_node.replication import replica
 from context_node.replication.maintenance.context_cache import context_bytes
@@ -153,6 +154,28 @@ async def test_s1_no_turn_of_the_event_loop_hashes_the_words_of_a_large_batch(
         assert all(size < 20_000 for turn, size in by_turn.items() if turn is not None)
         found = await one.ask("GET", "/contexts/chat/search?q=needle")
         assert [hit["seq"] for hit in found["results"]] == [2]
+
+
+@pytest.mark.parametrize("body", [{}, {"dry_run": True}], ids=["rebuild", "dry run"])
+async def test_s1_a_window_of_few_large_messages_is_rebuilt_in_a_thread(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, body: dict[str, bool]
+) -> None:
+    threads, rebuilt = set[threading.Thread](), rewrites.rebuilt
+
+    def watched(*arguments: Any) -> Any:
+        threads.add(threading.current_thread())
+        return rebuilt(*arguments)
+
+    monkeypatch.setattr(rewrites, "rebuilt", watched)
+    async with served(tmp_path, shards=1) as one:
+        await one.chat("chat", token_budget=2_000_000)
+        for _ in range(6):
+            await append(one.node.service, "chat", "haystack " * (LONG_BYTES // 45))
+        await one.node.flush_all()
+
+        await one.ask("POST", "/contexts/chat/compact", {"rebuild": True, **body})
+
+    assert threads and threading.main_thread() not in threads
 
 
 async def test_s1_the_entry_of_a_switch_only_names_large_messages(tmp_path: Path) -> None:

@@ -22,7 +22,11 @@ from context_node.admission.scheduler import next_slice, room_bytes, thread_job
 from context_node.contexts.api.errors import Overloaded, StorageLimitExceeded, Unavailable
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.api.views import Totals
-from context_node.contexts.apply.long_windows import WindowCommand, has_long_window
+from context_node.contexts.apply.long_windows import (
+    WindowCommand,
+    has_long_history,
+    has_long_window,
+)
 from context_node.contexts.apply.machine import CommandOutcome, Machine
 from context_node.contexts.apply.references import Returning, by_reference
 from context_node.contexts.shard.commands import (
@@ -40,7 +44,6 @@ from context_node.contexts.shard.commands import (
     returning,
 )
 from context_node.contexts.shard.context import (
-    LONG_ITEMS,
     BodyInfoRow,
     Context,
     Rows,
@@ -641,7 +644,7 @@ class Replica:
         """The result of a job that gets a copy of the state machine with this context. It runs in a
         thread if it `is_long`, or the context is. Raises as `stored`, and what the job raises."""
         context = self.context(context_id)
-        is_long |= context is not None and context.meta.last_seq > LONG_ITEMS
+        is_long |= context is not None and has_long_history(context.meta)
         async with self._pace.copying if is_long and self._pace else nullcontext(), self.storing:
             await self._store_all()
             items = items_in_memory(self.context(context_id))

@@ -1,5 +1,7 @@
 """Finds the commands that would hold the event loop, because they work on a long window (S1)."""
 
+from collections.abc import Sequence
+
 from context_node.contexts.apply.late_answers import unread_question
 from context_node.contexts.compaction.plan import free_tokens
 from context_node.contexts.shard.commands import (
@@ -12,12 +14,20 @@ from context_node.contexts.shard.commands import (
     RebuildWindow,
     ReportUsage,
     RewriteWindow,
+    StoredMessage,
     SwitchBranch,
     returning,
 )
-from context_node.contexts.shard.context import LONG_ITEMS, Context, ContextMeta, messages_budget
+from context_node.contexts.shard.context import (
+    LONG_BYTES,
+    LONG_ITEMS,
+    Context,
+    ContextMeta,
+    messages_budget,
+)
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import ShardState
+from context_node.contexts.window.window import Window
 
 WindowCommand = (
     AppendMessages
@@ -33,22 +43,30 @@ WindowCommand = (
 )
 """Commands that may work on a whole window."""
 
+LONG_PARTS = 4
+"""Number of entries above which a load counts as long, by its size."""
+
+
+def has_long_history(meta: ContextMeta) -> bool:
+    """Whether a context has enough messages for a long window."""
+    return meta.last_seq > LONG_ITEMS or meta.history.size_bytes > LONG_BYTES
+
 
 def has_long_window(state: ShardState, context: Context | None, command: WindowCommand) -> bool:
-    """Whether the command may work on more than `LONG_ITEMS` items of its context."""
+    """Whether the command may work on more than `LONG_ITEMS` items or `LONG_BYTES`."""
     if context is None:
         load = state.uploads.get(command.name.encode()) if type(command) is FinishLoad else None
-        return load is not None and load.last_seq > LONG_ITEMS
-    if context.meta.last_seq <= LONG_ITEMS:
+        return load is not None and (load.last_seq > LONG_ITEMS or load.parts > LONG_PARTS)
+    if not has_long_history(context.meta):
         return False
     window = context.window
     if type(command) is GrowMessage:
-        return window.count > LONG_ITEMS and _stands_inside(context.meta, command.message)
+        return _is_long(window) and _stands_inside(context.meta, command.message)
     if type(command) is not AppendMessages:
-        return window.count + len(returning(command)) > LONG_ITEMS
+        return _is_long(window, returning(command))
     if command.parent is not None and command.parent.seq != context.meta.head_seq:
-        return window.count + len(command.parent.messages) > LONG_ITEMS
-    if window.count <= LONG_ITEMS:
+        return _is_long(window, command.parent.messages)
+    if not _is_long(window):
         return False
     messages, items_max = command.messages, command.rules.window_items_max
     meta = context.meta
@@ -59,6 +77,12 @@ def has_long_window(state: ShardState, context: Context | None, command: WindowC
     if command.extra_tokens is not None:
         free -= max(0, command.extra_tokens - min(meta.window.extras))
     return window.count + len(messages) > items_max or sum([m.tokens for m in messages]) > free
+
+
+def _is_long(window: Window, more: Sequence[StoredMessage] = ()) -> bool:
+    """A message without a body is a reference, which only large commands have."""
+    size = window.size_bytes + sum([len(each.body) or LONG_BYTES for each in more])
+    return window.count + len(more) > LONG_ITEMS or size >= LONG_BYTES
 
 
 def _stands_inside(meta: ContextMeta, message: PreparedMessage) -> bool:

@@ -51,6 +51,8 @@ ACTIVE, TOMBSTONED = 0, 1
 LONG_ITEMS, STEP_ITEMS = 1_000, 200
 """Number of items above which work on a window is done in steps or in a thread, and the size of a
 step. Reading one item takes 20 to 60 microseconds."""
+LONG_BYTES = 4 << 20
+"""Size above which a command works on a window in a thread, however few items it has."""
 
 Status = Literal["active", "tombstoned"]
 STATUSES: tuple[Status, ...] = ("active", "tombstoned")
