@@ -421,8 +421,22 @@ class WordCounter:
 
     def __len__(self) -> int: ...
 
+def code_words(text: str) -> tuple[str, list[str]]:
+    """What a tokenizer loses of code. First the parts of the names in camel case, as a text. Then,
+    in lower case: each two neighbouring parts of a name, joined by `_`; a file's name, alone and
+    with its folder; and the first seven digits of a hash, with `*`."""
+
 def hash_words(words: Iterable[str]) -> tuple[int, bytes]:
-    """The number of words, and the different CRC-32s of their UTF-8: ascending, 4 bytes each."""
+    """The number of words, and their different hashes: ascending, 4 bytes each. The hashes of words
+    with the same first letters are neighbours."""
+
+def hash_range(term: str) -> tuple[int, int]:
+    """The least and the greatest hash of the words that match a term: a word, or three or more
+    letters and `*`. Other words may have such hashes too."""
+
+def find_ranges(hashes: bytes, ranges: bytes) -> list[tuple[int, int, int]]:
+    """For each of the `ranges` that has some of the ascending `hashes`: its position, and theirs as
+    [start, stop). A range is the two numbers of `hash_range`, in 4 bytes each."""
 
 def change_block(
     hashes: bytes, ends: bytes, offsets: bytes, removed: bytes, added: Sequence[tuple[int, bytes]]

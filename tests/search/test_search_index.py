@@ -11,7 +11,12 @@ import pytest
 from context_node.contexts.shard.context import SEQ_BITS, rowid
 from context_node.search.words import stems
 from context_node.storage.state.rows import StateChanges
-from context_node.storage.state.search_index import BLOCK_ROWS, BLOCK_WORDS_MAX, ROWS_PER_STEP
+from context_node.storage.state.search_index import (
+    BLOCK_ROWS,
+    BLOCK_WORDS_MAX,
+    ROWS_PER_STEP,
+    Wanted,
+)
 from context_node.storage.state.state_store import StateStore
 
 WORDS = [f"w{number}" for number in range(2 * BLOCK_WORDS_MAX)]
@@ -23,7 +28,7 @@ def body(words: list[str]) -> bytes:
 
 def found(store: StateStore, words: list[str], first: int, last: int) -> dict[str, list[int]]:
     rows = defaultdict(list)
-    for matches in store.search.matches(words, first, last):
+    for matches in store.search.matches(Wanted(words), first, last):
         for word, row_ids in matches:
             rows[word] += row_ids
     return {word: sorted(rows[word]) for word in words}

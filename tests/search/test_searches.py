@@ -3,6 +3,7 @@
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -10,7 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from context_node._native import hash_words
+from context_node._native import hash_range, hash_words
 from context_node.admission.scheduler import LARGE_WORK_BYTES
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.api.requests import Append, Fork, PutContext
@@ -19,6 +20,7 @@ from context_node.messages.texts import message_text
 from context_node.search.words import stems
 from context_node.service.search import searcher, searches
 from context_node.service.service import Service
+from context_node.storage.state.prepared_rows import Words, words_of
 from support.disks.stored_text import files_with
 from support.nodes.clusters import TestCluster
 from support.nodes.restored_nodes import back_up, folder, outcome, random_step, restore
@@ -76,11 +78,11 @@ async def test_a_large_pending_message_is_not_split_into_words_on_the_event_loop
 ) -> None:
     on_loop, loop_thread = [], threading.current_thread()
 
-    def watched(text: str) -> list[str]:
+    def watched(body: bytes) -> Words:
         on_loop.append(threading.current_thread() is loop_thread)
-        return stems(text)
+        return words_of(body)
 
-    monkeypatch.setattr(searcher, "stems", watched)
+    monkeypatch.setattr(searcher, "words_of", watched)
     async with running(tmp_path) as node:
         await append(node.service, "chat", "a fox", "a red fox " * 4_000)
 
@@ -302,3 +304,44 @@ async def test_all_nodes_give_the_same_results_also_after_a_failover(tmp_path: P
         assert before + after == [before[0]] * 6 and len(before[0].results) == 3
     finally:
         await cluster.stop()
+
+
+QUERIES = {
+    "Häusern ": "Die Häuser am See",
+    "kitaplarından ": "Bu kitaplar yeni",
+    "книгами ": "Моя книга здесь",
+    "بالمدرسة ": "هذه مدرستي ومدرسة أخي",
+    "pea": "No peanuts, please",
+    "shippin": "Free shipping",
+    "SessionFile": "await loadSessionFile(path)",
+    "get_user_name": "Call getUserName() first",
+    "api/user.py": "See /app/src/api/user.py, line 3",
+    "3f2a9c1": "commit 3f2a9c1d07be44aa",
+}
+DISTRACTIONS = ("get the user's name", "api.py has a user", "a file", "a session", "3f2a9c2d07be")
+
+
+@pytest.mark.parametrize("padding", [0, 200], ids=["rows", "block"])
+async def test_forms_beginnings_and_names_in_code_are_found_first(
+    tmp_path: Path, padding: int
+) -> None:
+    async with running(tmp_path) as node:
+        await append(node.service, "chat", *QUERIES.values(), *DISTRACTIONS, *["-"] * padding)
+        search = partial(node.service.searches.search, "chat", limit=5)
+        pending = [await search(query) for query in QUERIES]
+        await node.flush_all()
+
+        assert [await search(query) for query in QUERIES] == pending
+        best = [found.results[0] for found in pending]
+        assert [hit.snippet for hit in best] == [*QUERIES.values()]
+        assert all(hit.highlights for hit in best)
+        assert await seqs(node.service, "chat", "pea ") == []
+
+
+async def test_the_same_word_ranks_first_and_a_hash_alone_is_no_match(tmp_path: Path) -> None:
+    low, high = hash_range("transa*")
+    assert low <= hash_range("transit")[0] <= high
+    async with running(tmp_path) as node:
+        await append(node.service, "chat", "transaction", "transatlantic", "transit")
+
+        assert await seqs(node.service, "chat", "transactions") == [1, 2]

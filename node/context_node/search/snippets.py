@@ -7,12 +7,19 @@ A snippet is plain text, and its matches are offsets. So no text of a message ca
 import re
 import unicodedata
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
 from heapq import nlargest
 from typing import Final, NamedTuple
 
-from context_node.search.words import SINGLE, UNSPACED, query_words, stems, stems_with_offsets
+from context_node.search.words import (
+    SINGLE,
+    UNSPACED,
+    query_terms,
+    stems,
+    stems_with_offsets,
+    terms_of,
+)
 
 SNIPPET_CHARS: Final = 200
 """Maximum length, without the `…` at each end that is cut."""
@@ -33,7 +40,7 @@ _SEGMENT = re.compile(r".{1,60}(?:\s|$)|.{1,60}", re.DOTALL)
 _SEGMENT_CHARS = 60
 
 _Match = tuple[int, int, str]
-"""(start, end, stem)."""
+"""(start, end, term)."""
 
 
 class Snippet(NamedTuple):
@@ -45,7 +52,7 @@ class Snippet(NamedTuple):
 
 def snippet(text: str, weights: Mapping[str, float], chars: int = SNIPPET_CHARS) -> Snippet:
     """The first passage of `chars` characters with the highest sum of `weights`, which are by
-    stem. Without a match it is the beginning."""
+    term. Without a match it is the beginning."""
     text = " ".join(text.split())
     start, lead = 0, chars // _LEAD_SHARE
     if len(text) > chars:
@@ -77,10 +84,8 @@ def excerpt(text: str, question: str, chars: int) -> str:
     are in the text. Without a match it is the beginning."""
     if len(text) <= chars:
         return text
-    wanted = set(query_words(question))
-    found = [
-        (each.start(), wanted.intersection(stems(each[0]))) for each in _SEGMENT.finditer(text)
-    ]
+    wanted = set(query_terms(question))
+    found = [(each.start(), wanted & _terms(stems(each[0]))) for each in _SEGMENT.finditer(text)]
     matches = [(start, words) for start, words in found if words]
     counts = Counter(word for _, words in matches for word in words)
     best, middle, end = 0.0, 0, 0
@@ -99,6 +104,15 @@ def excerpt(text: str, question: str, chars: int) -> str:
     return f"{'…' if first else ''}{text[first:last].strip('…')}{'…' if last < len(text) else ''}"
 
 
+def has_term(text: str, weights: Mapping[str, float]) -> bool:
+    """Whether a word of the text matches one of these terms."""
+    return any(_weight(chunk, weights) for _, chunk in _chunks(text, SNIPPET_CHARS))
+
+
+def _terms(found: Iterable[str]) -> set[str]:
+    return {term for stem in set(found) for term in terms_of(stem)}
+
+
 def _chunks(text: str, overlap: int) -> Iterator[tuple[int, str]]:
     """(offset, chunk). They overlap, so that each passage is whole in one of them."""
     for start in range(0, len(text), CHUNK_CHARS):
@@ -106,7 +120,7 @@ def _chunks(text: str, overlap: int) -> Iterator[tuple[int, str]]:
 
 
 def _weight(chunk: str, weights: Mapping[str, float]) -> float:
-    return sum(weights[stem] for stem in sorted(weights.keys() & stems(chunk)))
+    return sum(weights[term] for term in sorted(weights.keys() & _terms(stems(chunk))))
 
 
 def _best_passage(
@@ -131,17 +145,24 @@ def _best_passage(
 
 
 def _matches(text: str, weights: Mapping[str, float]) -> list[_Match]:
-    plain = text.replace("…", ".")
-    if plain.isascii():
-        return [each for each in stems_with_offsets(plain.encode()) if each[2] in weights]
-    # Folding changes offsets, so each word is folded alone.
-    known: dict[str, str] = {}
+    words: Iterable[tuple[int, str]]
+    if (plain := text.replace("…", ".")).isascii():
+        heads = {term[:3] for term in weights}
+        words = [
+            (start, plain[start:end])
+            for start, end, stem in stems_with_offsets(plain.encode())
+            if stem[:3] in heads or plain[start + 1 : end].lower() != plain[start + 1 : end]
+        ]
+    else:
+        words = _words(text)  # Folding changes offsets, so each word is folded alone.
+    known: dict[str, list[str]] = {}
     found = []
-    for start, word in _words(text):
+    for start, word in words:
         if word not in known:
-            known[word] = next(iter(stems(word)), "")
-        if known[word] in weights:
-            found.append((start, start + len(word), known[word]))
+            # The characters of a pair are words of their own.
+            own = stems(word)[: None if word.isascii() else 1]
+            known[word] = sorted(weights.keys() & _terms(own))
+        found += [(start, start + len(word), term) for term in known[word]]
     return found
 
 

@@ -1,10 +1,14 @@
 """Splits text into the words of the index, in any script.
 
-    stems("Cafés in 東京")    # ["cafe", "in", "東京", "東", "京"]
+    stems("Cafés in 東京")          # ["cafe", "in", "東京", "東", "京"]
+    stems("getUser")               # ["getus", "get", "user", "get_user"]
+    query_terms("Häuser")          # ["hauser", "haus*"]
 
 `folded` removes case, accents and punctuation outside ASCII, and splits scripts without spaces into
-pairs. SQLite's tokenizer does the rest, with Porter's stemmer for English. Stored messages, pending
-ones and queries pass the same two steps.
+pairs. SQLite's tokenizer does the rest, with Porter's stemmer for English. Names in code add some
+words. Stored messages, pending ones and queries pass the same steps.
+
+A *term* of a query is a stem, or a prefix: the first letters of stems, and `*`.
 """
 
 import re
@@ -17,12 +21,18 @@ from typing import Final, cast
 
 import apsw
 
+from context_node._native import code_words
+
 TOKENIZER: Final = "porter ascii"
 """https://sqlite.org/fts5.html#tokenizers. It takes every character outside ASCII as a letter."""
 
 QUERY_WORDS_MAX: Final = 64
 QUERY_CHARS_MAX: Final = 4_000
 """Of a longer query, or one with more words, the beginning and the end count."""
+
+PREFIX_LETTERS_MIN, PREFIX_LETTERS_MAX, ENDING_LETTERS = 4, 6, 2
+"""A word also matches those that begin with its letters but for an ending. That joins its forms
+without knowing the language (McNamee et al.: Addressing morphological variation, 2009)."""
 
 _HAN: Final = "\u3005-\u3007\u3400-\u9fff\uf900-\ufaff\U00020000-\U000323af"
 _HANGUL: Final = "\uac00-\ud7af"
@@ -51,10 +61,20 @@ _ACCENT: Final = re.compile(
 )
 """Marks that writers may leave out: accents, vowel points of Hebrew and Arabic, invisible ones."""
 _PLAIN: Final = str.maketrans(
-    dict(zip("\u0131łøđħæœ\u06cc\u06a9", [*"ilodh", "ae", "oe", *"\u064a\u0643"], strict=True))
+    "\u0131łøđħ\u06cc\u06a9\u0649\u0629", "ilodh\u064a\u0643\u064a\u0647"
+) | {ord("æ"): "ae", ord("œ"): "oe"}
+"""Letters that Unicode does not decompose, and Arabic ones that are written in two ways."""
+_ARABIC_WORD: Final = re.compile("[\u0621-\u064a]{3,}")
+_ARABIC_STEM: Final = re.compile(
+    "(?:\u0648(?=...))?(?:(?:[\u0628\u0643\u0641]?\u0627\u0644|\u0644\u0644)(?=..))?"
+    "(.{2,}?)(?:\u0647\u0627|\u0627[\u0646\u062a]|[\u0648\u064a]\u0646|[\u0647\u064a]){0,2}"
 )
-"""Letters that Unicode does not decompose, and the two that Persian and Arabic keyboards write
-with different code points."""
+"""A word without "and", the article and its endings (Larkey et al.: Light stemming for Arabic
+information retrieval, 2007)."""
+_LETTERS: Final = re.compile(r"[a-z\x80-\U0010ffff]{3,}")
+_LAST_WORD: Final = re.compile(r"[0-9a-z\x80-\U0010ffff]+\Z")
+_HASH: Final = re.compile("[0-9a-f]{7,}")
+_HASH_DIGITS, _TYPED_CHARS_MAX = 7, 200
 _REMEMBERED_MAX: Final = 0x10000
 _TOKENIZED_BYTES: Final = 64 << 10
 _TOKENIZED: Final = re.compile(rb"(?s).{1,%d}[0-9A-Za-z\x80-\xff]*" % _TOKENIZED_BYTES)
@@ -67,16 +87,14 @@ def folded(text: str) -> str:
 
 
 def stems(text: str) -> list[str]:
-    """The words of a text in their order, as the index has them."""
+    """The words of a text as the index has them: in their order, and then those that code adds."""
     return list(iter_stems(text))
 
 
 def iter_stems(text: str) -> Iterable[str]:
     """As `stems`, without a list of all words of a long text."""
-    data = folded(text).encode()
-    if len(data) <= _TOKENIZED_BYTES:
-        return _stems(data)
-    return chain.from_iterable(_stems(piece[0]) for piece in _TOKENIZED.finditer(data))
+    camel_parts, others = code_words(text)
+    return chain(_tokenized(f"{folded(text)} {camel_parts}".encode()), others)
 
 
 def stems_with_offsets(data: bytes) -> list[tuple[int, int, str]]:
@@ -95,6 +113,45 @@ def query_words(text: str) -> list[str]:
     return found[: QUERY_WORDS_MAX // 2] + found[-QUERY_WORDS_MAX // 2 :]
 
 
+def query_terms(text: str, *, is_typed: bool = False) -> list[str]:
+    """The different terms of a query: its words, each with its prefix. If it `is_typed`, its last
+    word may be the beginning of a longer one, unless something follows it."""
+    terms = [term for stem in query_words(text) for term in (stem, _prefix(stem)) if term]
+    if is_typed and (last := _LAST_WORD.search(folded(text[-_TYPED_CHARS_MAX:]).lower())):
+        if _HASH.fullmatch(word := last[0]):
+            terms.append(f"{word[:_HASH_DIGITS]}*")
+        if _LETTERS.fullmatch(word):
+            # "shippin" is longer than the stem of the word that it begins.
+            whole = _stems(f"{word}ing {word}ng {word}g".encode())
+            terms += [f"{word[:PREFIX_LETTERS_MAX]}*", min(whole, key=len)]
+    return list(dict.fromkeys(terms))
+
+
+def term_share(term: str) -> float:
+    """The share of its word's weight that a term has."""
+    return 0.5 if term.endswith("*") or _prefix(term) else 1.0
+
+
+def terms_of(stem: str) -> list[str]:
+    """All terms that match a stem, the longest first."""
+    if not _LETTERS.fullmatch(stem):
+        return [stem]
+    return [stem, *[f"{stem[:n]}*" for n in range(min(len(stem), PREFIX_LETTERS_MAX), 2, -1)]]
+
+
+def _prefix(stem: str) -> str | None:
+    if len(stem) < PREFIX_LETTERS_MIN or not _LETTERS.fullmatch(stem):
+        return None
+    count = min(PREFIX_LETTERS_MAX, max(PREFIX_LETTERS_MIN, len(stem) - ENDING_LETTERS))
+    return f"{stem[:count]}*"
+
+
+def _tokenized(data: bytes) -> Iterable[str]:
+    if len(data) <= _TOKENIZED_BYTES:
+        return _stems(data)
+    return chain.from_iterable(_stems(piece[0]) for piece in _TOKENIZED.finditer(data))
+
+
 def _stems(data: bytes) -> list[str]:
     found = _sqlite.tokenize(
         data, apsw.FTS5_TOKENIZE_DOCUMENT, None, include_offsets=False, include_colocated=False
@@ -106,7 +163,11 @@ def _fold_run(run: re.Match[str]) -> str:
     text = _SIGN.sub(" ", run[0])
     pieces = _PIECE.findall(text) if len(text) > _PIECE_CHARS else [text]
     plain = "".join([unicodedata.normalize("NFKC", each).translate(_letters) for each in pieces])
-    return _UNSPACED_RUN.sub(_pairs, plain)
+    return _ARABIC_WORD.sub(_arabic_stem, _UNSPACED_RUN.sub(_pairs, plain))
+
+
+def _arabic_stem(word: re.Match[str]) -> str:
+    return found[1] if (found := _ARABIC_STEM.fullmatch(word[0])) else word[0]
 
 
 def _pairs(found: re.Match[str]) -> str:

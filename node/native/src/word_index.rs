@@ -1,4 +1,4 @@
-//! The two loops of the search index that run for each word of each message.
+//! The loops of the search index that run for each word of each message.
 //! `storage/state/search_index.py` describes the formats. Numbers have the machine's byte order.
 
 use pyo3::exceptions::PyValueError;
@@ -6,9 +6,62 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyString;
 
+/// How many bits of a word's hash follow from each of its first letters. Five tell all letters of
+/// most alphabets apart.
+const LETTER_BITS: [u32; 6] = [5, 5, 5, 5, 3, 3];
+
+/// Set in the hashes of other words than those of three or more letters.
+const UNORDERED: u32 = 1 << 31;
+
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(hash_words, module)?)?;
+    module.add_function(wrap_pyfunction!(hash_range, module)?)?;
+    module.add_function(wrap_pyfunction!(find_ranges, module)?)?;
     module.add_function(wrap_pyfunction!(change_block, module)?)
+}
+
+/// The bits that the first `count` letters of a word decide, and the number of bits below them.
+/// None if the word has no ordered hash.
+fn leading_bits(word: &str, count: usize) -> Option<(u32, u32)> {
+    let is_letter = |each: char| each.is_ascii_lowercase() || !each.is_ascii();
+    if word.chars().nth(2).is_none() || !word.chars().all(is_letter) {
+        return None;
+    }
+    let (mut letters, mut hash, mut left) = (word.chars(), 0, UNORDERED.ilog2());
+    for bits in LETTER_BITS.into_iter().take(count) {
+        left -= bits;
+        hash |= (letters.next().map_or(0, u32::from) % (1 << bits)) << left;
+    }
+    Some((hash, left))
+}
+
+fn hash_word(word: &str) -> u32 {
+    let checksum = crc32fast::hash(word.as_bytes());
+    match leading_bits(word, LETTER_BITS.len()) {
+        Some((hash, left)) => hash | (checksum % (1 << left)),
+        None => UNORDERED | checksum,
+    }
+}
+
+#[pyfunction]
+fn hash_range(term: &str) -> (u32, u32) {
+    let prefix = term.strip_suffix('*');
+    match prefix.and_then(|letters| leading_bits(letters, letters.chars().count())) {
+        Some((hash, left)) => (hash, hash | ((1 << left) - 1)),
+        None => (hash_word(term), hash_word(term)),
+    }
+}
+
+#[pyfunction]
+fn find_ranges(hashes: &[u8], ranges: &[u8]) -> Vec<(usize, usize, usize)> {
+    let hashes: Vec<u32> = numbers(hashes).collect();
+    let bounds: Vec<u32> = numbers(ranges).collect();
+    let found = bounds.chunks_exact(2).enumerate().map(|(number, range)| {
+        let start = hashes.partition_point(|&each| each < range[0]);
+        let stop = hashes.partition_point(|&each| each <= range[1]);
+        (number, start, stop)
+    });
+    found.filter(|(_, start, stop)| start < stop).collect()
 }
 
 #[pyfunction]
@@ -16,7 +69,7 @@ fn hash_words(words: &Bound<'_, PyAny>) -> PyResult<(usize, Vec<u8>)> {
     let mut hashes = Vec::new();
     for word in words.try_iter()? {
         let word = word?.cast_into::<PyString>()?;
-        hashes.push(crc32fast::hash(word.to_str()?.as_bytes()));
+        hashes.push(hash_word(word.to_str()?));
     }
     let count = hashes.len();
     hashes.sort_unstable();

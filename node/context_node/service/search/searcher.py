@@ -34,12 +34,12 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.window.ranges import Range
-from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
 from context_node.search import ranking
-from context_node.search.words import query_words, stems
+from context_node.search.words import query_terms, term_share
 from context_node.service.lookups import same_context
-from context_node.storage.state.search_index import ROWS_PER_STEP
+from context_node.storage.state.prepared_rows import words_of
+from context_node.storage.state.search_index import ROWS_PER_STEP, Wanted
 
 ROWS_PER_WORD_MAX: Final = 10_000
 """Of the stored messages with one word in one shard, only this many of the newest are read."""
@@ -69,7 +69,7 @@ class Searched:
         self.branch = branch
         self.messages = count_in(branch.ranges)
         self.seqs: defaultdict[str, array[int]] = defaultdict(partial(array, "I"))
-        """By stem, the messages that have it. A list would take ten times the memory."""
+        """By term, the messages that have it. A list would take ten times the memory."""
         self._ordinal = ordinal
         tail_from = meta.last_seq - len(tail) + 1
         self._pending = [(seq, row[1]) for seq, row in enumerate(tail, tail_from) if seq in branch]
@@ -80,28 +80,26 @@ class Searched:
         ]
         """The row ids of the other messages."""
 
-    async def match_pending(self, words: Sequence[str]) -> None:
+    async def match_pending(self, wanted: Wanted) -> None:
         for seq, body in self._pending:
-            self._pending_sizes[seq], found = (
-                await in_thread(_words_in, body, words)
-                if len(body) > INLINE_BYTES_MAX
-                else _words_in(body, words)
+            self._pending_sizes[seq], hashes = (
+                await in_thread(words_of, body) if len(body) > INLINE_BYTES_MAX else words_of(body)
             )
-            for stem in found:
-                self.seqs[stem].append(seq)
+            for term, _, _ in wanted.among(hashes):
+                self.seqs[term].append(seq)
             await next_slice()
 
-    def match_stored(self, stem: str, row_ids: Sequence[int]) -> None:
+    def match_stored(self, term: str, row_ids: Sequence[int]) -> None:
         """Take its own of these ascending row ids."""
         for first, last in self.stored:
             if own := row_ids[bisect_left(row_ids, first) : bisect_right(row_ids, last)]:
-                self.seqs[stem].fromlist([at & SEQ_MASK for at in own])
+                self.seqs[term].fromlist([at & SEQ_MASK for at in own])
 
     async def summed(self, weights: Mapping[str, float]) -> dict[int, float]:
         """By seq, the sum of the weights of a message's words."""
         sums: dict[int, float] = {}
-        for stem, weight in weights.items():
-            seqs = self.seqs.get(stem, ())
+        for term, weight in weights.items():
+            seqs = self.seqs.get(term, ())
             for start in range(0, len(seqs), ROWS_PER_READ):
                 for seq in seqs[start : start + ROWS_PER_READ]:
                     sums[seq] = sums.get(seq, 0.0) + weight
@@ -122,7 +120,7 @@ class Searched:
 
 @dataclass(slots=True)
 class WordCounts:
-    """How many `messages` were searched, and how many of them have each stem."""
+    """How many `messages` were searched, and how many of them have each term."""
 
     messages: int = 0
     matching: dict[str, float] = field(default_factory=dict)
@@ -130,8 +128,8 @@ class WordCounts:
 
     def add(self, other: "WordCounts") -> None:
         self.messages += other.messages
-        for stem, count in other.matching.items():
-            self.matching[stem] = self.matching.get(stem, 0) + count
+        for term, count in other.matching.items():
+            self.matching[term] = self.matching.get(term, 0) + count
 
 
 if TYPE_CHECKING:
@@ -139,7 +137,7 @@ if TYPE_CHECKING:
 
 
 class Matches(NamedTuple):
-    """Scores by seq, and the weights of the query's words by stem."""
+    """Scores by seq, and the weights of the query's words by term."""
 
     scores: dict[int, float]
     weights: dict[str, float]
@@ -167,7 +165,7 @@ class Searcher:
         `wait_s`, or at its own time limit."""
         searched = _searched(context, branch)
         own, weights, coverage = await self._own_scores(
-            replica, context, searched, text, RECALL_CANDIDATES, wait_s=wait_s
+            replica, context, searched, text, query_terms(text), RECALL_CANDIDATES, wait_s=wait_s
         )
         await next_slice()
         near = ranking.neighbour_scores(own, searched.branch)
@@ -179,9 +177,9 @@ class Searcher:
         self, replica: Replica, context: Context, text: str, branch: Branch | None = None
     ) -> Matches:
         """As `scores`, for a list of results: only messages that match themselves."""
-        searched = _searched(context, branch)
+        searched, terms = _searched(context, branch), query_terms(text, is_typed=True)
         own, weights, coverage = await self._own_scores(
-            replica, context, searched, text, RESULT_CANDIDATES, ranking.LISTED_CLOSENESS
+            replica, context, searched, text, terms, RESULT_CANDIDATES, ranking.LISTED_CLOSENESS
         )
         scores = ranking.for_results(own, searched.branch)
         return Matches(_without_erased(replica, context, scores), weights, coverage)
@@ -192,6 +190,7 @@ class Searcher:
         context: Context,
         searched: Searched,
         text: str,
+        terms: Sequence[str],
         count: int,
         closeness_min: float = 0,
         wait_s: float = inf,
@@ -199,7 +198,7 @@ class Searcher:
         """The scores of the best `count` messages, without regard to their neighbours."""
         if not self.is_on:
             return Matches({}, {})
-        weights = word_weights(await match_words(replica, [searched], query_words(text)))
+        weights = word_weights(await match_words(replica, [searched], terms))
         sums = await best_sums(searched, weights, count)
         scores = ranking.bm25(sums, await searched.sizes(replica, sums))
         if self._embeddings is None:
@@ -212,22 +211,23 @@ class Searcher:
 
 
 async def match_words(
-    replica: Replica, histories: Sequence[Searched], words: Sequence[str]
+    replica: Replica, histories: Sequence[Searched], terms: Sequence[str]
 ) -> WordCounts:
-    """Fill in the `seqs` of the histories. `words` is from `query_words`. Raises `Unavailable`."""
+    """Fill in the `seqs` of the histories. `terms` is from `query_terms`. Raises `Unavailable`."""
     counts = WordCounts(sum([each.messages for each in histories]))
+    wanted = Wanted(terms)
     for history in histories:
-        await history.match_pending(words)
+        await history.match_pending(wanted)
     spans = _spans([span for each in histories for span in each.stored])
-    for stem, matching in (await _rows_with(replica, words, spans)).items():
+    for term, matching in (await _rows_with(replica, terms, spans)).items():
         row_ids, read_share = _newest(matching, spans)
         found = 0
         for history in histories:
             if row_ids:
-                history.match_stored(stem, row_ids)
+                history.match_stored(term, row_ids)
                 await next_slice()
-            found += len(history.seqs.get(stem, ()))
-        counts.matching[stem] = found / read_share
+            found += len(history.seqs.get(term, ()))
+        counts.matching[term] = found / read_share
     return counts
 
 
@@ -239,10 +239,10 @@ async def pause(replica: Replica) -> None:
 
 
 def word_weights(counts: WordCounts) -> dict[str, float]:
-    """By stem, the weights of the words that some message has."""
+    """By term, the weights of the words that some message has."""
     return {
-        stem: ranking.word_weight(counts.messages, matching)
-        for stem, matching in counts.matching.items()
+        term: term_share(term) * ranking.word_weight(counts.messages, matching)
+        for term, matching in counts.matching.items()
         if matching
     }
 
@@ -280,12 +280,6 @@ def _without_erased(
     return scores
 
 
-def _words_in(body: bytes, words: Sequence[str]) -> tuple[int, set[str]]:
-    """The number of words of a message, and which of these stems it has."""
-    found = stems(message_text(body))
-    return len(found), set(words).intersection(found)
-
-
 def _spans(ranges: Iterable[Range]) -> list[Range]:
     """One range for each ordinal, which covers all of its ranges; ascending."""
     spans: list[Range] = []
@@ -297,21 +291,23 @@ def _spans(ranges: Iterable[Range]) -> list[Range]:
 
 
 async def _rows_with(
-    replica: Replica, words: Sequence[str], spans: Sequence[Range]
+    replica: Replica, terms: Sequence[str], spans: Sequence[Range]
 ) -> Mapping[str, Sequence[int]]:
-    """By stem, the row ids in the spans that have it: all, or at least the last
+    """By term, the row ids in the spans that have it: all, or at least the last
     `ROWS_PER_WORD_MAX`."""
-    found = {stem: array("q") for stem in words}
+    found, wanted = {term: array("q") for term in terms}, Wanted(terms)
     for first, last in reversed(spans):
         for start in reversed(range(first - first % ROWS_PER_STEP, last + 1, ROWS_PER_STEP)):
-            words = [stem for stem in words if len(found[stem]) < ROWS_PER_WORD_MAX]
-            if not words:
+            open_terms = [term for term in terms if len(found[term]) < ROWS_PER_WORD_MAX]
+            if not open_terms:
                 return found
+            if len(open_terms) < len(terms):
+                terms, wanted = open_terms, Wanted(open_terms)
             await pause(replica)
             bounds = max(first, start), min(last, start + ROWS_PER_STEP - 1)
-            for matches in replica.store.search.matches(words, *bounds):
-                for stem, row_ids in matches:
-                    found[stem].extend(row_ids)
+            for matches in replica.store.search.matches(wanted, *bounds):
+                for term, row_ids in matches:
+                    found[term].extend(row_ids)
                 await pause(replica)
     return found
 

@@ -11,12 +11,13 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from context_node.admission.scheduler import in_thread, next_slice, reserve_memory
+from context_node.admission.scheduler import in_thread_if, next_slice, reserve_memory
 from context_node.contexts.api.errors import ArchiveUnavailable, Unprocessable
 from context_node.contexts.api.requests import ListContexts, Shown
 from context_node.contexts.api.searches import (
@@ -33,8 +34,8 @@ from context_node.contexts.shard.list_filter import ListFilter, Position
 from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
 from context_node.search import ranking
-from context_node.search.snippets import CHUNK_CHARS, snippet
-from context_node.search.words import query_words
+from context_node.search.snippets import CHUNK_CHARS, has_term, snippet
+from context_node.search.words import query_terms
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import find_context, require_context, same_context
 from context_node.service.reads.lists import Lists, find_positions
@@ -90,7 +91,7 @@ class Candidate(NamedTuple):
     last_message_at_ms: int
     seq: int
     words: bytes
-    """The positions of its words in `query_words`."""
+    """The positions of its words in `query_terms`."""
     size: int
     closeness: float = 0
 
@@ -183,7 +184,7 @@ class Searches(Operations):
         chosen, has_all = await _choose_contexts(replica, request, self.shards.count)
         histories = [each.searched for each in chosen]
         await _reserve_matches(request.text, sum(each.messages for each in histories))
-        counts = await match_words(replica, histories, query_words(request.text))
+        counts = await match_words(replica, histories, query_terms(request.text, is_typed=True))
         close, coverage = await self._close_messages(replica, chosen, request.text)
         share = max(CANDIDATES_MAX // self.shards.count, request.limit + SPARE_CANDIDATES)
         kept = _cut(await _best_contexts(chosen, counts, close, request), request, share)
@@ -252,25 +253,35 @@ class Searches(Operations):
         hits = []
         for context, seq, score in scored:
             await pause(replica)
-            hit = bare_hit(context.id, seq, round(score, _SCORE_DIGITS))
+            bare = bare_hit(context.id, seq, round(score, _SCORE_DIGITS))
+            hit: Hit | None = bare
             if (present := _holder(replica, context, seq)) is None:
                 continue
             with suppress(ArchiveUnavailable, TimeoutError):
                 async with asyncio.timeout_at(until if seq <= present.cold_seq else None):
                     rows = await self.histories.read(replica, present, [(seq, seq)], bytes_max=1)
                 for _, body in rows:
-                    if len(body) > CHUNK_CHARS:
-                        hit = await in_thread(_with_snippet, hit, body, weights)
-                    else:
-                        hit = _with_snippet(hit, body, weights)
-            hits.append((context, hit))
+                    read_hit = partial(self._with_snippet, bare, body, weights)
+                    hit = await in_thread_if(len(body) > CHUNK_CHARS, read_hit)
+            if hit is not None:
+                hits.append((context, hit))
         await pause(replica)
         return [hit for context, hit in hits if _holder(replica, context, hit.seq) is not None]
+
+    def _with_snippet(self, hit: Hit, body: bytes, weights: Mapping[str, float]) -> Hit | None:
+        """None if only the hash of one of its words has matched."""
+        message, whole = msgspec.json.decode(body), message_text(body)
+        text, highlights = snippet(whole, weights)
+        if not (highlights or self.embeddings or has_term(whole, weights)):
+            return None
+        role, inserted_at = message["role"], message["inserted_at"]
+        return replace(hit, role=role, snippet=text, highlights=highlights, inserted_at=inserted_at)
 
 
 async def _reserve_matches(text: str, messages: int) -> None:
     """Wait for the memory of the row ids that a search of so many messages may find."""
-    await reserve_memory(8 * len(query_words(text)) * min(messages, ROWS_PER_WORD_MAX))
+    terms = query_terms(text, is_typed=True)
+    await reserve_memory(8 * len(terms) * min(messages, ROWS_PER_WORD_MAX))
 
 
 async def _choose_contexts(
@@ -350,11 +361,11 @@ async def _candidates(
     close: Mapping[str, Mapping[int, float]],
     request: SearchContexts,
 ) -> list[Candidate]:
-    found, words = [], query_words(request.text)
+    found, words = [], query_terms(request.text, is_typed=True)
     for context, seqs in kept:
         searched = context.searched
         origin = context.id, context.incarnation, context.last_message_at_ms
-        having = [seqs.intersection(searched.seqs.get(stem, ())) for stem in words if seqs]
+        having = [seqs.intersection(searched.seqs.get(term, ())) for term in words if seqs]
         for seq, size in sorted((await searched.sizes(replica, seqs)).items()):
             own = bytes([position for position, each in enumerate(having) if seq in each])
             closeness = close.get(context.id, {}).get(seq, 0)
@@ -369,7 +380,7 @@ async def _best_candidates(
     request: SearchContexts,
 ) -> list[tuple[int, float]]:
     """(position, score) of the results, the best first. Of equal ones the newer is better."""
-    sums, words = {}, query_words(request.text)
+    sums, words = {}, query_terms(request.text, is_typed=True)
     for number, each in enumerate(candidates):
         sums[number] = sum([weights[words[position]] for position in each.words])
         await next_slice()
@@ -404,10 +415,3 @@ def _holder(replica: Replica, context: Context, seq: int) -> Context | None:
         return None
     is_erased = seq in erased_seqs(present.meta.history.erasures)
     return None if is_erased or replica.machine.is_hidden(present.id, present.meta) else present
-
-
-def _with_snippet(hit: Hit, body: bytes, weights: Mapping[str, float]) -> Hit:
-    message = msgspec.json.decode(body)
-    role, inserted_at = message["role"], message["inserted_at"]
-    text, highlights = snippet(message_text(body), weights)
-    return replace(hit, role=role, snippet=text, highlights=highlights, inserted_at=inserted_at)

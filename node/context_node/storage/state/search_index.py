@@ -14,16 +14,14 @@ the tables. Replicas may differ in that, so a digest leaves the index out.
 """
 
 from array import array
-from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any, Final, NamedTuple
-from zlib import crc32
 
 import apsw
 import msgspec
 
-from context_node._native import change_block
+from context_node._native import change_block, find_ranges, hash_range
 from context_node.contexts.shard.changes import Changes
 from context_node.contexts.shard.context import SEQ_BITS, SEQ_MASK, rowid
 from context_node.storage.state.packing import unpack
@@ -60,7 +58,20 @@ _BLOCKS: Final = "SELECT * FROM search_blocks WHERE number BETWEEN ? AND ?"
 _IN_LIST: Final = "IN (SELECT value FROM json_each(?))"
 
 Matches = list[tuple[str, Iterable[int]]]
-"""Stems, each with row ids of messages that have it."""
+"""Terms, each with row ids of messages that have it."""
+
+
+class Wanted:
+    """The terms of a query, as ranges of hashes."""
+
+    def __init__(self, terms: Sequence[str]) -> None:
+        self._terms = terms
+        self._ranges = array("I", chain.from_iterable(map(hash_range, terms))).tobytes()
+
+    def among(self, hashes: bytes) -> list[tuple[str, int, int]]:
+        """The terms that match some of these ascending hashes, each with their [start, stop)."""
+        found = find_ranges(hashes, self._ranges)
+        return [(self._terms[number], start, stop) for number, start, stop in found]
 
 
 class SearchIndex:
@@ -69,10 +80,9 @@ class SearchIndex:
     def __init__(self, query: Callable[[str, Sequence[Any]], list[Any]]) -> None:
         self._query = query
 
-    def matches(self, stems: Iterable[str], first: int, last: int) -> Iterator[Matches]:
-        """The messages in [first, last] with these stems, in short steps. Flushes may run between
+    def matches(self, wanted: Wanted, first: int, last: int) -> Iterator[Matches]:
+        """The messages in [first, last] with these terms, in short steps. Flushes may run between
         two steps. The range has at most `ROWS_PER_STEP` row ids."""
-        wanted = {crc32(stem.encode()): stem for stem in stems}
         found: Matches = []
         for row in self._query(_BLOCKS, (first // BLOCK_ROWS, last // BLOCK_ROWS)):
             found += _Block(*row).matches(wanted, first, last)
@@ -80,14 +90,14 @@ class SearchIndex:
             f"SELECT row_id, iif({_IS_SHORT}, hashes) FROM search_words"
             " WHERE row_id BETWEEN ? AND ?"
         )
-        rows, common = self._query(statement, (first, last)), set(wanted).intersection
+        rows = self._query(statement, (first, last))
         for at, data in rows:
             if data:
-                found += [(wanted[each], (at,)) for each in common(array("I", data))]
+                found += [(term, (at,)) for term, _, _ in wanted.among(data)]
         yield found
         for at in [at for at, data in rows if data is None]:
             for (data,) in self._query("SELECT hashes FROM search_words WHERE row_id=?", (at,)):
-                yield [(stem, (at,)) for stem, _ in _positions(wanted, data)]
+                yield [(term, (at,)) for term, _, _ in wanted.among(data)]
 
     def sizes(self, row_ids: Sequence[int]) -> dict[int, int]:
         """By row id, the number of words of those messages that the index has."""
@@ -158,12 +168,12 @@ class _Block(NamedTuple):
     offsets: bytes = b""
     """For each hash, the messages that have it, in one byte each."""
 
-    def matches(self, wanted: dict[int, str], first: int, last: int) -> Matches:
+    def matches(self, wanted: Wanted, first: int, last: int) -> Matches:
         base, ends = self.number * BLOCK_ROWS, memoryview(self.ends).cast("H")
         found: Matches = []
-        for stem, position in _positions(wanted, self.hashes):
-            offsets = self.offsets[ends[position - 1] if position else 0 : ends[position]]
-            found.append((stem, [base + one for one in offsets if first <= base + one <= last]))
+        for term, start, stop in wanted.among(self.hashes):
+            offsets = set(self.offsets[ends[start - 1] if start else 0 : ends[stop - 1]])
+            found.append((term, [base + one for one in offsets if first <= base + one <= last]))
         return found
 
     def changed(self, removed: bytes, added: Sequence[tuple[int, int, bytes]]) -> "_Block":
@@ -209,15 +219,6 @@ def _update_blocks(
             block = _Block(*execute(_BLOCKS, (number, number)).get or (number,))
             statement = "INSERT OR REPLACE INTO search_blocks VALUES(?,?,?,?,?)"
             execute(statement, block.changed(removed, added))
-
-
-def _positions(wanted: dict[int, str], data: bytes) -> Iterator[tuple[str, int]]:
-    """The wanted stems that are among these sorted hashes, each with its position."""
-    hashes = memoryview(data).cast("I")
-    for each, stem in wanted.items():
-        position = bisect_left(hashes, each)
-        if position < len(hashes) and hashes[position] == each:
-            yield stem, position
 
 
 def _as_json(numbers: Iterable[int]) -> str:
