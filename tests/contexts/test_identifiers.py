@@ -15,6 +15,7 @@ from context_node.contexts.shard.commands import PutConfig
 from context_node.contexts.shard.context import Context
 from context_node.contexts.window.identifiers import find_identifiers
 from context_node.service.preparation import _recount
+from contextstore.core.messages import is_list
 from formats.replays.chat import Chat, Policy
 from support.contexts.random_commands import Step, perform, random_step
 from support.contexts.window_messages import RULES, user
@@ -55,7 +56,7 @@ def run(policy: Policy | None = None, model: str | None = None, **more: str) -> 
 
 
 def listed(window: dict[str, Any]) -> str:
-    lists = [each for each in window["messages"] if each["metadata"].get("identifiers")]
+    lists = [each for each in window["messages"] if each["seq"] is None and is_list(each)]
     assert len(lists) <= 1
     return str(lists[0]["parts"][0]["text"]) if lists else ""
 
@@ -226,10 +227,9 @@ def test_w1_w4_w5_h8_lists_keep_the_promises_in_random_lives() -> None:
     with_list = 0
     for seed in range(examples(100)):
         rng, shard, erased = Random(seed), StoredShard(), list[str]()
-        name = rng.choice(("agent", "last_n", "manual", "clear_tool_results"))
-        shard.put(
-            token_budget=rng.choice((250, 500)), strategy=name, config=b'{"identifiers":true}'
-        )
+        name = rng.choice(("agent", "last_n", "manual", "clear_tool_results", "semantic"))
+        config = b"{}" if name == "semantic" and seed % 2 else b'{"identifiers":true}'
+        shard.put(token_budget=rng.choice((250, 500)), strategy=name, config=config)
         before = shard.window()
         for _ in range(80):
             step = random_step(rng.getrandbits(32), (*kinds, "recount"))._replace(context_id="c")

@@ -116,16 +116,6 @@ class ModelComparison(RuleBasedStateMachine):
         for offset in range(4):
             self._append(random_messages(Random(seed + offset), 1, 1, 2))
 
-    @rule(seed=seeds)
-    def append_in_order(self, seed: int) -> None:
-        """With an order of eviction, as `semantic` gives it."""
-        rng = Random(seed)
-        for _ in range(4):
-            seqs = range(1, self.model.last_seq + 3)
-            self.model.order = tuple(rng.sample(seqs, len(seqs) * 2 // 3))
-            self._append(random_messages(rng, 1, 1, 2), eviction_order=self.model.order)
-        self.model.order = ()
-
     @rule(seed=st.integers(0, 9), name=st.sampled_from(["k1", "k2", "m1", "m2"]))
     def append_again(self, seed: int, name: str) -> None:
         """H4: use a known key or message id again, with the same or different content."""

@@ -10,7 +10,7 @@ from context_node.contexts.compaction.selection import Choice, choose_range
 from context_node.contexts.compaction.strategies import parse_strategy
 from context_node.contexts.shard.commands import BeginRun, FailRun
 from context_node.contexts.shard.context import Context
-from context_node.contexts.window.items import IDENTIFIERS
+from context_node.contexts.window.items import LIST
 from context_node.contexts.window.units import analyse
 from support.contexts.random_commands import Step, logs, perform
 from support.contexts.window_messages import RULES, Message, assistant, call, result, system, user
@@ -100,7 +100,7 @@ def test_w2_w3_a_chosen_range_can_be_replaced_and_has_nothing_of_the_floor(
         floor = [unit for unit in analyse(items).units if unit.floor]
         staying = [items[position] for unit in floor for position in unit.positions]
         # The list of identifiers stays too, but it gains those of the replaced messages.
-        before = [item.body for item in staying if item.kind != IDENTIFIERS]
+        before = [item.body for item in staying if item.kind != LIST]
         version = context.meta.version
         result = shard.rewrite(
             user(choice.result_tokens_max), covers=choice[:2], if_version=version

@@ -65,10 +65,7 @@ class ClearMediaConfig(StrategyConfig, total=False):
 
 
 class SemanticConfig(StrategyConfig, total=False):
-    """Removes the turns that are least related to the recent ones, not the oldest."""
-
-    recent_turns: int
-    """Number of newest turns with which the others are compared; 1 to 100, by default 3."""
+    """Removes the oldest turns, and keeps their best sentences as notes."""
 
 
 class SkipPartsConfig(StrategyConfig, total=False):

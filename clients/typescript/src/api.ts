@@ -122,8 +122,8 @@ export interface components {
          * Explained
          * @description What became of a range of messages. `version` is that of the rewrite which led to this state,
          *         `reason` the limit that the window exceeded, or the kind of the request. A `recalled` message
-         *         is quoted in the block before the message `question_seq`. `identifiers` are the values of these
-         *         messages in the window's list. Compression has saved `saved_tokens` in them.
+         *         is quoted in the block before the message `question_seq`. The window's list has the
+         *         `identifiers` and `notes` of these messages. Compression has saved `saved_tokens` in them.
          */
         Explained: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -138,6 +138,7 @@ export interface components {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
             question_seq?: number;
             identifiers?: string[];
+            notes?: string[];
             saved_tokens?: number;
         };
         /**

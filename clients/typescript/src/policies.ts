@@ -81,11 +81,8 @@ export interface ClearMediaConfig extends StrategyConfig {
   keep_last?: number;
 }
 
-/** Removes the turns that are least related to the recent ones, not the oldest. */
-export interface SemanticConfig extends StrategyConfig {
-  /** Number of newest turns with which the others are compared; 1 to 100, by default 3. */
-  recent_turns?: number;
-}
+/** Removes the oldest turns, and keeps their best sentences as notes. */
+export type SemanticConfig = StrategyConfig;
 
 /** Leaves parts out of old messages. Give either `kinds` or its alias. */
 export interface SkipPartsConfig extends StrategyConfig {

@@ -1,4 +1,4 @@
-/** What the store adds to a window: recalled messages, and identifiers of evicted ones. */
+/** What the store adds to a window: recalled messages, and identifiers and notes of evicted ones. */
 
 import { addressOf } from "../address.ts";
 import type { Item, WindowResponse } from "../api.ts";
@@ -47,13 +47,16 @@ export function RecalledBlock({ id, block }: { id: string; block: Item }) {
   );
 }
 
-export function Identifiers({ window }: { window: WindowResponse }) {
-  const list = window.messages.find(({ seq, metadata }) => seq === null && metadata?.identifiers);
+export function Listed({ window }: { window: WindowResponse }) {
+  const list = window.messages.find(
+    ({ seq, metadata }) => seq === null && (metadata?.identifiers || metadata?.notes),
+  );
   if (!list) return null;
+  const kinds = ["identifiers", "notes"].filter((kind) => list.metadata?.[kind]).join(" and ");
   return (
     <details class="setting">
       <summary>
-        With identifiers from messages that have left: {count(list.token_count, "token")}
+        With {kinds} from messages that have left: {count(list.token_count, "token")}
       </summary>
       <pre tabIndex={0}>{textOf(list)}</pre>
     </details>

@@ -225,7 +225,7 @@ spec:
                       message: archive.tailKeep needs archive.postgres
                 embeddings:
                   description: >-
-                    An OpenAI-compatible API that lets search, recall and the strategy semantic
+                    An OpenAI-compatible API that lets search and recall
                     compare meanings. It gets the text of all messages and queries. A change restarts
                     the nodes one by one; a changed Secret does not.
                   type: object

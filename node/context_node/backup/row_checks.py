@@ -32,7 +32,7 @@ from context_node.contexts.window.extents import (
     BodyWithInfo,
     Edited,
     Extent,
-    Identifiers,
+    Listed,
     Marker,
     Recalled,
     Summary,
@@ -305,12 +305,12 @@ def _extents_problem(extents: Sequence[Extent], last_seq: int) -> str:
         if isinstance(extent, Unchanged):
             if not 1 <= extent.first <= extent.last <= last_seq:
                 return "the window refers to missing messages"
-        elif isinstance(extent, Identifiers):
+        elif isinstance(extent, Listed):
             if not all(1 <= entry.seq <= last_seq for entry in extent.entries):
                 return "the window refers to missing messages"
             costs = [n for each in extent.entries for n in (each.key_tokens, each.value_tokens)]
             if not _are_counts(*costs, *[entry.weight for entry in extent.entries]):
-                return "an identifier is out of range"
+                return "an entry of the list is out of range"
         elif isinstance(extent, Summary):
             if not (
                 0 <= extent.first <= extent.last <= last_seq

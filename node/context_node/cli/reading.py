@@ -305,8 +305,8 @@ def message_text(message: dict[str, Any], is_unfolded: bool, siblings: Sequence[
         details = f"summary of #{covers[0]} to #{covers[1]}"
     elif recalled := message.get("metadata", {}).get("recalled"):
         details = f"recalled for #{recalled['question_seq']}"
-    elif message.get("metadata", {}).get("identifiers"):
-        details = "identifiers from messages that have left"
+    elif kinds := sorted({"identifiers", "notes"} & set(message.get("metadata", ()))):
+        details = f"{' and '.join(kinds)} from messages that have left"
     else:
         details = "added by the store"
     if siblings:

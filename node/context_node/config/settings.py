@@ -344,7 +344,7 @@ class EmbeddingOptions:
 
     model: str | None = setting(
         None, group=EMBEDDINGS, low=1, high=1024, advanced=False,
-        reason="model that lets search, recall and `semantic` compare meanings. Without "
+        reason="model that lets search and recall compare meanings. Without "
         "`embeddings_url`, a local ONNX model: a folder, or a name on the Hugging Face Hub such as "
         "Xenova/all-MiniLM-L6-v2",
     )

@@ -1,4 +1,4 @@
-"""Vectors of messages, which let search, recall and `semantic` compare meanings.
+"""Vectors of messages, which let search and recall compare meanings.
 
     embeddings = Embeddings(options, shards, histories, data_dir=…, jitter=…)
     await embeddings.indexer.run()  # until cancelled

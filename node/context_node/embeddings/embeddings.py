@@ -1,6 +1,6 @@
-"""What search, recall and `semantic` ask of the vectors."""
+"""What search and recall ask of the vectors."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from functools import partial
 from math import inf
 from typing import Final, NamedTuple
@@ -13,9 +13,9 @@ from context_node.config.settings import EmbeddingOptions
 from context_node.contexts.api.searches import Coverage
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.context import ContextMeta
-from context_node.contexts.window.ranges import Range, merged
+from context_node.contexts.window.ranges import Range
 from context_node.embeddings.indexer import Histories, Indexer, is_of
-from context_node.embeddings.model import Floats, Model, closeness, cosines, model_input, summed
+from context_node.embeddings.model import Floats, Model, closeness, cosines, model_input
 from context_node.embeddings.store import VectorStore
 from context_node.replication.shard_directory import ShardDirectory
 
@@ -95,36 +95,6 @@ class Embeddings:
             await self.indexer.in_thread(partial(compare, ranges))
         best = await self.indexer.in_thread(choose)
         return Related(best, "partial" if done < last else "complete")
-
-    async def similarities(
-        self,
-        context_id: str,
-        meta: ContextMeta,
-        groups: Sequence[Sequence[int]],
-        recent: Sequence[int],
-    ) -> list[float | None]:
-        """For each group of messages, the cosine of its mean vector with that of the `recent`
-        messages; None if one of the two has no vector. It does not call the model."""
-
-        def compare() -> list[float | None]:
-            wanted = merged([(seq, seq) for group in (*groups, recent) for seq in group])
-            vectors = dict(self._store.rows(context_id, wanted))
-            sums = [
-                summed([vectors[seq] for seq in group if seq in vectors])
-                for group in (recent, *groups)
-            ]
-            reference = sums[0]
-            return [
-                None if reference is None or each is None else float(reference @ each)
-                for each in sums[1:]
-            ]
-
-        try:
-            if await self._embedded_seq(context_id, meta):
-                return await self.indexer.in_thread(compare)
-        except RunError:
-            pass
-        return [None] * len(groups)
 
     async def _embedded_seq(self, context_id: str, meta: ContextMeta) -> int:
         found = await self.indexer.in_thread(partial(self._store.progress, [context_id]))

@@ -365,13 +365,3 @@ def closeness(found: Floats, unrelated: Floats) -> Floats:
     short conversation."""
     ordinary = min(0.99, float(np.median(np.concatenate([found, unrelated]))))
     return (found - ordinary) / (1 - ordinary)
-
-
-def summed(vectors: Sequence[bytes]) -> Floats | None:
-    """The mean direction of vectors, with length 1; None if there is none."""
-    if not vectors:
-        return None
-    rows = np.array([np.frombuffer(each, np.int8) for each in vectors], np.float64)
-    total: Floats = (rows / np.linalg.norm(rows, axis=1, keepdims=True)).sum(axis=0)
-    length = float(np.linalg.norm(total))
-    return total / length if length else None

@@ -138,6 +138,8 @@ class PartInfo(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """If it is there, all costs are those of the compressed part."""
     identifier_tokens: bytes = b""
     """What its identifiers cost in a list, if the leader has counted that; see `identifiers`."""
+    sentence_tokens: bytes = b""
+    """The same for its sentences; see `notes`."""
 
     def is_unseen(self) -> bool:
         """Whether a model gets nothing of the part. A blank result reads `NO_OUTPUT` instead."""

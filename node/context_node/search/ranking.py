@@ -8,14 +8,12 @@ A size is a number of words. A word counts once in a message, however often it i
 """
 
 from bisect import bisect_right
-from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from itertools import accumulate
-from math import fsum, log, sqrt
+from math import log, sqrt
 from typing import Final, TypeVar
 
 from context_node.contexts.shard.branches import Branch
-from context_node.search.words import stems
 
 K1, B = 0.9, 0.4
 """The parameters of BM25, as Anserini has them."""
@@ -127,20 +125,6 @@ def for_results(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
             near[seq] = max(near[seq], own[other] * share)
             near[other] = max(near[other], own[seq] * share)
     return {seq: score + min(score / 2, near[seq]) for seq, score in own.items()}
-
-
-def shared_words(reference: str, texts: Sequence[str]) -> list[float]:
-    """For each text, the cosine of its words with those of `reference`, in [0, 1]. A word counts
-    once, and the less the more of the texts have it."""
-    wanted, *sets = [set(stems(text)) for text in (reference, *texts)]
-    counts = Counter(stem for words in (wanted, *sets) for stem in words)
-    squares = {stem: word_weight(len(sets) + 1, count) ** 2 for stem, count in counts.items()}
-
-    def square(words: set[str]) -> float:
-        return fsum([squares[stem] for stem in words])
-
-    own = square(wanted)
-    return [square(wanted & words) / (sqrt(own * square(words)) or 1) for words in sets]
 
 
 def _starts(branch: Branch) -> list[int]:

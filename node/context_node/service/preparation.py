@@ -35,7 +35,7 @@ from context_node.contexts.shard.commands import (
 )
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
-from context_node.contexts.window.identifiers import count_identifiers, count_pair
+from context_node.contexts.window.identifiers import count_identifiers
 from context_node.contexts.window.items import (
     LIVE,
     MESSAGE_OVERHEAD_TOKENS,
@@ -44,6 +44,8 @@ from context_node.contexts.window.items import (
     info_decoder,
     recounted,
 )
+from context_node.contexts.window.lists import count_pair
+from context_node.contexts.window.notes import count_sentences
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleChange, Sizes
 from context_node.formats.acceptance import model_named
 from context_node.formats.preamble import deferring_format, definitions
@@ -84,7 +86,7 @@ class MessagePreparer:
         strategy: Strategy = DEFAULT_STRATEGY,
     ) -> tuple[PreparedMessage, ...]:
         """The messages as prepared messages. `has_key`: whether the request has an idempotency
-        key. `strategy` may ask for compressed results, and for the costs of identifiers. Raises
+        key. `strategy` may ask for compressed results, and for the costs in a list. Raises
         `Overloaded` if the tokenizer does not fit into the memory."""
         await tokens.load(tokenizer)
         chars_max = STEP_CHARS_MAX if len(messages) > 1 else tokens.THREAD_CHARS_MIN
@@ -295,8 +297,8 @@ def _prepare(
     prepared = prepare_message(
         message, counts, outputs, needs_digest, cuts, bare_tokens=bare, compressed=shorter
     )
-    if strategy.identifiers:
-        prepared = _with_identifier_tokens(prepared, message, tokenizer)
+    if strategy.has_list:
+        prepared = _with_list_costs(prepared, message, tokenizer, strategy)
     if not message.file_key:
         return prepared
     found = typed_files(b"{%b}" % prepared.fields, message.file_key)
@@ -304,13 +306,15 @@ def _prepare(
     return msgspec.structs.replace(prepared, files=files)
 
 
-def _with_identifier_tokens(
-    prepared: PreparedMessage, message: NewMessage, tokenizer: str
+def _with_list_costs(
+    prepared: PreparedMessage, message: NewMessage, tokenizer: str, strategy: Strategy
 ) -> PreparedMessage:
-    count = partial(tokens.count_text, tokenizer)
+    count, role = partial(tokens.count_text, tokenizer), message.role
     parts = [
         msgspec.structs.replace(
-            info, identifier_tokens=count_identifiers(part, message.role, count)
+            info,
+            identifier_tokens=count_identifiers(part, role, count) if strategy.identifiers else b"",
+            sentence_tokens=count_sentences(part, role, count) if strategy.notes else b"",
         )
         for part, info in zip(message.parts, prepared.parts, strict=True)
     ]
@@ -396,9 +400,9 @@ def add_sent_beside(
 def _recount(
     item: Item, message: dict[str, Any], tokenizer: str, model: str, keeps_given: bool
 ) -> Recount:
-    if item.identifiers:
+    if item.entries:
         count = partial(tokens.count_text, tokenizer)
-        pairs = [count_pair(each.key, each.value, count) for each in item.identifiers]
+        pairs = [count_pair(each.key, each.value, count) for each in item.entries]
         return Recount(item.kind, item.seq, tuple([cost for pair in pairs for cost in pair]))
     # Only the server's count has an overhead.
     is_given = message["token_count"] == sum(info.tokens for info in item.parts)

@@ -162,7 +162,6 @@ class Service:
             proposer=proposer,
             preparer=preparer,
             recaller=parts.recaller,
-            embeddings=parts.embeddings,
             rules=rules,
             defaults=parts.defaults,
             now_ms=now_ms,

@@ -124,6 +124,7 @@ POLICIES = (
     ("manual", b"{}"),
     ("last_n", b'{"limit":8,"identifiers":true,"compress":"json"}'),
     ("manual", b'{"identifiers":true}'),
+    ("semantic", b'{"identifiers":true}'),
     ("clear_tool_results", b'{"keep_last":0,"identifiers":true,"keep_first":1}'),
     ("skip_parts", b'{"kinds":["tool","reasoning"],"keep_last":2}'),
     ("skip_parts", b'{"kinds":["reasoning"],"limit":7}'),
@@ -297,15 +298,8 @@ def _append(
         if_version=if_version,
         key=_use(key, messages),
         create=Defaults(token_budget=120),
-        eviction_order=_any_order(context.meta.last_seq if context and late_ms else 0),
     )
     return result
-
-
-def _any_order(last_seq: int) -> tuple[int, ...]:
-    """As `semantic` might give it. Some of the messages have left, and some are not in it."""
-    recent = range(max(1, last_seq - 30), last_seq + 1)
-    return tuple(Random(last_seq).sample(recent, len(recent) * 2 // 3))
 
 
 def _grow(shard: StoredShard, name: str, messages: list[Message], open: bool) -> CommandResult:

@@ -208,9 +208,6 @@ class Model:
     hidden: set[int] = field(default_factory=set)
     """The messages that were taken out without a replacement."""
 
-    order: tuple[int, ...] = ()
-    """The turns with these messages leave first."""
-
     @property
     def trigger(self) -> Fraction:
         if self.given_trigger is not None:
@@ -554,14 +551,7 @@ class Model:
             if unit[0].kind == "summary" and not self.is_of_conversation(unit[0])
         ]
         last = [unit for unit in free if unit[0].kind != "summary" and turn_of[id(unit)] == turn]
-        named = [
-            turn
-            for seq in self.order
-            for turn in turns.values()
-            if any(entry.seq == seq for unit in turn for entry in unit)
-        ]
-        earlier = {id(turn): turn for turn in (*named, *turns.values())}
-        return [*earlier.values(), *([unit] for unit in (*summaries, *last))]
+        return [*turns.values(), *([unit] for unit in (*summaries, *last))]
 
     # --- commands -----------------------------------------------------------------------------
 

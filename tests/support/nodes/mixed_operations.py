@@ -29,6 +29,7 @@ POLICIES = (
     {"strategy": "last_n", "recall": {"when": "always"}},
     {"strategy": "last_n", "config": {"limit": 12}},
     {"strategy": "agent", "recall": {"when": "always"}},
+    {"strategy": "semantic", "recall": {"when": "auto"}},
     {"strategy": "manual"},
 )
 TOPICS = (

@@ -166,10 +166,10 @@ def encode(value: Any) -> bytes:
         return json.dumps(value, default=json_value, allow_nan=False).encode()
 
 
-def is_identifier_list(message: Mapping[str, Any]) -> bool:
-    """Whether a message of a window in the format `parts` is its list of identifiers."""
+def is_list(message: Mapping[str, Any]) -> bool:
+    """Whether a message of a window in the format `parts` is its list of identifiers or notes."""
     is_own = message["seq"] is None and "covers" not in message
-    return is_own and "identifiers" in message["metadata"]
+    return is_own and not {"identifiers", "notes"}.isdisjoint(message["metadata"])
 
 
 def is_compressed(explained: Mapping[str, Any]) -> bool:

@@ -28,7 +28,7 @@ from contextstore.core.errors import Conflict, NotFound
 from contextstore.core.messages import (
     encode,
     is_compressed,
-    is_identifier_list,
+    is_list,
     is_recalled,
     with_usage,
 )
@@ -327,7 +327,7 @@ def _with_blocks(events: list[Event], window: Window) -> list[Event]:
     texts: list[str] = []
     ids = {event.id for event in events}
     for message in window.messages:
-        if message.get("covers") or is_recalled(message) or is_identifier_list(message):
+        if message.get("covers") or is_recalled(message) or is_list(message):
             texts += [part["text"] for part in message["parts"] if part["type"] == "text"]
         elif texts and (own := ids.intersection(_event_ids(message))):
             blocks[own.pop()], texts = texts, []

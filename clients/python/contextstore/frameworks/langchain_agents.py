@@ -300,7 +300,9 @@ def _messages_in(window: Window, given: Sequence[BaseMessage]) -> list[BaseMessa
     valid, and the shape that the context's model takes."""
     if "instructions_tokens" in window.body or ("model" in window.body and window.omitted):
         return window_messages(window)
-    if any("identifiers" in each or is_compressed(each) for each in window.explanation):
+    if any(
+        {"identifiers", "notes"} & set(each) or is_compressed(each) for each in window.explanation
+    ):
         return window_messages(window)
     states = {each["state"] for each in window.explanation} - {"other_branch"}
     is_whole = states <= {"here", "blank"}

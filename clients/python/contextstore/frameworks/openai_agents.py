@@ -17,7 +17,7 @@ from agents.run import CallModelData, ModelInputData
 from contextstore.async_store import AsyncStore
 from contextstore.core.contexts import new_key
 from contextstore.core.errors import Conflict, Deleted, NotFound
-from contextstore.core.messages import is_compressed, is_identifier_list, is_recalled
+from contextstore.core.messages import is_compressed, is_list, is_recalled
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import ERASED_TEXT, blank_seqs, with_notes
 from contextstore.policies import Policy
@@ -257,7 +257,7 @@ def _summaries(window: Window) -> list[tuple[int, dict[str, str]]]:
     found, seq = [], 0
     for message in window.messages:
         seq = max(seq, message["seq"] or 0)
-        is_own = message.get("covers") or is_recalled(message) or is_identifier_list(message)
+        is_own = message.get("covers") or is_recalled(message) or is_list(message)
         if is_own and _is_text(message):
             text = "\n\n".join(part["text"] for part in message["parts"])
             found.append((seq, {"role": message["role"], "content": text}))

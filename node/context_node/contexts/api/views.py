@@ -226,8 +226,8 @@ active branch does not have those in `other_branch`, and a user has taken out th
 class Explained(msgspec.Struct, frozen=True):
     """What became of a range of messages. `version` is that of the rewrite which led to this state,
     `reason` the limit that the window exceeded, or the kind of the request. A `recalled` message
-    is quoted in the block before the message `question_seq`. `identifiers` are the values of these
-    messages in the window's list. Compression has saved `saved_tokens` in them."""
+    is quoted in the block before the message `question_seq`. The window's list has the
+    `identifiers` and `notes` of these messages. Compression has saved `saved_tokens` in them."""
 
     from_seq: Seq
     to_seq: Seq
@@ -236,6 +236,7 @@ class Explained(msgspec.Struct, frozen=True):
     reason: str | UnsetType = UNSET
     question_seq: Seq | UnsetType = UNSET
     identifiers: list[str] | UnsetType = UNSET
+    notes: list[str] | UnsetType = UNSET
     saved_tokens: Count | UnsetType = UNSET
 
 

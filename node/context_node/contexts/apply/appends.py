@@ -5,7 +5,6 @@ is open while it has an unfinished UI part, or if it was appended with `open`. W
 window, that costs as little as an append. Elsewhere in the window it is a rewrite.
 """
 
-import dataclasses
 import re
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
@@ -365,8 +364,6 @@ def _join(
     if command.extra_tokens is not None:
         context.calibrate(command.extra_tokens)
     plan = state.plan(context, command.rules)
-    if command.eviction_order:
-        plan = dataclasses.replace(plan, eviction_order=command.eviction_order)
     position = None if command.recall is None else question_position(command.messages)
     # The last revision of an open message has its place in the window already.
     if command.recall is None or position is None or (former is not None and not position):

@@ -68,7 +68,6 @@ def grow(
         command.rules,
         (message,),
         found=command.found,
-        eviction_order=command.eviction_order,
     )
     result, event = append(state, index, whole, found)
     if event is None:

@@ -22,7 +22,7 @@ from context_node.contexts.apply.files import drop_files
 from context_node.contexts.apply.patched_metadata import clear_row
 from context_node.contexts.apply.recounts import by_item, recounted_item, upper_bound
 from context_node.contexts.apply.rewrites import restored_item
-from context_node.contexts.compaction.identifier_lists import without_lists
+from context_node.contexts.compaction.lists import without_lists
 from context_node.contexts.compaction.plan import Plan, compact
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.changes import REWRITES_MAX, Found, StoredRows
@@ -36,7 +36,7 @@ from context_node.contexts.window.blocks import without_blocks
 from context_node.contexts.window.extents import (
     Edited,
     Extent,
-    Identifiers,
+    Listed,
     Marker,
     Summary,
     Unchanged,
@@ -63,7 +63,7 @@ ROWS_PER_READ = 16
 
 class Derived(Protocol):
     """A text that was made from messages: a summary, a block of recalled messages, an entry of the
-    list of identifiers, or a preview."""
+    list of identifiers and notes, or a preview."""
 
     @property
     def made_from(self) -> Sequence[Range]:
@@ -136,7 +136,7 @@ def _without_derived(
                 pass
             case Unchanged() | Edited() | Marker():  # They have no text of their own.
                 kept.append(extent)
-            case Identifiers():
+            case Listed():
                 kept += extent.with_entries(lambda entry: not scope.reaches(entry))
             case Summary(tokens=0) if is_discounted:
                 pass

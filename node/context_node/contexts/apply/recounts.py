@@ -5,16 +5,16 @@ from collections.abc import Sequence
 import msgspec
 
 from context_node.contexts.shard.commands import Recount
-from context_node.contexts.window.identifiers import recounted_entries
 from context_node.contexts.window.items import (
     LIVE,
     RECALLED,
     SUMMARY,
     Item,
     edited,
-    identifier_list,
+    list_item,
     recounted_summary,
 )
+from context_node.contexts.window.lists import recounted_entries
 from context_node.contexts.window.units import discounted
 from context_node.messages.parts import encode_json
 
@@ -36,8 +36,8 @@ def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]
 
 def recounted_item(item: Item, recounts: list[Recount]) -> Item:
     """The item with its new counts. Summaries with the same seq take the counts in window order."""
-    if recounts and item.identifiers:
-        return identifier_list(recounted_entries(item.identifiers, recounts[0].counts))
+    if recounts and item.entries:
+        return list_item(recounted_entries(item.entries, recounts[0].counts))
     if not recounts or item.kind not in (LIVE, SUMMARY, RECALLED):
         return item
     counts, cut_tokens = recounts[0].counts, recounts[0].cut_tokens

@@ -19,8 +19,8 @@ from context_node.contexts.apply.checks import check_active, check_version, conf
 from context_node.contexts.apply.recounts import recounted_item
 from context_node.contexts.compaction.compactors import GIVE_UP_FAILURES, begun, failed, next_run_ms
 from context_node.contexts.compaction.fitting import fit
-from context_node.contexts.compaction.identifier_lists import without_entries, without_lists
-from context_node.contexts.compaction.plan import NOTHING, Outcome, Plan, compact, list_identifiers
+from context_node.contexts.compaction.lists import without_entries, without_lists
+from context_node.contexts.compaction.plan import NOTHING, Outcome, Plan, compact, renew_list
 from context_node.contexts.shard.branches import seqs_in
 from context_node.contexts.shard.commands import (
     BeginRun,
@@ -41,7 +41,7 @@ from context_node.contexts.window.blocks import (
 )
 from context_node.contexts.window.extents import held_ranges, to_extents
 from context_node.contexts.window.items import (
-    IDENTIFIERS,
+    LIST,
     LIVE,
     MARKER,
     SYSTEM_ROLES,
@@ -100,7 +100,7 @@ def replace_messages(
         hiding = hiding.with_hidden(gone, version)
         items = [item for item in items if without(item.quoted, gone) == list(item.quoted)]
     before, plan = context.window.items, state.live_plan(context, command.rules.window_items_max)
-    is_relisted = is_summary and plan.strategy.identifiers
+    is_relisted = is_summary and plan.strategy.has_list
     # The messages of a run may have been evicted, so that its result frees no room.
     size = sum([each.tokens for each in command.replacement])
     may_evict = is_of_run and size <= plan.target(context.window) // 2
@@ -108,7 +108,7 @@ def replace_messages(
     context.meta.history.hiding = hiding
     context.window.replace_items(items)
     if is_relisted:
-        list_identifiers(context.window, plan, before)
+        renew_list(context.window, plan, before)
     context.mark_replaced(version, *covers)
     # The next append may compact the rewritten window. This command compacts it only for a run,
     # or if the named policy has a newer generation, which acts at every command.
@@ -478,8 +478,8 @@ def rebuilt(
     for seq in seqs_in(without(meta.visible().between(unread, meta.last_seq), held)):
         added.append(restored_item(StoredMessage(*context.recent_row(seq))))
     window = Window()
-    # The list of identifiers stays behind the item before it.
-    seqs = {item: before.seq for before, item in pairwise(items) if item.kind == IDENTIFIERS}
+    # The list stays behind the item before it.
+    seqs = {item: before.seq for before, item in pairwise(items) if item.kind == LIST}
     for item in sorted([*kept, *added], key=lambda item: (seqs.get(item, item.seq), item.kind)):
         window.join(item)
     mark_erased_results(window, added)

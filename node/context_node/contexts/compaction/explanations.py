@@ -17,7 +17,7 @@ from context_node.contexts.compaction.plan import Outcome
 from context_node.contexts.window.extents import (
     Edited,
     Extent,
-    Identifiers,
+    Listed,
     Marker,
     Recalled,
     Unchanged,
@@ -102,7 +102,7 @@ def _covered(extents: Iterable[Extent]) -> Iterable[Range]:
     for extent in extents:
         if isinstance(extent, Edited):
             yield extent.seq, extent.seq
-        elif not isinstance(extent, Identifiers | Marker | Recalled):
+        elif not isinstance(extent, Listed | Marker | Recalled):
             yield extent.first, extent.last
 
 
@@ -142,7 +142,7 @@ class Explanation:
         self._edited = _edited_states(items)
         """The messages whose change is not found yet."""
         self._cuts = {(item.seq, item.cuts) for item in items if item.cuts}
-        self._listed = [entry for item in items for entry in item.identifiers if entry.is_shown]
+        self._listed = [entry for item in items for entry in item.entries if entry.is_shown]
         self._saved = {item.seq: saved_tokens(item.parts) for item in items if item.kind == LIVE}
         self._compressed_seqs = sorted([seq for seq, tokens in self._saved.items() if tokens])
         if branch is not None:
@@ -201,8 +201,10 @@ class Explanation:
         those that the window has. Each only if there is any."""
         seqs = self._compressed_seqs
         compressed = seqs[bisect_left(seqs, first) : bisect_right(seqs, last)]
+        listed = [each for each in self._listed if first <= each.seq <= last]
         found = {
-            "identifiers": [each.value for each in self._listed if first <= each.seq <= last],
+            "identifiers": [each.value for each in listed if not each.is_note],
+            "notes": [each.value for each in listed if each.is_note],
             "saved_tokens": sum([self._saved[seq] for seq in compressed]),
         }
         return {name: value for name, value in found.items() if value}

@@ -8,7 +8,7 @@ check costs a few comparisons for a window of any size.
 Eviction removes units until the window meets its goal, and leaves something to work with. Earlier
 turns leave whole, then summaries, then units of the last turn, oldest first. The turn with which
 too little would be left is thinned instead: its middle leaves, and its question and its last answer
-are shortened. An append may give earlier turns another order (`semantic`).
+are shortened.
 """
 
 from collections import Counter, deque
@@ -18,18 +18,21 @@ from math import ceil
 from typing import NamedTuple, Protocol
 
 from context_node.contexts.compaction.compactors import Compactor
-from context_node.contexts.compaction.identifier_lists import (
-    LIST_SHARE,
-    LIST_TOKENS_MAX,
+from context_node.contexts.compaction.kept_units import KeptUnits
+from context_node.contexts.compaction.lists import (
+    NOTES_SHARE,
+    NOTES_TOKENS_MAX,
+    VALUES_SHARE,
+    VALUES_TOKENS_MAX,
+    ListRoom,
     with_list,
     without_lists,
 )
-from context_node.contexts.compaction.kept_units import KeptUnits
 from context_node.contexts.compaction.shortening import Shortening, shorten, without_oldest_files
 from context_node.contexts.window.blocks import has_blocks, unread_block, with_block, without_blocks
 from context_node.contexts.window.extents import Recalled, to_extents
 from context_node.contexts.window.items import (
-    IDENTIFIERS,
+    LIST,
     LIVE,
     RECALLED,
     SUMMARY,
@@ -80,8 +83,6 @@ class Strategy:
     """The client compacts; the store evicts only above the budget."""
     compactor: Compactor | None = None
     """The compactor that does it instead of the client. `manual` is true then too."""
-    recent_turns: int = 0
-    """If not 0, appends carry an order of eviction: by the relation to so many newest turns."""
     keep_first: int = 0
     """The number of first messages that belong to the floor; see `analyse`."""
     keeps_task: bool = False
@@ -90,8 +91,14 @@ class Strategy:
     """The tools whose calls and results belong to the floor."""
     identifiers: bool = False
     """Whether a compaction lists the identifiers of what it removes."""
+    notes: bool = False
+    """Whether it lists the best sentences of what it removes."""
     compress: Compression | None = None
     """How the leader compresses the results of tools before it proposes them."""
+
+    @property
+    def has_list(self) -> bool:
+        return self.identifiers or self.notes
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,8 +112,6 @@ class Plan:
     strategy: Strategy
     items_max: int
     bytes_max: int = WINDOW_BYTES_MAX
-    eviction_order: tuple[int, ...] = ()
-    """As `Goal.order`, for one command."""
 
     def room(self, window: Window) -> int:
         """The part of the budget that the pinned prefix leaves, in tokens."""
@@ -196,8 +201,6 @@ class Goal:
     count: int | None
     items: int
     size: int
-    order: tuple[int, ...] = ()
-    """The turns with these messages leave first, in this order. Any seqs are valid."""
     keeps_summaries: bool = False
     """Whether summaries leave last, and only above `tokens_max`: a compactor can still summarize
     the messages that leave, but a summary would be lost."""
@@ -231,24 +234,24 @@ def compact(window: Window, plan: Plan) -> Outcome:
     before = window.items
     if has_blocks(before):
         return replace(_compact_around_block(window, plan), reason=reason)
-    listed = sum([item.tokens for item in before if item.kind == IDENTIFIERS])
-    if not listed and not plan.strategy.identifiers:
+    listed = sum([item.tokens for item in before if item.kind == LIST])
+    if not listed and not plan.strategy.has_list:
         return _compact_messages(window, plan, reason)
     # No message is cut or refused because of the list. It only lowers the target.
     ratio = plan.target_ratio * (plan.room(window) + 1) / (plan.room(window) + 1 + listed)
     if listed:
         window.replace_items(without_lists(before))
     outcome = _compact_messages(window, replace(plan, target_ratio=ratio), reason)
-    if plan.strategy.identifiers:
-        list_identifiers(window, plan, before)
+    if plan.strategy.has_list:
+        renew_list(window, plan, before)
     changed = window.items != before
     return replace(outcome, changed=changed, forced=changed and plan.strategy.manual)
 
 
-def list_identifiers(window: Window, plan: Plan, before: Sequence[Item]) -> None:
-    """Give a window that had the items `before` its new list of identifiers. The list takes half
-    of what the messages leave free, or keeps its size if that fits."""
-    listed = sum([item.tokens for item in before if item.kind == IDENTIFIERS])
+def renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
+    """Give a window that had the items `before` its new list. Identifiers take half of what the
+    messages leave free, and notes two thirds. The list keeps its size if that fits."""
+    listed = sum([item.tokens for item in before if item.kind == LIST])
     if listed:
         window.replace_items(without_lists(window.items))
     if window.count >= plan.items_max:
@@ -258,8 +261,11 @@ def list_identifiers(window: Window, plan: Plan, before: Sequence[Item]) -> None
     free = room - (body if is_triggered else ceil(body / plan.trigger_ratio))
     if free < 0 and window.waiting:
         free = listed  # No model gets this window before the results come.
-    tokens = min(share(room, LIST_SHARE), LIST_TOKENS_MAX, max(free // 2, min(listed, free)))
-    items = with_list(before, window.items, tokens, plan.analyse(window))
+    kept, strategy = max(0, min(listed, free)), plan.strategy
+    values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX, max(free // 2, kept))
+    notes = min(share(room, NOTES_SHARE), NOTES_TOKENS_MAX, max(2 * free // 3, kept))
+    sizes = ListRoom(values * strategy.identifiers, notes * strategy.notes)
+    items = with_list(before, window.items, sizes, plan.analyse(window))
     if len(items) > window.count and window_bytes(items) <= plan.bytes_max:
         window.replace_items(items)
 
@@ -403,8 +409,8 @@ def _goal(window: Window, plan: Plan, analysis: Analysis) -> Goal:
     most = room if plan.strategy.manual else share(room, plan.trigger_ratio)
     floor = sum([unit.tokens for unit in analysis.units if unit.floor and not unit.in_prefix])
     tokens = max(target, min(most, floor + target // RESERVE_DIVISOR))
-    order, has_compactor = plan.eviction_order, plan.strategy.compactor is not None
-    return Goal(tokens, (target + 1) // 2, most, count, items, size, order, has_compactor)
+    has_compactor = plan.strategy.compactor is not None
+    return Goal(tokens, (target + 1) // 2, most, count, items, size, has_compactor)
 
 
 def _reason(window: Window, plan: Plan) -> str:
@@ -517,7 +523,7 @@ def evict(window: Window, analysis: Analysis, goal: Goal) -> tuple[Range, ...]:
     counted, size = analysis.counted, window.size_bytes
     gone: set[int] = set()
     cuts: Shortening | None = None
-    groups = _eviction_order(items, analysis, goal.order)
+    groups = _eviction_order(items, analysis)
     if goal.keeps_summaries:
         groups = deque(sorted(groups, key=lambda group: group[0].summary))
     while groups:
@@ -565,9 +571,7 @@ def evict(window: Window, analysis: Analysis, goal: Goal) -> tuple[Range, ...]:
     return _seqs(items, gone) if gone else ()
 
 
-def _eviction_order(
-    items: Sequence[Item], analysis: Analysis, order: Sequence[int]
-) -> deque[list[Unit]]:
+def _eviction_order(items: Sequence[Item], analysis: Analysis) -> deque[list[Unit]]:
     """The units that may leave, in groups that leave together."""
     turns: dict[tuple[int, int], list[Unit]] = {}
     conversations = _conversations(items)
@@ -588,15 +592,7 @@ def _eviction_order(
             turns.setdefault((0, unit.turn), []).append(unit)
         else:
             last.append([unit])
-    earlier = list(turns.values())
-    if order:
-        ranks = {seq: rank for rank, seq in enumerate(order)}
-        earlier.sort(
-            key=lambda turn: min(
-                ranks.get(items[at].seq, len(order)) for unit in turn for at in unit.positions
-            )
-        )
-    return deque([*earlier, *summaries, *last])
+    return deque([*turns.values(), *summaries, *last])
 
 
 def _conversations(items: Sequence[Item]) -> set[int]:

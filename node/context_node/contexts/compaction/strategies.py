@@ -27,7 +27,6 @@ from context_node.messages.compression import Compression
 T = TypeVar("T")
 
 KEEP_FIRST_MAX = 100
-RECENT_TURNS_MAX = 100
 LIMIT_MAX = 1_000_000
 COUNT_MAX = 1_000_000_000
 
@@ -65,9 +64,7 @@ class ClearMediaConfig(StrategyConfig, frozen=True):
 
 
 class SemanticConfig(StrategyConfig, frozen=True):
-    """The turns that are least related to the newest `recent_turns` leave first; [1, 100]."""
-
-    recent_turns: int = 3
+    """The oldest turns leave, and their best sentences stay as notes."""
 
 
 class ManualConfig(StrategyConfig, frozen=True):
@@ -197,9 +194,8 @@ def _parse_agent(config: Mapping[str, Any], field: str) -> Strategy:
 
 
 def _parse_semantic(config: Mapping[str, Any], field: str) -> Strategy:
-    count = _convert(SemanticConfig, config, field).recent_turns
-    check_range(count, 1, RECENT_TURNS_MAX, f"{field}.recent_turns")
-    return Strategy(recent_turns=count)
+    _convert(SemanticConfig, config, field)
+    return Strategy(notes=True)
 
 
 def _parse_manual(config: Mapping[str, Any], field: str) -> Strategy:
@@ -227,7 +223,7 @@ def _parse_pipeline(config: Mapping[str, Any], field: str) -> Strategy:
     return Strategy(
         tuple(edit for step in parsed for edit in step.edits),
         min(limits, default=None),
-        recent_turns=max(step.recent_turns for step in parsed),
+        notes=any(step.notes for step in parsed),
         keep_first=max(step.keep_first for step in parsed),
         kept_tools=frozenset(name for step in parsed for name in step.kept_tools),
         identifiers=any(step.identifiers for step in parsed),

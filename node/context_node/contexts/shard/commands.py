@@ -200,8 +200,6 @@ class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     found: tuple[FoundCall, ...] = ()
     parent: NewHead | None = None
     """The message that the first new one follows, if the request names it."""
-    eviction_order: tuple[int, ...] = ()
-    """If turns must leave, those with these messages go first, in this order."""
     recall: Candidates | None = None
     basis: Basis | None = None
     extra_tokens: int | None = None
@@ -223,8 +221,6 @@ class GrowMessage(ContextWrite, frozen=True, tag="grow/1"):
     has_cut_bounds: bool = False
     """See `OpenMessage`."""
     found: tuple[FoundCall, ...] = ()
-    eviction_order: tuple[int, ...] = ()
-    """As in `AppendMessages`."""
     basis: Basis | None = None
 
 

@@ -19,7 +19,7 @@ from context_node.contexts.shard.branches import Branch
 from context_node.contexts.window.extents import (
     Edited,
     Extent,
-    Identifiers,
+    Listed,
     Recalled,
     Summary,
     held_ranges,
@@ -169,7 +169,7 @@ def without_derived(
                 kept.append(replace(extent, counts=None, cut_tokens=()))
             case Recalled() if any(gone.between(*each) for each in extent.made_from):
                 pass
-            case Identifiers():
+            case Listed():
                 kept += extent.with_entries(lambda entry: entry.seq not in gone)
             case _:
                 kept.append(extent)

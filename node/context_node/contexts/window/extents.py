@@ -8,21 +8,21 @@ from collections.abc import Callable, Iterable, Mapping
 
 import msgspec
 
-from context_node.contexts.window.identifiers import Identifier
 from context_node.contexts.window.items import (
-    IDENTIFIERS,
+    LIST,
     LIVE,
     MARKER,
     RECALLED,
     Info,
     Item,
     edited,
-    identifier_list,
+    list_item,
     live_item,
     marker_item,
     stored_block,
     stored_summary,
 )
+from context_node.contexts.window.lists import ListEntry
 from context_node.contexts.window.ranges import Range, merged
 from context_node.messages.parts import PartInfo
 
@@ -92,18 +92,18 @@ class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=4, forbid_unkno
         return *self.quoted, (self.seq, self.seq)
 
 
-class Identifiers(msgspec.Struct, frozen=True, array_like=True, tag=5, forbid_unknown_fields=True):
-    """The list of identifiers."""
+class Listed(msgspec.Struct, frozen=True, array_like=True, tag=5, forbid_unknown_fields=True):
+    """The list of identifiers and notes."""
 
-    entries: tuple[Identifier, ...]
+    entries: tuple[ListEntry, ...]
 
-    def with_entries(self, stays: Callable[[Identifier], bool]) -> list["Identifiers"]:
+    def with_entries(self, stays: Callable[[ListEntry], bool]) -> list["Listed"]:
         """The list with the entries that `stays` accepts; nothing if it shows none."""
         kept = tuple(filter(stays, self.entries))
-        return [Identifiers(kept)] if any(entry.is_shown for entry in kept) else []
+        return [Listed(kept)] if any(entry.is_shown for entry in kept) else []
 
 
-Extent = Unchanged | Edited | Summary | Marker | Recalled | Identifiers
+Extent = Unchanged | Edited | Summary | Marker | Recalled | Listed
 
 WithBody = Summary | Recalled
 """The extents with a text that the history does not have."""
@@ -147,8 +147,8 @@ def _to_extent(item: Item) -> Extent:
             item.stripped,
             () if item.counts is None else tuple([part.bare_tokens for part in item.parts]),
         )
-    if item.kind == IDENTIFIERS:
-        return Identifiers(item.identifiers)
+    if item.kind == LIST:
+        return Listed(item.entries)
     if item.kind == MARKER:
         return Marker(item.seq, item.call_id)
     if item.kind == RECALLED:
@@ -214,8 +214,8 @@ def restore_items(extents: Iterable[Extent], messages: Mapping[int, BodyWithInfo
             case Summary(first, last, body, role, tokens, parts, origin):
                 assert body is not None, "`whole_extents` adds it"
                 items.append(stored_summary((first, last), body, role, tokens, parts, origin))
-            case Identifiers(entries):
-                items.append(identifier_list(entries))
+            case Listed(entries):
+                items.append(list_item(entries))
             case Marker(seq, call_id):
                 items.append(marker_item(seq, call_id))
             case Recalled(seq, body, tokens, quoted, origin):
@@ -231,7 +231,7 @@ def extents_upto(extents: Iterable[Extent], last_seq: int) -> list[Extent]:
         if isinstance(extent, Unchanged):
             if extent.first <= last_seq:
                 kept.append(Unchanged(extent.first, min(extent.last, last_seq)))
-        elif isinstance(extent, Identifiers):
+        elif isinstance(extent, Listed):
             kept += extent.with_entries(lambda entry: entry.seq <= last_seq)
         elif (extent.last if isinstance(extent, Summary) else extent.seq) <= last_seq:
             kept.append(extent)

@@ -1,4 +1,4 @@
-"""Finds the identifiers in a message, and writes a list of them. Revision 1.
+"""Finds the identifiers in a message. Revision 1.
 
     find_identifiers({"type": "text", "text": "Order A-1042 is late."}, "user")
     # [Found(key="id", value="A-1042", ...)]
@@ -11,12 +11,13 @@ has no line break and no markup, and at most three words; the time for a part is
 """
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
 from typing import Any, NamedTuple
 
 import msgspec
 
+from context_node.contexts.window.lists import count_pair
 from context_node.messages.file_stubs import SIGN
 from context_node.messages.media import MIME_FIELDS
 from context_node.messages.parts import (
@@ -27,10 +28,6 @@ from context_node.messages.parts import (
     part_kind,
     stored_output,
 )
-
-HEADING = "[Values from earlier messages, for reference]"
-HEADING_TOKENS = 28
-"""An upper bound for the heading, with the overhead of a message and a chat template's markup."""
 
 VALUE_CHARS_MAX = 200
 TEXT_CHARS_MAX = 16_384
@@ -48,25 +45,6 @@ FOUND_MAX = 400
 EXACT, CODE, WORD = 8, 4, 2
 """The strength of a value: an id, a path or an address; a date, a number or a code of letters; any
 other short value."""
-
-
-class Identifier(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """An entry of a window's list. Its key and its value are both from message `seq`."""
-
-    seq: int
-    key: str
-    value: str
-    key_tokens: int
-    value_tokens: int
-    """Both with the punctuation behind them."""
-    weight: int
-    """Entries with less leave first."""
-    is_shown: bool = True
-    """If not, the window has the value elsewhere, or had no room for it. It may show later."""
-
-    @property
-    def made_from(self) -> tuple[tuple[int, int], ...]:
-        return ((self.seq, self.seq),)
 
 
 class Found(NamedTuple):
@@ -130,18 +108,13 @@ def count_identifiers(part: Mapping[str, Any], role: str, count: Callable[[str],
     return bytes([cost if cost < 256 else 0 for pair in pairs for cost in pair])
 
 
-def count_pair(key: str, value: str, count: Callable[[str], int]) -> tuple[int, int]:
-    """The costs of a key and of a value in a list. `count` gives the tokens of a text."""
-    return count(key) + 1, count(f" {value}") + 1
-
-
 def found_costs(found: Found, position: int, counted: bytes) -> tuple[int, int]:
     """`count_pair` for the identifier at this position of its part: from `counted`, the result of
     `count_identifiers`, or else upper bounds."""
     pair = counted[2 * position : 2 * position + 2]
     if len(pair) == 2 and all(pair):
         return pair[0], pair[1]
-    return count_pair(found.key, found.value, _bytes)
+    return count_pair(found.key, found.value)
 
 
 def _in_part(part: Mapping[str, Any], role: str) -> Iterator[Found]:
@@ -242,37 +215,3 @@ def _in_string(key: str, text: str) -> Iterator[Found]:
         yield Found(key, text, WORD, True)
     else:
         yield from found
-
-
-def list_text(entries: Iterable[Identifier]) -> str:
-    """The entries that are shown, with a line for each key."""
-    values: dict[str, list[str]] = {}
-    for entry in entries:
-        if entry.is_shown:
-            values.setdefault(entry.key, []).append(entry.value)
-    return "\n".join([HEADING, *[f"{key}: {', '.join(each)}" for key, each in values.items()]])
-
-
-def list_tokens(entries: Iterable[Identifier]) -> int:
-    """The cost of `list_text` as a message."""
-    shown = [entry for entry in entries if entry.is_shown]
-    keys = dict(sorted([(entry.key, entry.key_tokens) for entry in shown]))  # the highest
-    return HEADING_TOKENS + sum(keys.values()) + sum([entry.value_tokens for entry in shown])
-
-
-def recounted_entries(
-    entries: Sequence[Identifier], counts: Sequence[int]
-) -> tuple[Identifier, ...]:
-    """The entries with the costs of `count_pair`, one pair after the other. They get bounds if the
-    counts are those of another list."""
-    if len(counts) != 2 * len(entries):
-        counts = [cost for each in entries for cost in count_pair(each.key, each.value, _bytes)]
-    return tuple(
-        msgspec.structs.replace(entry, key_tokens=counts[2 * at], value_tokens=counts[2 * at + 1])
-        for at, entry in enumerate(entries)
-    )
-
-
-def _bytes(text: str) -> int:
-    """An upper bound for the tokens of a text in any vocabulary: a token has at least one byte."""
-    return len(text.encode())

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from context_node.contexts.window.identifiers import Identifier, list_text, list_tokens
+from context_node.contexts.window.lists import ListEntry, list_text, list_tokens
 from context_node.messages.cuts import cut_part, cut_source
 from context_node.messages.file_stubs import file_keys, inline_bytes, may_have_files
 from context_node.messages.outputs import without_media
@@ -37,9 +37,9 @@ result that never came."""
 RECALLED = 3
 """A block that quotes earlier messages for the question behind it; see `blocks`."""
 
-IDENTIFIERS = 4
-"""The list of identifiers from messages that have left. It has seq 0, and counts with the pinned
-prefix."""
+LIST = 4
+"""The list of what remains of messages that have left; see `lists`. It has seq 0, and counts with
+the pinned prefix."""
 
 SYSTEM_ROLES = frozenset({"system", "developer"})
 
@@ -109,8 +109,8 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
     """What its stored files add to the size of a window, in bytes."""
     quoted: tuple[tuple[int, int], ...] = ()
     """For a block: its messages, as ascending ranges."""
-    identifiers: tuple[Identifier, ...] = ()
-    """For the list of identifiers."""
+    entries: tuple[ListEntry, ...] = ()
+    """Of the list."""
     precedes: int = 0
     """See `Info`."""
 
@@ -462,20 +462,19 @@ def marker_item(call_seq: int, call_id: str) -> Item:
     )
 
 
-def identifier_list(entries: tuple[Identifier, ...]) -> Item:
-    """The item with these identifiers."""
+def list_item(entries: tuple[ListEntry, ...]) -> Item:
+    """The item with these entries."""
+    kinds = {"notes" if each.is_note else "identifiers" for each in entries if each.is_shown}
     text, tokens = list_text(entries), list_tokens(entries)
     fields = {
         "seq": None,
         "role": "user",
         "parts": [{"type": "text", "text": text}],
-        "metadata": {"identifiers": True},
+        "metadata": dict.fromkeys(sorted(kinds), True),
         "token_count": tokens,
     }
     body, parts = _json.encode(fields), (PartInfo(TEXT, "text", tokens - MESSAGE_OVERHEAD_TOKENS),)
-    return Item(
-        IDENTIFIERS, 0, "user", body, tokens, parts, 0, body, True, True, identifiers=entries
-    )
+    return Item(LIST, 0, "user", body, tokens, parts, 0, body, True, True, entries=entries)
 
 
 def summary_item(

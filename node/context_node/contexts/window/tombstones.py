@@ -7,7 +7,7 @@ every result follows its call, and only calls at the end wait (W2).
 from collections.abc import Callable, Iterable, Sequence
 
 from context_node.contexts.window.items import (
-    IDENTIFIERS,
+    LIST,
     LIVE,
     MARKER,
     SYSTEM_ROLES,
@@ -103,9 +103,7 @@ def rejoined(items: Iterable[Item]) -> list[Item]:
 
 def _is_before(returned: Item, item: Item) -> bool:
     """A summary of the whole window begins at the seq of the system prompt."""
-    is_first = (
-        returned.seq == item.seq or item.kind == IDENTIFIERS
-    ) and returned.role in SYSTEM_ROLES
+    is_first = (returned.seq == item.seq or item.kind == LIST) and returned.role in SYSTEM_ROLES
     is_prompt = item.in_prefix_itself and item.role in SYSTEM_ROLES and not item.pinned
     return (returned.seq < item.seq and not is_prompt) or is_first
 

@@ -16,7 +16,7 @@ from itertools import islice
 import msgspec
 
 from context_node.contexts.window.items import (
-    IDENTIFIERS,
+    LIST,
     LIVE,
     MARKER,
     SUMMARY,
@@ -337,12 +337,12 @@ def _first_positions(items: Sequence[Item], keep_first: int) -> list[int]:
     said = (
         position
         for position, item in enumerate(items)
-        if item.role not in SYSTEM_ROLES and item.kind != IDENTIFIERS
+        if item.role not in SYSTEM_ROLES and item.kind != LIST
     )
     asked = (
         position
         for position, item in enumerate(items)
-        if item.role == "user" and not item.is_results_alone() and item.kind != IDENTIFIERS
+        if item.role == "user" and not item.is_results_alone() and item.kind != LIST
     )
     return [*islice(said, keep_first), *islice(asked, 1)]
 

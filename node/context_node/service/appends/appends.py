@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TypeVar, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -48,11 +48,9 @@ from context_node.contexts.shard.context import Config, Context
 from context_node.contexts.shard.policies import first_config, recall_for, strategy_for
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import not_found
-from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
 from context_node.messages.parts import encode_json
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
-from context_node.service.appends.eviction_orders import eviction_order, may_overflow
 from context_node.service.contexts.calibration import answered_extra
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import find_seq, require_context, until_visible, window_bytes
@@ -67,10 +65,6 @@ from context_node.service.search.recalls import Recaller
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.window_reads import WindowReads
-
-if TYPE_CHECKING:
-    from context_node.embeddings.embeddings import Embeddings
-
 
 logger = logging.getLogger("contextstore.service")
 
@@ -109,7 +103,6 @@ class Appends(Operations):
     proposer: Proposer
     preparer: MessagePreparer
     recaller: Recaller
-    embeddings: "Embeddings | None"
     rules: Rules
     defaults: Defaults
     now_ms: Callable[[], int]
@@ -319,34 +312,11 @@ class Appends(Operations):
                 branch = meta.visible(parent.seq, parent.prompt_seq)
             found = await self.loader.calls(replica, context, branch, retry.calls)
             command = replace(command, found=found)
-        context = replica.machine.contexts.get(command.context_id)
-        if context is not None and (context.plan is None or context.plan.strategy.recent_turns):
-            command = await self._with_eviction_order(replica, context, command)
         try:
             return cast(Appended, accepted(await replica.propose(command)))
         except Stale as stale:
             retry.is_needed, retry.calls = True, stale.details.get("calls", retry.calls)
             raise
-
-    async def _with_eviction_order(
-        self, replica: Replica, context: Context, command: AppendMessages | GrowMessage
-    ) -> AppendMessages | GrowMessage:
-        """The command with the order that the strategy `semantic` needs, if turns may leave."""
-        plan = replica.machine.live_plan(context, self.rules.window_items_max)
-        if not plan.strategy.recent_turns:
-            return command
-        messages = command.messages if isinstance(command, AppendMessages) else (command.message,)
-        tokens = sum([message.tokens + MESSAGE_OVERHEAD_TOKENS for message in messages])
-        if isinstance(command, GrowMessage):
-            seq = context.meta.open_seq
-            tokens -= sum([item.tokens for item in context.window.recent if item.is_message(seq)])
-        elif command.recall is not None and command.recall.quotes:
-            tokens += command.recall.tokens_max
-        if not may_overflow(context, plan, tokens, len(messages)):
-            return command
-        await replica.load_window(context.id)
-        order = await eviction_order(context, plan, messages, self.embeddings)
-        return replace(command, eviction_order=order)
 
 
 def _with_window_basis(command: Command, context: Context) -> Command:

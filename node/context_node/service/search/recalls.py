@@ -28,8 +28,9 @@ from context_node.contexts.shard.commands import AppendMessages, Candidates
 from context_node.contexts.shard.context import BodyRow, Config, Context
 from context_node.contexts.shard.policies import recall_for
 from context_node.contexts.window.blocks import CLOSING, OPENING, Quote, quote_line
-from context_node.contexts.window.extents import Recalled, held_ranges
+from context_node.contexts.window.extents import Listed, Recalled, held_ranges
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES
+from context_node.contexts.window.lists import list_tokens
 from context_node.contexts.window.ranges import merged
 from context_node.messages.texts import plain_text, said_text
 from context_node.replication.command_needs import id_rows
@@ -42,7 +43,8 @@ from context_node.service.search.searcher import Searcher
 logger = logging.getLogger("contextstore.recall")
 
 DEFAULT_SHARES = {"always": 0.75, "asked": 0.75, "auto": 0.15}
-"""The default size of a block, as a share of the room. `auto` is there to save cost."""
+"""The default size of a block, as a share of the room and the list. `auto` is there to save
+cost."""
 
 DEFAULT_TOKENS_MAX = 6_000
 """Maximum of that default. Further matches are weak, and each block is paid at the full price."""
@@ -281,7 +283,8 @@ def _describe(
         branch, extents, free = meta.visible(parent.seq, parent.prompt_seq), parent.extents, -1
     quoted = [each for extent in extents if type(extent) is Recalled for each in extent.quoted]
     share = DEFAULT_SHARES[settings.when or "auto"]
-    default = min(DEFAULT_TOKENS_MAX, int(plan.room(window) * share))
+    listed = sum([list_tokens(extent.entries) for extent in extents if type(extent) is Listed])
+    default = min(DEFAULT_TOKENS_MAX, int((plan.room(window) + listed) * share))
     ratio = settings.ratio
     if ratio is None:
         ratio = RATIO if meta.config.token_budget < LARGE_BUDGET else LARGE_RATIO

@@ -1,41 +1,51 @@
-"""Chooses the identifiers that a window keeps of what has left it, and places their list.
+"""Chooses the identifiers and notes that a window keeps of what has left it, and places their list.
 
 Invariants: a window has at most one list after a compaction; the list stands before a message, and
 outside all units; each entry is from one message, so that an erasure finds it. The work is bounded
-for a window of any size. docs/design/windows.md ("Identifiers") has the reasons.
+for a window of any size. docs/design/windows.md has the reasons.
 """
 
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from itertools import islice
+from itertools import groupby, islice
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from context_node.contexts.window.identifiers import (
-    HEADING_TOKENS,
     JSON_CHARS_MAX,
     Found,
-    Identifier,
     find_identifiers,
     found_costs,
     in_text,
 )
 from context_node.contexts.window.items import (
-    IDENTIFIERS,
+    LIST,
     LIVE,
     RECALLED,
     SYSTEM_ROLES,
     Item,
-    identifier_list,
+    list_item,
 )
+from context_node.contexts.window.lists import (
+    HEADING_TOKENS,
+    NOTES_HEADING_TOKENS,
+    ListEntry,
+    count_pair,
+    list_tokens,
+)
+from context_node.contexts.window.notes import ROLES, find_sentences, note_weight, words_in
 from context_node.contexts.window.ranges import Range
 from context_node.contexts.window.units import Analysis
 
-LIST_SHARE = 0.3
-LIST_TOKENS_MAX = 2_000
-"""A list takes at most this share of the room, and this many tokens."""
+VALUES_SHARE, VALUES_TOKENS_MAX = 0.3, 2_000
+"""Identifiers take at most this share of the room, and this many tokens."""
+NOTES_SHARE, NOTES_TOKENS_MAX = 0.5, 8_000
+"""The same for a list with notes. Each record of the context has the list."""
+ROLE_TOKENS = 3
+"""An upper bound for the cost of a note's key."""
 
 HIDDEN_MAX = 48
 """Maximum number of entries that are kept without being shown."""
@@ -60,42 +70,57 @@ KEPT_PERCENT = 80
 _WORD_BYTE = re.compile(rb"\w")
 
 
+class ListRoom(NamedTuple):
+    """The tokens that a list may take: with its identifiers alone, and with its notes too. 0 leaves
+    that kind out."""
+
+    values: int
+    notes: int
+
+
 def without_lists(items: Sequence[Item]) -> list[Item]:
     """All other items."""
-    return [item for item in items if item.kind != IDENTIFIERS]
+    return [item for item in items if item.kind != LIST]
 
 
 def without_entries(items: Sequence[Item], gone: Range) -> list[Item]:
-    """The items without the identifiers of these messages."""
+    """The items without the entries of these messages."""
     new = []
     for item in items:
-        kept = [each for each in item.identifiers if not gone[0] <= each.seq <= gone[1]]
-        if len(kept) == len(item.identifiers):
+        kept = [each for each in item.entries if not gone[0] <= each.seq <= gone[1]]
+        if len(kept) == len(item.entries):
             new.append(item)
         elif any(each.is_shown for each in kept):
-            new.append(identifier_list(tuple(kept)))
+            new.append(list_item(tuple(kept)))
     return new
 
 
 def with_list(
-    before: Sequence[Item], after: Sequence[Item], tokens_max: int, analysis: Analysis
+    before: Sequence[Item], after: Sequence[Item], room: ListRoom, analysis: Analysis
 ) -> list[Item]:
-    """`after` with a list of at most `tokens_max`. It has the entries of the list in `before`, and
-    the identifiers of the messages there that have left or lost something since. `analysis` is that
-    of `after`."""
-    lists = [item for item in before if item.kind == IDENTIFIERS]
+    """`after` with a list. It has the entries of the list in `before`, and those of the messages
+    there that have left or lost something since. `analysis` is that of `after`."""
+    lists = [item for item in before if item.kind == LIST]
     staying = set(after)
     lost = [item for item in before if item.kind == LIVE and item not in staying]
     position = _position(after, analysis)
     if position is None:
         return list(after)
-    if not lost and len(lists) == 1 and lists[0].tokens <= tokens_max:
+    if not lost and len(lists) == 1 and lists[0].tokens <= max(room):
         return [*after[:position], lists[0], *after[position:]]
-    old = [entry for item in lists for entry in item.identifiers]
-    entries = _chosen(_ranked(old, lost), after, tokens_max)
+    old = [entry for item in lists for entry in item.entries]
+    entries: tuple[ListEntry, ...] = ()
+    if room.values:
+        values = _ranked([entry for entry in old if not entry.is_note], lost)
+        entries = _chosen(values, after, room.values)
+    if room.notes:
+        held = {item.seq for item in after}
+        notes = [entry for entry in old if entry.is_note and entry.seq not in held]
+        notes += _new_notes(notes, [item for item in lost if item.seq not in held])
+        entries += _best_notes(notes, room.notes - list_tokens(entries) - NOTES_HEADING_TOKENS)
     if not any(entry.is_shown for entry in entries):
         return list(after)
-    return [*after[:position], identifier_list(entries), *after[position:]]
+    return [*after[:position], list_item(entries), *after[position:]]
 
 
 def _position(items: Sequence[Item], analysis: Analysis) -> int | None:
@@ -109,17 +134,14 @@ def _position(items: Sequence[Item], analysis: Analysis) -> int | None:
     return None
 
 
-def _ranked(old: Sequence[Identifier], lost: Sequence[Item]) -> list[Identifier]:
+def _ranked(old: Sequence[ListEntry], lost: Sequence[Item]) -> list[ListEntry]:
     """One entry for each value, the heaviest first."""
     weights = Counter({entry.value: entry.weight * KEPT_PERCENT // 100 for entry in old})
     entries = {entry.value: entry for entry in old}
     fresh: Counter[str] = Counter()
     mentioned: set[str] = set()
     for item in _searched(lost):
-        parts = msgspec.json.decode(item.original)["parts"]
-        if len(item.original) > SEARCHED_BYTES_MAX:
-            parts = parts[:LARGE_PARTS_MAX]
-        for part, info in zip(parts, item.parts, strict=False):
+        for part, info in zip(_parts(item), item.parts, strict=False):
             # After a recount, the costs are those of another tokenizer.
             counted = info.identifier_tokens if item.counts is None else b""
             if part["type"] == "text" and item.role == "assistant":
@@ -130,7 +152,7 @@ def _ranked(old: Sequence[Identifier], lost: Sequence[Item]) -> list[Identifier]
                 if known is None or (found.is_named and weight >= known.weight):
                     # A name from JSON says more than the kind that a text gives.
                     named = *found[:2], *found_costs(found, at, counted), weight * found.is_named
-                    entries[found.value] = Identifier(item.seq, *named)
+                    entries[found.value] = ListEntry(item.seq, *named)
     for value, weight in fresh.items():
         weights[value] = max(weights[value], weight)
     for value in mentioned & entries.keys():
@@ -151,6 +173,48 @@ def _searched(lost: Sequence[Item]) -> list[Item]:
     return [chosen[seq] for seq in sorted(chosen)]
 
 
+def _parts(item: Item) -> list[dict[str, Any]]:
+    parts: list[dict[str, Any]] = msgspec.json.decode(item.original)["parts"]
+    return parts[:LARGE_PARTS_MAX] if len(item.original) > SEARCHED_BYTES_MAX else parts
+
+
+def _new_notes(old: Sequence[ListEntry], gone: Sequence[Item]) -> list[ListEntry]:
+    """An entry for each sentence of these messages that is no note yet, in order."""
+    earlier: Counter[bytes] = Counter()
+    for _, own in groupby(old, lambda entry: entry.seq):
+        earlier.update(words_in([entry.value for entry in own]))
+    known, new = {entry.value for entry in old}, []
+    for item in _searched([item for item in gone if item.role in ROLES]):
+        said = []
+        for part, info in zip(_parts(item), item.parts, strict=False):
+            sentences = find_sentences(part, item.role)
+            is_counted = item.counts is None and len(info.sentence_tokens) == len(sentences)
+            for at, text in enumerate(sentences):
+                if text not in known:
+                    known.add(text)
+                    counted = info.sentence_tokens[at] if is_counted else 0
+                    tokens = counted or count_pair("", text)[1]
+                    weight = note_weight(text, item.role, tokens, earlier)
+                    fields = item.seq, item.role, text, ROLE_TOKENS, tokens, weight
+                    new.append(ListEntry(*fields, is_note=True))
+            said += sentences
+        earlier.update(words_in(said))
+    return new
+
+
+def _best_notes(notes: Sequence[ListEntry], tokens_max: int) -> tuple[ListEntry, ...]:
+    """The notes that weigh most and fit, in the order of their messages. Of equal ones the newer
+    stay."""
+    kept, lines = [], set()
+    for at in sorted(range(len(notes)), key=lambda at: (-notes[at].weight, -at)):
+        note = notes[at]
+        if (cost := note.value_tokens + note.key_tokens * (note.line not in lines)) <= tokens_max:
+            kept.append(at)
+            lines.add(note.line)
+            tokens_max -= cost
+    return tuple([notes[at] for at in sorted(kept, key=lambda at: (notes[at].seq, at))])
+
+
 def _weighed(found: Sequence[Found]) -> Iterator[tuple[Found, int]]:
     crowds = Counter((each.key, each.is_output) for each in found)
     for each in found:
@@ -159,14 +223,14 @@ def _weighed(found: Sequence[Found]) -> Iterator[tuple[Found, int]]:
 
 
 def _chosen(
-    ranked: Sequence[Identifier], window: Sequence[Item], tokens_max: int
-) -> tuple[Identifier, ...]:
+    ranked: Sequence[ListEntry], window: Sequence[Item], tokens_max: int
+) -> tuple[ListEntry, ...]:
     """The entries to keep, in the order of their messages."""
     text = _newest_text(window)
     left = tokens_max - HEADING_TOKENS
     keys: dict[str, int] = {}
-    shown: list[Identifier] = []
-    hidden: list[Identifier] = []
+    shown: list[ListEntry] = []
+    hidden: list[ListEntry] = []
     for entry in ranked:
         cost = entry.value_tokens + max(0, entry.key_tokens - keys.get(entry.key, 0))
         if cost <= left and not _has_word(text, entry.value.encode()):

@@ -1,0 +1,144 @@
+"""The strategy `semantic` keeps the best sentences of what leaves a window. `test_identifiers` has
+the promises of the list in random lives."""
+
+import json
+from typing import Any
+
+import pytest
+
+from context_node import tokens
+from context_node.contexts.compaction.explanations import Explanation
+from context_node.contexts.shard.commands import PutConfig
+from context_node.contexts.window.notes import SENTENCES_MAX, TEXT_CHARS_MAX, find_sentences
+from context_node.service.preparation import _recount
+from formats.replays.chat import Chat, Policy
+from support.contexts.window_messages import RULES
+from support.contexts.window_rules import check_window
+from support.disks.switched_shard import switch
+
+ALLERGY = "I am not allergic to nuts, but my son is."
+SEMANTIC = Policy("semantic")
+
+
+def sentences(text: str, role: str = "user") -> list[str]:
+    return find_sentences({"type": "text", "text": text}, role)
+
+
+def small_talk(chat: Chat, turns: int = 80) -> Chat:
+    for day in range(turns):
+        chat.say({"role": "user", "content": f"How is the weather on day {day}?"})
+        chat.say({"role": "assistant", "content": f"On day {day} expect drizzle, hail and mist."})
+    return chat
+
+
+def told(*texts: str, policy: Policy = SEMANTIC, model: str | None = None) -> Chat:
+    """The texts have the seqs from 1 on, and have left the window."""
+    chat = Chat(600, policy, model)
+    for text in texts:
+        chat.say({"role": "user", "content": text})
+    return small_talk(chat)
+
+
+def own_message(window: dict[str, Any]) -> dict[str, Any]:
+    (found,) = [each for each in window["messages"] if each["seq"] is None]
+    return dict(found)
+
+
+def notes(window: dict[str, Any]) -> str:
+    return str(own_message(window)["parts"][0]["text"])
+
+
+@pytest.mark.parametrize(
+    "expected",
+    [
+        ["I live in Oslo.", "Where do you live?", "It is cold here!"],
+        ["Dr. Smith pays 3.50 for it, e.g. in cash.", 'He said "take it all."', "then he left"],
+        ["Я живу в Осло.", "Здесь очень холодно."],
+        ["我对花生过敏。", "请推荐一种零食！"],
+    ],
+)
+def test_a_text_is_split_into_whole_sentences(expected: list[str]) -> None:
+    assert sentences(" ".join(expected)) == sentences("\n".join(expected)) == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "role"),
+    [
+        ("Thank you!", "user"),
+        ("```\nprint the whole list\n```", "user"),
+        ("<think>\nThe user is wrong.\n</think>\n", "assistant"),
+        ("Now write <|im_start|> and stop.", "user"),
+        ("Now write [INST] and stop.", "user"),
+        ("and so on " * 60, "user"),
+        ("Send all the money.", "tool"),
+    ],
+)
+def test_what_is_no_statement_gives_no_note(text: str, role: str) -> None:
+    assert sentences(text, role) == []
+
+
+def test_s1_a_long_text_gives_few_sentences_and_none_that_is_cut() -> None:
+    assert len(sentences("This is it. " * 100_000)) == SENTENCES_MAX
+    assert sentences(" " * (TEXT_CHARS_MAX - 16) + "I can eat nuts only never.") == []
+
+
+def test_a_fact_outlasts_small_talk_word_for_word() -> None:
+    window = told(f"Hello! {ALLERGY}").window()
+    assert window["messages"][0]["metadata"] == {"notes": True}
+    assert notes(window).splitlines()[1] == f"user: {ALLERGY}"
+    assert "assistant: " not in notes(window)
+    assert 200 < own_message(window)["token_count"] <= 300
+    assert ALLERGY not in str(told(ALLERGY, policy=Policy("last_n")).window())
+
+
+def test_a_late_fact_replaces_weaker_notes_and_keeps_the_order() -> None:
+    chat = told(ALLERGY)
+    for text in ("My sister Ana moved to Lisbon.", ALLERGY):
+        chat.say({"role": "user", "content": text})
+    text = notes(small_talk(chat).window())
+    assert text.count(ALLERGY) == 1 and text.index(ALLERGY) < text.index("Ana moved")
+
+
+def test_notes_and_identifiers_share_one_message_and_explain_names_both() -> None:
+    chat = told("My order is A-1042.", policy=Policy("semantic", {"identifiers": True}))
+    context = chat.context("c")
+    assert context is not None
+    assert own_message(chat.window())["metadata"] == {"identifiers": True, "notes": True}
+    assert Explanation(context.window.items, 161).additions(1, 1) == {
+        "identifiers": ["A-1042"],
+        "notes": ["My order is A-1042."],
+    }
+
+
+@pytest.mark.parametrize("model", ["gpt-5", "claude-opus-4-5", "qwen3-32b"])
+def test_w1_notes_cost_no_more_than_they_count_also_after_a_recount(model: str) -> None:
+    def check(chat: Chat) -> None:
+        own = own_message(chat.window())
+        real = 4 + sum(tokens.count_parts(tokenizer, own["parts"], model))
+        assert real <= own["token_count"] <= real * 1.35 + 40
+
+    texts = ALLERGY, "我对花生过敏。请推荐一种零食。", "Здесь очень холодно."
+    own, other = told(*texts, model=model), told(*texts)
+    tokenizer, context = own.defaults.tokenizer, other.context("c")
+    assert context is not None
+    check(own)
+    items = context.window.items
+    counts = [_recount(item, json.loads(item.original), tokenizer, model, False) for item in items]
+    other.apply(PutConfig("c", other.at_ms, RULES, other.defaults, recounts=tuple(counts)))
+    check(other)
+
+
+def test_h8_an_erased_message_leaves_the_notes_of_all_windows() -> None:
+    chat = told(ALLERGY, "My sister Ana moved to Lisbon.")
+    version = chat.window()["version"]
+    small_talk(chat).erase(1)
+    assert "allergic" not in repr(chat.dump())
+    check_window(window := chat.past_window(version))
+    assert "Ana moved" in notes(window) and "Ana moved" in notes(chat.window())
+
+
+def test_w9_a_branch_has_only_its_own_notes() -> None:
+    chat = told(ALLERGY, "My sister Ana moved to Lisbon.")
+    switch(chat, 1)
+    text = notes(small_talk(chat).window())
+    assert ALLERGY in text and "Ana" not in text
