@@ -69,6 +69,12 @@ bench-identifiers: setup ## Count the steps whose arguments are in the window wi
 bench-recall: setup ## Compare recall with mem0, LangGraph and LlamaIndex, and write docs/figures/recall.md (DATA=locomo10.json of snap-research/locomo; a sample, or all with ARGS=--full)
 	$(BIN)/python bench/recall/recall.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 
+bench-notes: setup ## Count the key sentences in windows with notes, with recall and with both (DATA="locomo10.json CHECKOUT of amazon-science/PrefEval", or one of them; 3 min)
+	$(BIN)/python bench/recall/notes.py $(DATA) $(ARGS)
+
+bench-queries: setup ## Count what a search finds in eight languages, in code, and while one types (DATA=CHECKOUT of google-deepmind/xquad; 2 min)
+	$(BIN)/python bench/recall/queries.py "$(DATA)" $(ARGS)
+
 bench-acceptance: setup ## Give the windows of many conversations to the SDKs of all providers (2 min; all with ARGS="--full": 30 min)
 	PYTHONPATH=tests $(BIN)/python -m formats.replays $(if $(DATA),--data "$(DATA)") $(ARGS)
 

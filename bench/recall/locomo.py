@@ -42,8 +42,12 @@ class DataSet:
     """The number of other questions, by the reason."""
 
 
-def read(path: Path, conversations_max: int | None = None) -> DataSet:
-    """Raises SystemExit if the file is missing, has another shape, or has no usable question."""
+def read(
+    path: Path, conversations_max: int | None = None, *, key_sentences: bool = False
+) -> DataSet:
+    """With `key_sentences`, the evidence is only one sentence of each message.
+
+    Raises SystemExit if the file is missing, has another shape, or has no usable question."""
     data = DataSet([], [], Counter())
     try:
         text = path.read_text("utf-8")
@@ -51,7 +55,7 @@ def read(path: Path, conversations_max: int | None = None) -> DataSet:
         lines = [line for line in text.split("\n") if line.strip()]
         records = json.loads(text) if is_array else [json.loads(line) for line in lines]
         for record in records[:conversations_max]:
-            _add(data, record)
+            _add(data, record, key_sentences)
     except (OSError, ValueError, LookupError, TypeError) as error:
         raise SystemExit(f"{path} cannot be read: {error!r}\n\n{__doc__}") from error
     if not data.questions:
@@ -64,7 +68,7 @@ def _plain(text: str) -> str:
     return " ".join(text.replace("&lt;", "<").split())
 
 
-def _add(data: DataSet, record: dict[str, Any]) -> None:
+def _add(data: DataSet, record: dict[str, Any], key_sentences: bool) -> None:
     sessions = {
         int(match[1]): record["conversation"][name]
         for name in record["conversation"]
@@ -81,8 +85,21 @@ def _add(data: DataSet, record: dict[str, Any]) -> None:
             data.left_out[NO_EVIDENCE] += 1
         else:
             evidence = tuple(texts[name] for name in ids)
+            if key_sentences:
+                about = f"{each['question']} {each.get('answer', '')}"
+                evidence = tuple(_key_sentence(text, about) for text in evidence)
             data.questions.append(Question(len(data.conversations), each["question"], evidence))
     data.conversations.append([_text(message) for message in messages])
+
+
+def _key_sentence(text: str, about: str) -> str:
+    """The sentence with most letters in words of `about`, without its speaker; else the longest."""
+    wanted = set(re.findall(r"\w+", about.lower()))
+
+    def worth(sentence: str) -> tuple[int, int]:
+        return sum(map(len, wanted & set(re.findall(r"\w+", sentence.lower())))), len(sentence)
+
+    return max(re.split(r"(?<=[.!?])\s+", re.sub(r"^\w+: ", "", text)), key=worth)
 
 
 def _text(message: dict[str, Any]) -> str:

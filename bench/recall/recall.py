@@ -25,16 +25,14 @@ import peer_builds
 from context_node.tokens import DEFAULT_TOKENIZER
 from context_node.tokens.counting import token_counter
 from locomo import DataSet, Question
-from processes import node_server, server
+from processes import server
 from recall_page import BUDGETS, Figures, write_page
-from recall_windows import Api, Policy, Windows, peer_window
+from recall_windows import Api, Policy, Windows, node, peer_window
 
 ROOT = Path(__file__).resolve().parents[2]
 QUESTIONS, REPLAYS, TIMINGS = 230, 3, 50
 """The size of a run without `--full`."""
 MODEL = "all-MiniLM-L6-v2"
-NODE_OPTIONS = "--log-level", "warning", "--recall-timeout-ms", "10000"
-"""The scores shall not depend on how busy the machine is."""
 NO_TELEMETRY = {
     "MEM0_TELEMETRY": "False",
     "HF_HUB_DISABLE_TELEMETRY": "1",
@@ -48,7 +46,7 @@ KEYWORD_ROWS: dict[str, Policy] = {
     "`auto` with `ratio: 1.5`": {"recall": {"when": "auto", "ratio": 1.5}},
     ALWAYS: {"recall": {"when": "always"}},
 }
-EMBEDDING_ROWS = {EMBEDDED: KEYWORD_ROWS[ALWAYS], "`semantic`": {"strategy": "semantic"}}
+EMBEDDING_ROWS = {EMBEDDED: KEYWORD_ROWS[ALWAYS]}
 
 Rankings = dict[Question, dict[str, list[int]]]
 """For each peer the positions of messages, the best first."""
@@ -124,15 +122,6 @@ def peers_server() -> Iterator[Api]:
         environment |= NO_TELEMETRY | {"MEM0_DIR": folder}
         with server([sys.executable, str(script)], "/versions", environment) as running:
             yield Api(running.url)
-
-
-@contextlib.contextmanager
-def node(*options: str) -> Iterator[Api]:
-    with (
-        tempfile.TemporaryDirectory(prefix="contextstore-recall-") as folder,
-        node_server(Path(folder), *NODE_OPTIONS, *options) as running,
-    ):
-        yield Api(running.url)
 
 
 def rank(peers: Api, data: DataSet, asked: Sequence[Question]) -> Rankings:

@@ -1,17 +1,21 @@
 """Gets windows from a node over HTTP, and builds those of the peers from their rankings."""
 
+import contextlib
 import http.client
 import itertools
 import json
+import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
 from context_node.tokens import DEFAULT_TOKENIZER
 from context_node.tokens.counting import short_counter
 from locomo import Question
+from processes import node_server
 
 CACHED_PRICE, OTHER_PRICE = 0.1, 1.25
 """Of a token that a prompt cache has, and of one that is written to it."""
@@ -20,6 +24,8 @@ BATCH = 20
 EMBEDDING_S = 300.0
 """The longest wait for the vectors of a context."""
 WINDOW = {"format": "openai"}
+NODE_OPTIONS = "--log-level", "warning", "--recall-timeout-ms", "10000"
+"""The scores shall not depend on how busy the machine is."""
 
 Policy = Mapping[str, Any]
 
@@ -44,6 +50,15 @@ class Api:
         if response.status >= 300:
             raise RuntimeError(f"{method} {path}: {response.status} {content!r}")
         return json.loads(content)
+
+
+@contextlib.contextmanager
+def node(*options: str) -> Iterator[Api]:
+    with (
+        tempfile.TemporaryDirectory(prefix="contextstore-recall-") as folder,
+        node_server(Path(folder), *NODE_OPTIONS, *options) as running,
+    ):
+        yield Api(running.url)
 
 
 class Windows:
@@ -90,9 +105,7 @@ class Windows:
         for at in range(0, len(messages), BATCH):
             body = {"messages": messages[at : at + BATCH]}
             self._api.call("POST", f"{path}/messages?recall=false", body)
-            # Between the turns of a real chat the model has time, and each eviction has vectors.
-            if policy.get("strategy") == "semantic" or at + BATCH >= len(messages):
-                self._wait_for_vectors(path)
+        self._wait_for_vectors(path)
         return path
 
     def search(self, path: str, text: str, limit: int = 10) -> Any:

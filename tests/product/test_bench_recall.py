@@ -11,6 +11,7 @@ BENCH = Path(__file__).resolve().parents[2] / "bench"
 @pytest.fixture(autouse=True)
 def modules(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(str(BENCH / "recall"))
+    monkeypatch.syspath_prepend(str(BENCH / "node"))
 
 
 def test_a_question_needs_all_of_its_evidence_or_is_left_out(tmp_path: Path) -> None:
