@@ -12,6 +12,7 @@ from context_node.contexts.api.requests import Append, PutContext, ReadWindow
 from context_node.replication.maintenance import context_cache
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.sqlite import open_second_connection
+from support.machine.waiting import until
 from support.nodes.running_nodes import BY_HAND, append, history, life, message, message_texts, run
 
 
@@ -86,21 +87,20 @@ def test_the_log_in_memory_and_on_disk_stays_bounded(tmp_path: Path) -> None:
             interval_s=0.001,
         )
         node = await life(tmp_path, maintenance=limits, wal_bytes_max=1 << 20).start()
-        refused = 0
 
         async def write(context_id: str) -> None:
-            nonlocal refused
             for number in range(40):
                 request = Append(
-                    [message(f"{number} " + "x" * 5_000, id=f"{context_id}-{number}")], create=True
+                    [message(f"{number} " + "a " * 2_500, id=f"{context_id}-{number}")],
+                    create=True,
                 )
                 while True:
                     try:
                         await node.service.appends.append(context_id, request)
                         break
                     except Overloaded:
-                        refused += 1
-                        await asyncio.sleep(0.001)
+                        # A retry counts the tokens again, and forty of them would starve the node.
+                        await until(lambda: not any(one.is_behind for one in node.replicas), "room")
                 total = sum(replica.group.log_bytes for replica in node.replicas)
                 # Maintenance checks the limit between two checkpoints. Each writer may write a few
                 # times before that.

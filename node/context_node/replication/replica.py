@@ -729,7 +729,7 @@ class Replica:
                 "The disk refuses a write that this read needs; try again later.", retry_after_s=1
             ) from error
 
-    async def prepare_flush(self) -> None:
+    async def prepare_flush(self, after_slice: Callable[[], object] = lambda: None) -> None:
         """Do most of the work of a large flush in slices. The caller holds `storing`."""
         for _ in range(FLUSH_PREPARATIONS):
             if not (steps := self._flush_work()):
@@ -742,6 +742,7 @@ class Replica:
                 run()
                 if (sliced_bytes := sliced_bytes + size_bytes) >= SLICE_BYTES:
                     sliced_bytes = 0
+                    after_slice()
                     await asyncio.sleep(0)
 
     def _flush_work(self) -> list[Step]:

@@ -231,7 +231,7 @@ class Maintenance:
     async def flush(self, replica: Replica) -> None:
         """Write a replica's changes to its database, unless it has stopped."""
         async with replica.storing:
-            await replica.prepare_flush()
+            await replica.prepare_flush(self._watch_log)  # Writes go on between the slices.
             if replica.failure is None and replica.has_changes:
                 self.flushes += 1
                 replica.flush()
