@@ -130,7 +130,7 @@ def test_broken_or_deep_json_in_a_result_is_text(output: str) -> None:
         ("علي كتاب", "[علی] یک [کتاب] دارد"),
         ("4711 12", "رقم [٤٧١١], [१२]"),
         ("acme 5", "[Acme]™ №[5]"),
-        ("mia_li_3668", '{"user":"[mia]_[li]_[3668]"}'),
+        ("mia_li_3668", '{"user":"[mia_li_3668]"}'),
     ],
 )
 def test_words_match_in_any_script(query: str, expected: str) -> None:
@@ -144,6 +144,18 @@ def test_of_a_long_query_the_first_and_the_last_words_count() -> None:
     words = query_words(" ".join(f"w{number}" for number in range(5_000)))
 
     assert len(words) == QUERY_WORDS_MAX and {"w0", "w4999"} <= set(words)
+
+
+def test_names_in_code_do_not_displace_the_end_of_a_query() -> None:
+    names = " ".join(f"obj.getRed{number}CatValue()" for number in range(40))
+
+    assert "zanzibar" in query_words(f"{names} Does it work in Zanzibar?")
+
+
+def test_a_snippet_prefers_a_whole_name_to_its_parts() -> None:
+    text = "To get the user you need a name. " + "And so on. " * 70 + "def get_user_name()"
+
+    assert marked(text, "get_user_name").endswith("def [get_user_name]()")
 
 
 @pytest.mark.parametrize("filler", ["words ", "wörds ", "語"])

@@ -317,6 +317,9 @@ QUERIES = {
     "get_user_name": "Call getUserName() first",
     "api/user.py": "See /app/src/api/user.py, line 3",
     "3f2a9c1": "commit 3f2a9c1d07be44aa",
+    "1234567 is it": "https://example.com/a/b/commit/1234567abcdef",
+    "organizatio": "Our organization",
+    "urls": "parseURLs",
 }
 DISTRACTIONS = ("get the user's name", "api.py has a user", "a file", "a session", "3f2a9c2d07be")
 

@@ -38,6 +38,8 @@ _MATCHES_PER_WORD_MAX: Final = 50
 _SEGMENT = re.compile(r".{1,60}(?:\s|$)|.{1,60}", re.DOTALL)
 """The unit in which a text is matched. It ends between two words if there are any."""
 _SEGMENT_CHARS = 60
+_JOINED = re.compile("[_./]")
+"""In a term of several words."""
 
 _Match = tuple[int, int, str]
 """(start, end, term)."""
@@ -163,7 +165,10 @@ def _matches(text: str, weights: Mapping[str, float]) -> list[_Match]:
             own = stems(word)[: None if word.isascii() else 1]
             known[word] = sorted(weights.keys() & _terms(own))
         found += [(start, start + len(word), term) for term in known[word]]
-    return found
+    for term in [term for term in weights if _JOINED.search(term)]:
+        pattern = re.compile(re.escape(term), re.ASCII | re.IGNORECASE)
+        found += [(*each.span(), term) for each in pattern.finditer(text)]
+    return sorted(found)
 
 
 def _words(text: str) -> Iterator[tuple[int, str]]:

@@ -73,7 +73,8 @@ _ARABIC_STEM: Final = re.compile(
 information retrieval, 2007)."""
 _LETTERS: Final = re.compile(r"[a-z\x80-\U0010ffff]{3,}")
 _LAST_WORD: Final = re.compile(r"[0-9a-z\x80-\U0010ffff]+\Z")
-_HASH: Final = re.compile("[0-9a-f]{7,}")
+_SUFFIXES: Final = ("ing", "ation", "ity", "ive", "ous", "ance", "ence", "ment", "ness")
+"""Common ones that Porter's stemmer removes."""
 _HASH_DIGITS, _TYPED_CHARS_MAX = 7, 200
 _REMEMBERED_MAX: Final = 0x10000
 _TOKENIZED_BYTES: Final = 64 << 10
@@ -107,23 +108,25 @@ def query_words(text: str) -> list[str]:
     """The different stems of a query, in their order."""
     if len(text) > QUERY_CHARS_MAX:
         text = f"{text[: QUERY_CHARS_MAX // 2]} {text[-QUERY_CHARS_MAX // 2 :]}"
-    found = list(dict.fromkeys(stems(text)))
-    if len(found) <= QUERY_WORDS_MAX:
-        return found
-    return found[: QUERY_WORDS_MAX // 2] + found[-QUERY_WORDS_MAX // 2 :]
+    plain = _stems(folded(text).encode())
+    found, code = list(dict.fromkeys(plain)), list(dict.fromkeys(stems(text)[len(plain) :]))
+    if len(found) > QUERY_WORDS_MAX:
+        found = found[: QUERY_WORDS_MAX // 2] + found[-QUERY_WORDS_MAX // 2 :]
+    return list(dict.fromkeys(found + code[-QUERY_WORDS_MAX // 2 :]))
 
 
 def query_terms(text: str, *, is_typed: bool = False) -> list[str]:
     """The different terms of a query: its words, each with its prefix. If it `is_typed`, its last
     word may be the beginning of a longer one, unless something follows it."""
     terms = [term for stem in query_words(text) for term in (stem, _prefix(stem)) if term]
-    if is_typed and (last := _LAST_WORD.search(folded(text[-_TYPED_CHARS_MAX:]).lower())):
-        if _HASH.fullmatch(word := last[0]):
-            terms.append(f"{word[:_HASH_DIGITS]}*")
-        if _LETTERS.fullmatch(word):
-            # "shippin" is longer than the stem of the word that it begins.
-            whole = _stems(f"{word}ing {word}ng {word}g".encode())
-            terms += [f"{word[:PREFIX_LETTERS_MAX]}*", min(whole, key=len)]
+    last = _LAST_WORD.search(folded(text[-_TYPED_CHARS_MAX:]).lower()) if is_typed else None
+    if last and _LETTERS.fullmatch(word := last[0]):
+        # "shippin" is longer than the stem of the word that it begins.
+        endings = [
+            each[n:] for each in _SUFFIXES for n in range(1, len(each)) if word.endswith(each[:n])
+        ]
+        whole = _stems(" ".join([word + each for each in ("ing", *endings)]).encode())
+        terms += [f"{word[:PREFIX_LETTERS_MAX]}*", min(whole, key=len)]
     return list(dict.fromkeys(terms))
 
 
@@ -140,6 +143,8 @@ def terms_of(stem: str) -> list[str]:
 
 
 def _prefix(stem: str) -> str | None:
+    if len(stem) == _HASH_DIGITS and stem.isdigit():
+        return f"{stem}*"
     if len(stem) < PREFIX_LETTERS_MIN or not _LETTERS.fullmatch(stem):
         return None
     count = min(PREFIX_LETTERS_MAX, max(PREFIX_LETTERS_MIN, len(stem) - ENDING_LETTERS))

@@ -24,10 +24,11 @@ fn code_words(text: &str) -> (String, Vec<String>) {
         if run.len() > RUN_CHARS_MAX || run.bytes().skip(1).all(|each| each.is_ascii_lowercase()) {
             continue;
         }
-        if is_hash(run) {
-            words.push(format!("{}*", &run[..HASH_DIGITS]));
-        }
+        let is_uuid = run.matches('-').count() >= 4;
         for name in run.split(|each| !is_in_name(each)) {
+            if is_hash(name) && !is_uuid {
+                words.push(format!("{}*", &name[..HASH_DIGITS]));
+            }
             add_name(name, &mut camel_parts, &mut words);
         }
         add_path(run, &mut words);
@@ -64,10 +65,11 @@ fn add_name(name: &str, camel_parts: &mut String, words: &mut Vec<String>) {
     }
 }
 
-/// At `S` and `F` in `loadHTTPSessionFile`, and at `H`.
+/// At `H`, `S` and `I` in `loadHTTPSessionIDs`.
 fn begins_part(name: &[u8], at: usize) -> bool {
     let is_lower = |at: usize| name.get(at).is_some_and(u8::is_ascii_lowercase);
-    name[at].is_ascii_uppercase() && (is_lower(at - 1) || is_lower(at + 1))
+    let is_plural = name.get(at + 1) == Some(&b's') && !is_lower(at + 2);
+    name[at].is_ascii_uppercase() && (is_lower(at - 1) || (is_lower(at + 1) && !is_plural))
 }
 
 fn add_path(run: &str, words: &mut Vec<String>) {
