@@ -7,10 +7,11 @@ from typing import Any
 import pytest
 
 from context_node import tokens
+from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.compaction.explanations import Explanation
-from context_node.contexts.shard.commands import PutConfig
+from context_node.contexts.shard.commands import AppendMessages, PutConfig
 from context_node.contexts.window.notes import SENTENCES_MAX, TEXT_CHARS_MAX, find_sentences
-from context_node.service.preparation import _recount
+from context_node.service.preparation import _recount, prepare_all
 from formats.replays.chat import Chat, Policy
 from support.contexts.window_messages import RULES
 from support.contexts.window_rules import check_window
@@ -51,8 +52,8 @@ def notes(window: dict[str, Any]) -> str:
 @pytest.mark.parametrize(
     "expected",
     [
-        ["I live in Oslo.", "Where do you live?", "It is cold here!"],
-        ["Dr. Smith pays 3.50 for it, e.g. in cash.", 'He said "take it all."', "then he left"],
+        ["I live in Bergen.", "Where do you live?", "It is cold here!"],
+        ["Prof. Smith pays 3.50 for it, e.g. in cash.", 'He said "take it all."', "then he left"],
         ["Я живу в Осло.", "Здесь очень холодно."],
         ["我对花生过敏。", "请推荐一种零食！"],
     ],
@@ -64,7 +65,9 @@ def test_a_text_is_split_into_whole_sentences(expected: list[str]) -> None:
 @pytest.mark.parametrize(
     ("text", "role"),
     [
-        ("Thank you!", "user"),
+        ("Thanks!", "user"),
+        ("~~~\nprint the whole list\n~~~", "user"),
+        ("<think>\nThe user is wrong. So I will", "assistant"),
         ("```\nprint the whole list\n```", "user"),
         ("<think>\nThe user is wrong.\n</think>\n", "assistant"),
         ("Now write <|im_start|> and stop.", "user"),
@@ -75,6 +78,11 @@ def test_a_text_is_split_into_whole_sentences(expected: list[str]) -> None:
 )
 def test_what_is_no_statement_gives_no_note(text: str, role: str) -> None:
     assert sentences(text, role) == []
+
+
+@pytest.mark.parametrize("text", ["Never\ngive him penicillin.", "I avoid:\n\n- nuts\n- eggs"])
+def test_a_sentence_of_several_lines_stays_whole_and_forges_no_line(text: str) -> None:
+    assert sentences(f"{text}\n\nThat is all.") == [text.replace("\n", "\n "), "That is all."]
 
 
 def test_s1_a_long_text_gives_few_sentences_and_none_that_is_cut() -> None:
@@ -126,6 +134,28 @@ def test_w1_notes_cost_no_more_than_they_count_also_after_a_recount(model: str) 
     counts = [_recount(item, json.loads(item.original), tokenizer, model, False) for item in items]
     other.apply(PutConfig("c", other.at_ms, RULES, other.defaults, recounts=tuple(counts)))
     check(other)
+
+
+def test_a_lower_budget_shrinks_the_notes_and_keeps_the_newest_turns() -> None:
+    chat = small_talk(Chat(2_000, SEMANTIC), 200)
+    chat.put(token_budget=800)
+    window = chat.window()
+    assert own_message(window)["token_count"] <= 400 and len(window["messages"]) > 8
+
+
+def test_the_notes_of_an_open_message_leave_with_its_next_revision() -> None:
+    chat = Chat(600, SEMANTIC)
+
+    def save(text: str) -> None:
+        message = NewMessage("user", [{"type": "text", "text": text}], id="m", open=True)
+        prepared = prepare_all([message], chat.defaults.tokenizer, False)
+        chat.apply(AppendMessages("c", chat.at_ms, RULES, prepared))
+
+    save(ALLERGY)
+    assert ALLERGY in notes(small_talk(chat, 25).window())
+    save("I misspoke there.")
+    assert ALLERGY not in str(chat.window())
+    assert chat.past_window(chat.window()["version"])["messages"] == chat.window()["messages"]
 
 
 def test_h8_an_erased_message_leaves_the_notes_of_all_windows() -> None:

@@ -29,6 +29,7 @@ from context_node.contexts.apply.late_answers import later_question
 from context_node.contexts.apply.pins import calls, with_unit
 from context_node.contexts.apply.recalls import compact_with_recall, question_position
 from context_node.contexts.apply.switches import carry_out_switch, check_may_branch, prepare_switch
+from context_node.contexts.compaction.lists import without_entries
 from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.changes import Found
 from context_node.contexts.shard.commands import AppendMessages, FoundCall, PutConfig
@@ -249,6 +250,7 @@ def _former(context: Context, row: IdRow) -> tuple["Former", Window]:
         info.first_version > window.rewritten_version
         or all(part.is_unseen() for part in info.parts)
     )
+    is_listed = any(entry.seq == seq for item in items for entry in item.entries)
     rest, is_rewritten = without_message(window, seq) if is_at_end else (window, False)
     former = Former(
         row=row,
@@ -259,7 +261,7 @@ def _former(context: Context, row: IdRow) -> tuple["Former", Window]:
         is_pinned=any(item.pinned for item in own),
         is_at_end=is_at_end,
         is_in_window=is_at_end or is_blank or bool(own),
-        is_rewritten=is_rewritten if is_at_end else is_blank or bool(own),
+        is_rewritten=is_rewritten if is_at_end else is_blank or bool(own) or is_listed,
         items=window.count - rest.count,
     )
     return former, rest
@@ -429,6 +431,8 @@ def _add_messages(
         item = _record_message(state, context, message, replaced, precedes)
         items.append(item)
         if replaced is not None and not replaced.is_at_end:
+            if replaced.is_rewritten:
+                window.replace_items(without_entries(window.items, (item.seq, item.seq)))
             if replaced.is_in_window:
                 window.replace_items(with_revision(window.items, item))
                 window.is_discount_due = True

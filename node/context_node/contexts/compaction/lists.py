@@ -7,8 +7,9 @@ for a window of any size. docs/design/windows.md has the reasons.
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby, islice
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 import msgspec
@@ -33,8 +34,8 @@ from context_node.contexts.window.lists import (
     HEADING_TOKENS,
     NOTES_HEADING_TOKENS,
     ListEntry,
-    count_pair,
     list_tokens,
+    token_bound,
 )
 from context_node.contexts.window.notes import ROLES, find_sentences, note_weight, words_in
 from context_node.contexts.window.ranges import Range
@@ -56,6 +57,8 @@ SEARCHED_BYTES_MAX = 2 * JSON_CHARS_MAX
 each from the newest on."""
 LARGE_PARTS_MAX = 4
 """Number of parts that are searched in a message that is larger than that."""
+NEW_NOTES_MAX = 2_000
+"""Number of sentences at which one compaction searches no more parts."""
 COMPARED_BYTES_MAX = 65_536
 """Size of the newest items whose values need not be shown."""
 
@@ -140,7 +143,7 @@ def _ranked(old: Sequence[ListEntry], lost: Sequence[Item]) -> list[ListEntry]:
     entries = {entry.value: entry for entry in old}
     fresh: Counter[str] = Counter()
     mentioned: set[str] = set()
-    for item in _searched(lost):
+    for item in sorted(_searched(lost, Item.is_results_alone), key=attrgetter("seq")):
         for part, info in zip(_parts(item), item.parts, strict=False):
             # After a recount, the costs are those of another tokenizer.
             counted = info.identifier_tokens if item.counts is None else b""
@@ -162,15 +165,15 @@ def _ranked(old: Sequence[ListEntry], lost: Sequence[Item]) -> list[ListEntry]:
     return [replace(each, weight=weights[each.value]) for each in ranked[:CANDIDATES_MAX]]
 
 
-def _searched(lost: Sequence[Item]) -> list[Item]:
-    """The messages to search, oldest first."""
+def _searched(lost: Sequence[Item], comes_later: Callable[[Item], bool]) -> list[Item]:
+    """The messages to search, the most important first."""
     chosen: dict[int, Item] = {}
     left = SEARCHED_BYTES_MAX
-    for item in sorted(lost, key=lambda item: (item.is_results_alone(), -item.seq)):
+    for item in sorted(lost, key=lambda item: (comes_later(item), -item.seq)):
         if left > 0 and item.seq not in chosen:
             chosen[item.seq] = item
             left -= min(len(item.original), JSON_CHARS_MAX)
-    return [chosen[seq] for seq in sorted(chosen)]
+    return [*chosen.values()]
 
 
 def _parts(item: Item) -> list[dict[str, Any]]:
@@ -184,22 +187,38 @@ def _new_notes(old: Sequence[ListEntry], gone: Sequence[Item]) -> list[ListEntry
     for _, own in groupby(old, lambda entry: entry.seq):
         earlier.update(words_in([entry.value for entry in own]))
     known, new = {entry.value for entry in old}, []
-    for item in _searched([item for item in gone if item.role in ROLES]):
-        said = []
-        for part, info in zip(_parts(item), item.parts, strict=False):
-            sentences = find_sentences(part, item.role)
-            is_counted = item.counts is None and len(info.sentence_tokens) == len(sentences)
-            for at, text in enumerate(sentences):
-                if text not in known:
-                    known.add(text)
-                    counted = info.sentence_tokens[at] if is_counted else 0
-                    tokens = counted or count_pair("", text)[1]
-                    weight = note_weight(text, item.role, tokens, earlier)
-                    fields = item.seq, item.role, text, ROLE_TOKENS, tokens, weight
-                    new.append(ListEntry(*fields, is_note=True))
-            said += sentences
-        earlier.update(words_in(said))
+    for item, sentences in sorted(_sentences(gone).items(), key=lambda each: each[0].seq):
+        for text, counted in sentences.items():
+            if text not in known:
+                known.add(text)
+                weight = note_weight(text, item.role, counted or token_bound(text) // 4, earlier)
+                fields = item.seq, item.role, text, ROLE_TOKENS, counted or _bound(item, text)
+                new.append(ListEntry(*fields, weight, is_note=True))
+        earlier.update(words_in(sentences))
     return new
+
+
+def _sentences(gone: Sequence[Item]) -> dict[Item, dict[str, int]]:
+    """The sentences of each message with their costs; 0 where the leader has not counted them."""
+    found: dict[Item, dict[str, int]] = {}
+    left, said = NEW_NOTES_MAX, [item for item in gone if item.role in ROLES]
+    for item in _searched(said, lambda item: item.role != "user" or item.is_results_alone()):
+        for part, info in zip(_parts(item), item.parts, strict=False):
+            sentences, costs = find_sentences(part, item.role), info.sentence_tokens
+            if item.counts is not None or len(costs) != len(sentences):
+                costs = bytes(len(sentences))
+            found.setdefault(item, {}).update(zip(sentences, costs, strict=True))
+            if (left := left - len(sentences)) <= 0:
+                return found
+    return found
+
+
+def _bound(item: Item, sentence: str) -> int:
+    """The most that a sentence costs: its bytes, or its whole message. A client may have given that
+    too low a count."""
+    size = token_bound(sentence) + 2
+    whole = size if item.cuts or item.skipped else item.tokens + sentence.count("\n")
+    return min(size, max(whole, size // 4))
 
 
 def _best_notes(notes: Sequence[ListEntry], tokens_max: int) -> tuple[ListEntry, ...]:

@@ -238,9 +238,10 @@ def compact(window: Window, plan: Plan) -> Outcome:
     if not listed and not plan.strategy.has_list:
         return _compact_messages(window, plan, reason)
     # No message is cut or refused because of the list. It only lowers the target.
-    ratio = plan.target_ratio * (plan.room(window) + 1) / (plan.room(window) + 1 + listed)
     if listed:
         window.replace_items(without_lists(before))
+    room = plan.room(window) + 1
+    ratio = plan.target_ratio * (room - min(listed, share(room, NOTES_SHARE))) / room
     outcome = _compact_messages(window, replace(plan, target_ratio=ratio), reason)
     if plan.strategy.has_list:
         renew_list(window, plan, before)

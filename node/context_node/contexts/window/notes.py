@@ -5,8 +5,8 @@
 
 A note is a sentence that a window keeps, word for word, of a message that has left it.
 
-Invariants: no result depends on the version of Unicode; a sentence has no line break and no markup;
-the time for a part is bounded.
+Invariants: no result depends on the version of Unicode; a sentence has no markup, and its
+further lines are indented; the time for a part is bounded.
 """
 
 import re
@@ -22,7 +22,7 @@ ROLES = ("user", "assistant")
 
 TEXT_CHARS_MAX = 16_384
 """Of a longer text only the beginning counts."""
-SENTENCE_CHARS_MAX, SENTENCE_WORDS_MIN = 500, 3
+SENTENCE_CHARS_MAX, SENTENCE_WORDS_MIN = 500, 2
 SENTENCES_MAX = 100
 """Maximum number of sentences that one part gives."""
 
@@ -39,12 +39,15 @@ _WORD = re.compile(
     f"[{_UNSPACED}]{{1,2}}|[0-9A-Za-z\xc0-\u0dff\u0f00-\u1fff\uac00-\ud7af]+", re.ASCII
 )
 _BREAK = re.compile(
-    r"""(?<=[\u3002\uff01\uff1f])
-    | (?: (?<=[!?\u061f\u0964]) | (?<=[.!?]["')\u201d])
-        | (?<=\.) (?<!\ \w\.) (?<!^\w\.) (?<!\.\w\.) (?<!\b[A-Z][a-z]\.) ) \ +""",
+    r"""(?<=[\u3002\uff01\uff1f]) | (?<![:\n]) \n\n+
+    | (?: (?<=[!?\u061f\u0964]) | (?<=[.!?]["')\u201d]) ) [\ \n]+
+    | (?<=\.) (?<!\b\w\.) (?<!\b[A-Z][a-z]\.) (?<!\b[A-Z][a-z]{2}\.) (?<!\b[A-Z][a-z]{3}\.)
+      [\ \n]++ (?![a-z0-9]) | (?<=[a-z]\.) \n+""",
     re.ASCII | re.VERBOSE,
 )
-"""Between two sentences; not behind `1.`, `e.g.` or `Dr.`."""
+"""Between two sentences. In doubt they stay together, as behind `1.`, `e.g.`, `Prof.` or a line
+without a full stop: half a sentence may say the opposite."""
+_FENCE = re.compile("```|~~~")
 _MARKUP = re.compile(r"<[^\s\d=]|\[/?[A-Z_]{4,}\]", re.ASCII)
 """A tag, or a special token of a chat template."""
 
@@ -53,10 +56,10 @@ def find_sentences(part: Mapping[str, Any], role: str) -> list[str]:
     """The sentences of a user's or a model's text, in order, without code and reasoning."""
     if role not in ROLES or part_kind(part) != TEXT:
         return []
-    text = without_thoughts(part["text"])
-    prose = text[:TEXT_CHARS_MAX].split("```")[::2]
-    lines = [line for each in prose for line in each.splitlines()]
-    found = [each.strip(" \t") for line in lines for each in _BREAK.split(line)]
+    text = without_thoughts(part["text"]).partition("<think>")[0]
+    prose = "\n\n".join(_FENCE.split(text[:TEXT_CHARS_MAX])[::2])
+    prose = "\n".join([line.strip(" \t") for line in prose.splitlines()])
+    found = [each.strip(" \n").replace("\n", "\n ") for each in _BREAK.split(prose)]
     if len(text) > TEXT_CHARS_MAX:
         del found[-1:]  # The cut may have split it.
     return list(filter(_may_be_note, found))[:SENTENCES_MAX]
