@@ -25,6 +25,7 @@ from context_node.contexts.window.identifiers import (
 from context_node.contexts.window.items import (
     LIST,
     LIVE,
+    MESSAGE_OVERHEAD_TOKENS,
     RECALLED,
     SYSTEM_ROLES,
     Item,
@@ -214,11 +215,13 @@ def _sentences(gone: Sequence[Item]) -> dict[Item, dict[str, int]]:
 
 
 def _bound(item: Item, sentence: str) -> int:
-    """The most that a sentence costs: its bytes, or its whole message. A client may have given that
-    too low a count."""
+    """The most that a sentence costs: its bytes, or its message if that costs what the server has
+    counted for the whole of it."""
     size = token_bound(sentence) + 2
-    whole = size if item.cuts or item.skipped else item.tokens + sentence.count("\n")
-    return min(size, max(whole, size // 4))
+    counted = sum(item.counts or [part.tokens for part in item.parts])
+    if item.tokens < counted + MESSAGE_OVERHEAD_TOKENS:
+        return size
+    return min(size, item.tokens + sentence.count("\n"))
 
 
 def _best_notes(notes: Sequence[ListEntry], tokens_max: int) -> tuple[ListEntry, ...]:
