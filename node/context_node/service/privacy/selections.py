@@ -7,6 +7,7 @@ Invariant: a match is purged after its forks. So an erasure that is cut leaves t
 repeat finds the rest through it.
 """
 
+import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -33,7 +34,8 @@ PAGE_CONTEXTS = 1_000
 """Maximum number of matches in a page. One call of an erasure takes about as many forks too."""
 
 PURGES_AT_ONCE = 100
-"""Maximum number of purges that wait in a shard's log, so that other writes pass in between."""
+"""Maximum number of purges that a node has proposed for erasures and not yet stored. All of them
+may be applied in one turn of the event loop, and flushed in another."""
 
 
 class Selector(msgspec.Struct, frozen=True):
@@ -97,6 +99,7 @@ class Selections(Operations):
 
     writes: Writes
     files: Files
+    _purging: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
 
     async def select(self, selector: Selector, start: PageStart = FIRST_PAGE) -> Selection:
         """A page of matches with their forks. Each context is in one page."""
@@ -192,12 +195,16 @@ class Selections(Operations):
         self, shard: int, contexts: list[tuple[str, int]], actor: Actor
     ) -> list[str]:
         """Purge contexts, given as (id, incarnation). Returns the ids of those that existed."""
-        replica = self.shards.replica(shard)
-        replica.machine.check_serves()
-        commands = [
-            self.writes.purge_command(replica, name, actor, known) for name, known in contexts
-        ]
-        return await purge_all(replica, commands)
+        async with self._purging:
+            await take_turn()
+            replica = self.shards.replica(shard)
+            replica.machine.check_serves()
+            commands = [
+                self.writes.purge_command(replica, name, actor, known) for name, known in contexts
+            ]
+            purged = await purge_all(replica, commands)
+            await replica.stored()
+            return purged
 
     async def _stored_replica(self, shard: int) -> Replica:
         """The replica, with all acknowledged writes in its database."""
