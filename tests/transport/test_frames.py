@@ -1,17 +1,20 @@
 """Frames between nodes: corrupted, repeated, oversized and split ones."""
 
 import asyncio
+import os
 from contextlib import AsyncExitStack
 
 import pytest
 
 from context_node.transport.frames import (
+    PART_BYTES,
     BadFrame,
     FrameMac,
     FrameReader,
     FrameWriter,
     Item,
     Kind,
+    Lanes,
     PeerLost,
     PeerUnavailable,
     TransportLimits,
@@ -120,3 +123,19 @@ def test_a_bad_item_ends_the_frames_after_the_good_ones() -> None:
     noise = b"\x01\0\0\0" + FrameMac(bytes(32)).next(body) + body
     with pytest.raises(BadFrame, match="not a list of items"):
         list(FrameReader(bytes(32), 300).feed(noise))
+
+
+@pytest.mark.parametrize("size", [PART_BYTES + 1, 3 * PART_BYTES])
+def test_a_large_bulk_item_comes_in_parts_that_control_items_overtake(size: int) -> None:
+    key, large = bytes(32), (Kind.RESPONSE, 7, os.urandom(size))
+    lanes, writer, reader = Lanes(4 * size), FrameWriter(key), FrameReader(key, size)
+    lanes.put(large, None, bulk=True)
+    frames = [writer.frame([item for item, _ in lanes.take()])]
+    lanes.put((Kind.MESSAGE, 0, b"vote"), None, bulk=False)
+    while lanes:
+        frames.append(writer.frame([item for item, _ in lanes.take()]))
+
+    assert max(map(len, frames)) < PART_BYTES + 100
+    assert list(reader.feed(b"".join(frames))) == [(Kind.MESSAGE, 0, b"vote"), large]
+    with pytest.raises(BadFrame, match="invalid length"):
+        list(FrameReader(key, size - 1).feed(b"".join(frames)))

@@ -6,6 +6,9 @@ for each its kind, its number and its payload. The number joins a response to it
 items have the number 0. The key of the MAC belongs to one direction of one connection, and the MAC
 covers an implicit frame counter: frames cannot be forged, repeated, dropped or reordered.
 
+A very large bulk item takes several frames, so that no turn has to hash and copy all of it. Its
+payload comes as `PART` items, and the item itself follows the last one in the same frame.
+
 Invariants: a reader returns nothing after a bad frame or item. Items of a lane keep their order,
 and control items precede bulk items.
 """
@@ -30,6 +33,9 @@ WRITE_HIGH_BYTES = 256 * 1024
 overtake bulk items. Also the size at which a frame takes no more items."""
 
 WRITE_LOW_BYTES = 64 * 1024
+
+PART_BYTES = 1 << 20
+"""Size of the parts of a larger bulk item."""
 
 
 class PeerUnavailable(Exception):
@@ -118,12 +124,13 @@ class Kind(IntEnum):
     REJECTION = 4
     PING = 5
     PONG = 6
+    PART = 7
 
 
 Item = tuple[int, int, bytes]
 """Kind, number and payload."""
 
-_KINDS = frozenset(map(int, Kind))
+_KINDS = frozenset(map(int, Kind)) - {Kind.PART}
 _encode = msgspec.msgpack.Encoder().encode
 _items = msgspec.msgpack.Decoder(list[Item])
 
@@ -167,6 +174,7 @@ class FrameReader:
         self._buffer = bytearray()
         self._wanted = HEADER_BYTES
         """Size that the buffer needs for its first frame."""
+        self._parts: list[bytes] = []
 
     @property
     def is_partial(self) -> bool:
@@ -200,6 +208,8 @@ class FrameReader:
                 items = _items.decode(view[body : body + length])
             except msgspec.MsgspecError as error:
                 raise BadFrame(f"not a list of items: {error}") from None
+            if items and items[0][0] == Kind.PART:
+                items = self._joined(items)
             for item in items:
                 if item[0] not in _KINDS:
                     raise BadFrame(f"unknown kind {item[0]}")
@@ -208,6 +218,16 @@ class FrameReader:
                 yield item
             at = body + length
         self._buffer += view[at:]
+
+    def _joined(self, items: list[Item]) -> list[Item]:
+        """Take a frame that begins with a part. Returns the whole item after its last part."""
+        self._parts.append(items[0][2])
+        if (size := sum(map(len, self._parts))) > self._payload_bytes_max or not items[0][2]:
+            raise BadFrame(f"invalid length of {size} bytes")
+        if len(items) == 1:
+            return []
+        parts, self._parts = self._parts, []
+        return [(*items[1][:2], b"".join(parts))]
 
 
 class PendingRequest:
@@ -236,6 +256,8 @@ class Lanes:
         self._control: deque[Outgoing] = deque()
         self._bulk: deque[Outgoing] = deque()
         self._free = bytes_max
+        self._begun: tuple[Item, int] | None = None
+        """The bulk item that is being sent in parts, and the offset of its next part."""
 
     def put(self, item: Item, pending: PendingRequest | None, bulk: bool) -> bool:
         """Queue an item. Returns whether there was room."""
@@ -247,20 +269,35 @@ class Lanes:
         return True
 
     def take(self) -> list[Outgoing]:
-        """Remove the items of the next frame: several control items, or one bulk item."""
+        """Remove the items of the next frame: several control items, or one bulk item or a part
+        of it."""
         taken: list[Outgoing] = []
         size = 0
         while self._control and size < WRITE_HIGH_BYTES:
             taken.append(self._control.popleft())
             size += _charge(taken[-1][0])
-        if not taken and self._bulk:
-            taken.append(self._bulk.popleft())
-            size = _charge(taken[-1][0])
         self._free += size
-        return taken
+        return taken or self._take_bulk()
+
+    def _take_bulk(self) -> list[Outgoing]:
+        pending = None
+        if self._begun is None:
+            if not self._bulk:
+                return []
+            item, pending = self._bulk.popleft()
+            self._free += _charge(item)
+            if len(item[2]) <= PART_BYTES or (pending is not None and pending.response.done()):
+                return [(item, pending)]
+            self._begun = item, 0
+        item, start = self._begun
+        (kind, number, payload), end = item, start + PART_BYTES
+        # A request counts as written from its first part on, and the others always follow.
+        part: Outgoing = (Kind.PART, 0, payload[start:end]), pending
+        self._begun = (item, end) if end < len(payload) else None
+        return [part] if self._begun else [part, ((kind, number, b""), None)]
 
     def __bool__(self) -> bool:
-        return bool(self._control or self._bulk)
+        return bool(self._control or self._bulk or self._begun)
 
 
 def _charge(item: Item) -> int:
