@@ -251,7 +251,15 @@ class LargestRun(ClusterRun):
             status, is_refused = 503, True
         if status not in route.statuses and not (may_refuse and is_refused):
             row.problems.append(f"{status} {last[:200].decode(errors='replace')}")
+        if status == 500:
+            row.problems += self._logged_errors()
         return str(status)
+
+    def _logged_errors(self) -> list[str]:
+        """The lines of the nodes' logs that have a traceback. The logs are deleted after a run."""
+        logs = [one.folder / f"{one.name}.log" for one in self.machines]
+        lines = [line for log in logs for line in log.read_text(errors="replace").splitlines()]
+        return [line for line in lines if "Traceback" in line]
 
 
 class _Probe:
