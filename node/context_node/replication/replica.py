@@ -24,6 +24,7 @@ from context_node.contexts.api.results import CommandResult
 from context_node.contexts.api.views import Totals
 from context_node.contexts.apply.long_windows import (
     WindowCommand,
+    has_large_preamble,
     has_long_history,
     has_long_window,
 )
@@ -245,14 +246,17 @@ class Replica:
 
     def propose(self, command: Command) -> Awaitable[CommandResult]:
         """Propose a command. Its result arrives once the entry is durable, committed and applied
-        (H3). A command for a long window first waits until the node's earlier ones are applied:
-        in the log, all later requests of its shard would wait with it.
+        (H3). A command for a long window, or with a large preamble, first waits until the node's
+        earlier ones are applied: in the log, all later requests of its shard would wait with it.
 
         Raises `Overloaded` if too many writes are pending, `StorageLimitExceeded` if the command
         does not fit into the room of this task's request, and `Unavailable` if it does not fit
         on the disk or this replica does not lead.
         """
-        if self._pace is not None and isinstance(command, WindowCommand) and self._is_long(command):
+        if self._pace is not None and (
+            has_large_preamble(command)
+            or (isinstance(command, WindowCommand) and self._is_long(command))
+        ):
             return self._propose_in_turn(command, self._pace.proposing)
         return self._propose(command)
 

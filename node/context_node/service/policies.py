@@ -202,11 +202,8 @@ class NamedPolicies(Operations):
         async def attempt() -> None:
             present = replica.machine.policies.get(record.name)
             command = await counted_copy(record, present.sizes if present else (), self.now_ms())
-            try:
-                proposal = replica.propose(command)
-            except NotShardLeader:
-                return  # the shard's next leader copies it
-            accepted(await proposal)
+            with suppress(NotShardLeader):  # The shard's next leader copies it.
+                accepted(await replica.propose(command))
 
         await Proposer().repeat(record.name, attempt)
 

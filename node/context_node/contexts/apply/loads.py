@@ -295,7 +295,7 @@ def restore_policies(state: ShardState, command: RestorePolicies) -> CommandResu
         present = state.policies.get(record.name)
         merged = record if present is None else _merged(present.record, record)
         state.policies[record.name] = parse_policy(merged)
-        state.changes.policies.add(record.name)
+        state.changes.touch_policy(merged)
     return Done()
 
 

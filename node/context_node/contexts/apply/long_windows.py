@@ -1,4 +1,5 @@
-"""Finds the commands that would hold the event loop, because they work on a long window (S1)."""
+"""Finds the commands that would hold the event loop, because they work on a long window or carry a
+large preamble (S1)."""
 
 from collections.abc import Sequence
 
@@ -6,11 +7,14 @@ from context_node.contexts.apply.late_answers import unread_question
 from context_node.contexts.compaction.plan import free_tokens
 from context_node.contexts.shard.commands import (
     AppendMessages,
+    Command,
+    CopyPolicy,
     EraseMessage,
     FinishLoad,
     GrowMessage,
     PinMessage,
     PutConfig,
+    PutPolicyCommand,
     RebuildWindow,
     ReportUsage,
     RewriteWindow,
@@ -45,6 +49,17 @@ WindowCommand = (
 
 LONG_PARTS = 4
 """Number of entries above which a load counts as long, by its size."""
+
+LARGE_PREAMBLE_BYTES = 128 << 10
+
+
+def has_large_preamble(command: Command) -> bool:
+    """Whether the command sets instructions and tools above `LARGE_PREAMBLE_BYTES`."""
+    if type(command) is CopyPolicy or type(command) is PutPolicyCommand:
+        return command.record.size_bytes > LARGE_PREAMBLE_BYTES
+    if type(command) is not PutConfig or (change := command.preamble) is None:
+        return False
+    return len(change.instructions or b"") + len(change.tools or b"") > LARGE_PREAMBLE_BYTES
 
 
 def has_long_history(meta: ContextMeta) -> bool:

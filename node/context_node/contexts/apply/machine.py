@@ -364,7 +364,7 @@ class Machine(ShardState):
 
     def _copy_policy(self, command: CopyPolicy) -> CommandResult:
         if copy_policy(self.policies, command.record, command.sizes):
-            self.changes.policies.add(command.record.name)
+            self.changes.touch_policy(command.record)
         return Done()
 
     def _put_policy(self, command: PutPolicyCommand) -> CommandResult:
@@ -374,14 +374,14 @@ class Machine(ShardState):
         if policy is present:
             return Put(False, generation, generation)
         self.policies[policy.record.name] = policy
-        self.changes.policies.add(policy.record.name)
+        self.changes.touch_policy(policy.record)
         return Put(present is None or present.record.deleted, generation, generation)
 
     def _delete_policy(self, command: DeletePolicyCommand) -> CommandResult:
         self.policies[command.name] = deleted_policy(
             self.policies.get(command.name), command.name, self.clock_ms
         )
-        self.changes.policies.add(command.name)
+        self.changes.touch_policy(self.policies[command.name].record)
         return Done()
 
 

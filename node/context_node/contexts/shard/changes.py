@@ -24,6 +24,7 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.shard.file_state import FileChanges
 from context_node.contexts.shard.loads import RowBatch
+from context_node.contexts.shard.policies import PolicyRecord
 from context_node.contexts.window.ranges import Range
 
 Row = TypeVar("Row")
@@ -125,6 +126,12 @@ class Changes:
     def touch(self, context: Context) -> None:
         """Note that the context's record changed."""
         self.contexts[context.id] = context
+
+    def touch_policy(self, record: PolicyRecord) -> None:
+        """Note that a policy changed. A flush writes all of it."""
+        if record.name not in self.policies:
+            self.policies.add(record.name)
+            self.pending_bytes += record.size_bytes
 
     def add_message(self, context: Context, row: MessageRow) -> None:
         """Store the context's newest message."""

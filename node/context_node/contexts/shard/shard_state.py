@@ -179,13 +179,13 @@ class ShardState:
         tokenizer in the new one."""
         if new is not None and new in self.policies and tokenizer not in self.policies[new].sizes:
             self.policies[new].sizes[tokenizer] = Sizes()  # it has no preamble: `checked_preamble`
-            self.changes.policies.add(new)
+            self.changes.touch_policy(self.policies[new].record)
         if old == new:
             return
         for name, step in ((old, -1), (new, 1)):
             if name is not None and name in self.policies:
                 self.policies[name].users += step
-                self.changes.policies.add(name)
+                self.changes.touch_policy(self.policies[name].record)
 
     def preamble(self, config: Config, own: Preamble) -> Preamble:
         """The instructions and tools that a model gets: a context's `own`, else its policy's."""

@@ -41,7 +41,7 @@ SPARE_SHARE = 1 / 32
 SMALL_BYTES = 64 << 10
 """Neither a shrink nor a checkpoint is worth less than this."""
 
-LONG_FLUSH_BYTES, PAUSE_S = 1 << 20, 0.005
+LONG_FLUSH_BYTES, PAUSE_S = 256 << 10, 0.005
 """Size of a flush after which the round pauses, and the length of that pause."""
 
 INDEXED_BYTES = 512 << 10
@@ -224,17 +224,18 @@ class Maintenance:
                 self.dirty_bytes -= sizes[position]
                 await self.flush(replica)
                 self._watch_log()
-                # A flush blocks the event loop, so let requests run before the next one.
-                # A request takes several turns, so after a long flush they get some time.
-                await asyncio.sleep(PAUSE_S if sizes[position] > LONG_FLUSH_BYTES else 0)
 
     async def flush(self, replica: Replica) -> None:
         """Write a replica's changes to its database, unless it has stopped."""
         async with replica.storing:
             await replica.prepare_flush(self._watch_log)  # Writes go on between the slices.
+            is_long = replica.machine.changes.pending_bytes > LONG_FLUSH_BYTES
             if replica.failure is None and replica.has_changes:
                 self.flushes += 1
                 replica.flush()
+        # A flush blocks the event loop, so let requests run before the next one. A request takes
+        # several turns, so after a long flush they get some time.
+        await asyncio.sleep(PAUSE_S if is_long else 0)
 
     async def _checkpoint_due(self) -> None:
         waiting = {
