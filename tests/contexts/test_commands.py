@@ -235,7 +235,7 @@ GOLDEN: list[tuple[Command, str]] = [
         "0172919201c40177c0909097a16380000000c090",
     ),
     (EndRestore(1, "b", 2, True), "95ac6261636b75702d656e642f3101a16202c3"),
-    (RestorePolicies(1, "b", []), "94b16261636b75702d706f6c69636965732f3101a16290"),
+    (RestorePolicies(1, "b", [], True), "95b16261636b75702d706f6c69636965732f3101a16290c3"),
     (StoreChunk(1, b"u", "c", b"d", 2, 3, b"x"), "98a76368756e6b2f3101c40175a163c401640203c40178"),
     (EndUpload(1, b"u", "c"), "94ac75706c6f61642d656e642f3101c40175a163"),
     (MoveFile(1, b"d", "n"), "94ab66696c652d6d6f76652f3101c40164a16e"),

@@ -287,10 +287,11 @@ def _other_restore(backup: str) -> Unprocessable:
 
 
 def restore_policies(state: ShardState, command: RestorePolicies) -> CommandResult:
-    """In the system group: add the policies of a backup, once."""
+    """In the system group: add policies of a backup. Adding one again changes nothing."""
     if state.restore.backup == command.backup:
         return Done()
-    state.restore = RestoreProgress(command.backup)
+    if command.is_last:
+        state.restore = RestoreProgress(command.backup)
     for record in command.records:
         present = state.policies.get(record.name)
         merged = record if present is None else _merged(present.record, record)

@@ -458,11 +458,12 @@ class CopyPolicy(msgspec.Struct, frozen=True, array_like=True, tag="policy-copy/
 
 
 class RestorePolicies(msgspec.Struct, frozen=True, array_like=True, tag="backup-policies/1"):
-    """In the system group: add the policies of a backup, unless they were added before."""
+    """In the system group: add some policies of a backup, unless its last were added before."""
 
     at_ms: int
     backup: str
     records: list[PolicyRecord]
+    is_last: bool
 
 
 class Compare(msgspec.Struct, frozen=True, array_like=True, tag="compare/1"):

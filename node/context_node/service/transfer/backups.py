@@ -9,7 +9,7 @@ Every step may be repeated.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -31,6 +31,7 @@ from context_node.contexts.api.errors import (
     accepted,
 )
 from context_node.contexts.apply.loads import check_can_restore, has_same_settings, is_restoring
+from context_node.contexts.apply.long_windows import LARGE_PREAMBLE_BYTES
 from context_node.contexts.shard.audit import Actor, AuditEvent, RestoreEvents
 from context_node.contexts.shard.clock_resets import SKEW_MS
 from context_node.contexts.shard.cluster_state import BackupRecord, NoteBackup
@@ -90,6 +91,7 @@ class Backups(Operations):
     cluster_id: Callable[[], str]
     now_ms: Callable[[], int]
     _page_turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _restoring_policies: asyncio.Lock = field(default_factory=asyncio.Lock)
     _next_page_at_s: float = 0.0
 
     async def backup_origin(self) -> Origin:
@@ -330,9 +332,12 @@ class Backups(Operations):
         system = self.shards.replica(SYSTEM_SHARD)
         await system.read_barrier()
         policies = system.machine.policies
-        if system.machine.restore.backup != backup:
-            check_total_size(system, [one for one in records if one.name not in policies])
-            accepted(await system.propose(RestorePolicies(self.now_ms(), backup, records)))
+        async with self._restoring_policies:
+            if system.machine.restore.backup != backup:
+                check_total_size(system, [one for one in records if one.name not in policies])
+                for some, is_last in _in_entries(records):
+                    command = RestorePolicies(self.now_ms(), backup, some, is_last)
+                    accepted(await system.propose(command))
         if any(record.name not in policies for record in records):
             raise Unprocessable("The restore of this backup began with other policies.")
         return [
@@ -359,6 +364,17 @@ class Backups(Operations):
             shards = range(first, min(first + SHARDS_AT_ONCE, self.shards.count))
             results += await gather_all(map(call, shards))
         return results
+
+
+def _in_entries(records: list[PolicyRecord]) -> Iterator[tuple[list[PolicyRecord], bool]]:
+    """The policies for each log entry, and whether it is the last."""
+    start = size_bytes = 0
+    for end, record in enumerate(records, 1):
+        size_bytes += record.size_bytes
+        if size_bytes > LARGE_PREAMBLE_BYTES:
+            yield records[start:end], False
+            start, size_bytes = end, 0
+    yield records[start:], True
 
 
 def _time_if_ahead(backup: str, now_ms: int) -> int:
