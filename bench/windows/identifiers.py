@@ -4,6 +4,9 @@ Replays conversations in OpenAI's format through the state machine, with the tok
 A step is a message of the model with tool calls. It counts if a string among its arguments stands
 in an earlier message other than the system prompt, and it is served if the window before it has all
 those strings. That is no measure of correct answers. Exits with 1 if a goal is missed.
+
+With a folder of coding runs as DATA (see `coding_runs.py`), a step is a shell command, and its
+strings are the paths and the names of code in it.
 """
 
 import argparse
@@ -18,6 +21,7 @@ import msgspec
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
+from coding_runs import read_runs
 from context_node.config.settings import HttpLimits
 from context_node.contexts.apply.machine import Machine
 from context_node.contexts.compaction.plan import Strategy
@@ -40,7 +44,13 @@ from support.formats.datasets import read_conversations, tau_bench
 Message = dict[str, Any]
 
 GOALS = {2_000: 0.85, 4_000: 0.99}
+CODING_GOALS = {8_000: 0.97}
 """For the policy `agent`, by budget."""
+
+COMMAND = re.compile(r"```bash\n(.*?)```", re.DOTALL)
+PATH_OR_NAME = re.compile(
+    r"[\w./-]+/[\w./-]*\w|\b\w+\.py\b|\b\w*[a-zA-Z0-9]_[a-zA-Z0-9]\w*|\b\w*[a-z][A-Z]\w*", re.ASCII
+)
 
 POLICIES: tuple[tuple[str, dict[str, Any]], ...] = (
     ("last_n", {}),
@@ -65,12 +75,18 @@ class Score(NamedTuple):
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n\n")[0])
-    parser.add_argument("--data", type=Path, help="JSON Lines with `messages`")
-    parser.add_argument("--budgets", type=int, nargs="+", default=tuple(GOALS))
-    parser.add_argument("--conversations", type=int, help="only so many; by default all")
+    parser.add_argument("--data", type=Path, help="JSON Lines with `messages`, or coding runs")
+    parser.add_argument("--budgets", type=int, nargs="+")
+    parser.add_argument(
+        "--conversations", type=int, help="only so many; by default all, or 100 runs"
+    )
     arguments = parser.parse_args()
-    found = read_conversations(arguments.data or tau_bench())[: arguments.conversations]
-    histories = [each["messages"] for each in found]
+    if arguments.data and arguments.data.is_dir():
+        histories, goals = read_runs(arguments.data, arguments.conversations or 100), CODING_GOALS
+    else:
+        found = read_conversations(arguments.data or tau_bench())[: arguments.conversations]
+        histories, goals = [each["messages"] for each in found], GOALS
+    arguments.budgets = arguments.budgets or tuple(goals)
     needs = [needed_values(history) for history in histories]
     if not any(needs):
         sys.exit("No tool call in these conversations has an argument from an earlier message.")
@@ -87,9 +103,9 @@ def main() -> None:
         cells = [scores[name, budget] for budget in arguments.budgets]
         print(f"{name:32}", *[f"{each.served:9.1%} ({each.cached:5.1%})" for each in cells])
     print_savings(histories, prepared)
-    missed = [at for at in arguments.budgets if scores["agent", at].served < GOALS.get(at, 0)]
+    missed = [at for at in arguments.budgets if scores["agent", at].served < goals.get(at, 0)]
     if missed:
-        sys.exit(f"The policy agent misses its goal at {missed} tokens; the goals are {GOALS}.")
+        sys.exit(f"The policy agent misses its goal at {missed} tokens; the goals are {goals}.")
 
 
 def needed_values(history: Sequence[Message]) -> dict[int, set[str]]:
@@ -97,7 +113,9 @@ def needed_values(history: Sequence[Message]) -> dict[int, set[str]]:
     needs, earlier = {}, ""
     for position, message in enumerate(history):
         calls = [call["function"]["arguments"] for call in message.get("tool_calls") or ()]
-        values = {each for each in strings(calls) if len(each) >= ARGUMENT_CHARS_MIN}
+        commands = COMMAND.findall(message.get("content") or "") * (message["role"] == "assistant")
+        used = [*strings(calls), *PATH_OR_NAME.findall(" ".join(commands))]
+        values = {each for each in used if len(each) >= ARGUMENT_CHARS_MIN}
         if known := {value for value in values if has_word(earlier, value)}:
             needs[position] = known
         if message["role"] not in ("system", "developer"):

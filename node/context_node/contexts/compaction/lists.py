@@ -151,14 +151,13 @@ def _ranked(old: Sequence[ListEntry], lost: Sequence[Item]) -> list[ListEntry]:
             if part["type"] == "text" and item.role == "assistant":
                 mentioned.update(found.value for found in in_text(part["text"]))
             for at, (found, weight) in enumerate(_weighed(find_identifiers(part, item.role))):
-                fresh[found.value] = max(fresh[found.value], weight)
+                fresh[found.value] += weight
                 known = entries.get(found.value)
                 if known is None or (found.is_named and weight >= known.weight):
                     # A name from JSON says more than the kind that a text gives.
                     named = *found[:2], *found_costs(found, at, counted), weight * found.is_named
                     entries[found.value] = ListEntry(item.seq, *named)
-    for value, weight in fresh.items():
-        weights[value] = max(weights[value], weight)
+    weights.update(fresh)
     for value in mentioned & entries.keys():
         # What a model only wrote may be invented. But it shows which known values matter.
         weights[value] = max(weights[value], WEIGHT_UNIT * CHOSEN_FACTOR * 4)

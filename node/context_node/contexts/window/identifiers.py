@@ -4,7 +4,8 @@
     # [Found(key="id", value="A-1042", ...)]
 
 An identifier is a value that a model must repeat exactly and cannot derive: an id, a code, a path,
-a URL, an e-mail address, a date. Short values in JSON, such as a name or a status, rank below them.
+a URL, an e-mail address, a date, a name in code. Short values in JSON, such as a name or a status,
+rank below them.
 
 Invariants: all patterns are ASCII, so the result does not depend on the version of Unicode; a value
 has no line break and no markup, and at most three words; the time for a part is bounded.
@@ -29,7 +30,7 @@ from context_node.messages.parts import (
     stored_output,
 )
 
-VALUE_CHARS_MAX = 200
+VALUE_CHARS_MAX, NAME_CHARS_MAX = 200, 64
 TEXT_CHARS_MAX = 16_384
 """Of a longer text only the beginning and the end are searched."""
 JSON_CHARS_MAX = 131_072
@@ -43,8 +44,8 @@ FOUND_MAX = 400
 """Maximum number of identifiers that one part gives."""
 
 EXACT, CODE, WORD = 8, 4, 2
-"""The strength of a value: an id, a path or an address; a date, a number or a code of letters; any
-other short value."""
+"""The strength of a value: an id, a path or an address; a date, a number, a code of letters or a
+name in code; any other short value."""
 
 
 class Found(NamedTuple):
@@ -77,6 +78,12 @@ _IN_TEXT = re.compile(
 _QUANTITY = re.compile(r"\d+(?:[.:]\d+)?(?:-?[a-z]+|[KMGT]i?B|[AP]M)?|\d\d:\d\d:\d\d", re.ASCII)
 _NUMBER = re.compile(r"\d{4,}", re.ASCII)
 _CAPITALS = re.compile(r"[A-Z]{3,}(?:[_-][A-Z]+)*")
+_NAME = re.compile(
+    r"(?<![\w\\])(?:_*[A-Za-z][A-Za-z0-9]*+(?>_++[A-Za-z0-9]++)++_*+|_*[A-Za-z][a-z0-9]++[A-Z]\w++)",
+    re.ASCII,
+)
+"""In snake case or in camel case."""
+_FENCE = re.compile("```|~~~")
 _DIGIT = re.compile(r"[0-9]")
 _DIGITS = re.compile(r"[0-9].*[0-9].*[0-9]")
 _LETTER = r"[^\x00-\x2b\x2c\x3b-\x3f\x5b-\x5e\x60\x7b-\xa0\u2000-\u206f]"
@@ -92,7 +99,7 @@ _VAGUE_KEYS = frozenset({"id", "name", "number", "code", "key", "value"})
 
 
 def find_identifiers(part: Mapping[str, Any], role: str) -> list[Found]:
-    """The identifiers in a call, a result or a user's text, each once and in order."""
+    """The identifiers in a call, a result, a user's text or a model's code, each once."""
     found: dict[Found, None] = {}
     for each in _in_part(part, role):
         found[each] = None
@@ -121,6 +128,8 @@ def _in_part(part: Mapping[str, Any], role: str) -> Iterator[Found]:
     kind = part_kind(part)
     if kind == TEXT and role in ("user", "tool"):
         yield from in_text(part["text"])
+    elif kind == TEXT and role == "assistant":  # Some agents write their commands so.
+        yield from in_text(" ".join(_FENCE.split(part["text"][: 2 * TEXT_CHARS_MAX])[1::2]))
     if kind in (CALL, CALL_AND_RESULT):
         yield from _in_json(part.get("input"))
     if kind in (RESULT, CALL_AND_RESULT):
@@ -134,11 +143,16 @@ def in_text(text: str) -> Iterator[Found]:
         # Without the two words that the cut may have split.
         half = TEXT_CHARS_MAX // 2
         text = f"{text[:half].rpartition(' ')[0]} {text[-half:].partition(' ')[2]}"
+    taken: set[str] = set()
     for match in _IN_TEXT.finditer(text):
         value, kind = match[0], match.lastgroup or ""
         strength = _id_strength(value) if kind == "id" else CODE if kind == "date" else EXACT
         if strength and len(value) <= VALUE_CHARS_MAX and SIGN not in value:
             yield Found(kind, value, strength, False)
+            taken.update([value] if kind == "id" else re.split("[/.]", value))
+    for value in dict.fromkeys(_NAME.findall(text)):
+        if value not in taken and len(value) <= NAME_CHARS_MAX and SIGN not in value:
+            yield Found("name", value, CODE, False)
 
 
 def _id_strength(word: str) -> int:
