@@ -6,7 +6,7 @@
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Literal, final
+from typing import Literal, Self, final
 
 from context_node.raft import (
     CommittedEntry,
@@ -430,13 +430,33 @@ def hash_words(words: Iterable[str]) -> tuple[int, bytes]:
     """The number of words, and their different hashes: ascending, 4 bytes each. The hashes of words
     with the same first letters are neighbours."""
 
-def hash_range(term: str) -> tuple[int, int]:
-    """The least and the greatest hash of the words that match a term: a word, or three or more
-    letters and `*`. Other words may have such hashes too."""
+@final
+class WordMatches:
+    """The messages that have the `terms` of a query: at most 255 words, or three or more letters
+    and `*`. Other words may have their hashes too. Of the messages with one term it counts all, and
+    keeps the first `kept_max`."""
 
-def find_ranges(hashes: bytes, ranges: bytes) -> list[tuple[int, int, int]]:
-    """For each of the `ranges` that has some of the ascending `hashes`: its position, and theirs as
-    [start, stop). A range is the two numbers of `hash_range`, in 4 bytes each."""
+    def __new__(cls, terms: Sequence[str], kept_max: int) -> Self: ...
+    def add(
+        self,
+        rows: Sequence[tuple[int, int, bytes | None]],
+        blocks: Sequence[tuple[int, bytes, bytes, bytes, bytes]] = ...,
+        spans: Sequence[tuple[int, int]] = ...,
+    ) -> list[int]:
+        """Search rows of `search_words`, and the messages of `search_blocks` whose row ids are in
+        `spans`; higher row ids first. Returns the ids of the rows without their hashes. Raises
+        `ValueError` for a damaged block."""
+
+    def counts(self) -> list[int]:
+        """For each term, the number of messages that have it."""
+
+    def best(
+        self, weights: Sequence[float], ordinals: Sequence[int], per_context: int, count: int
+    ) -> list[tuple[int, int, bytes, float]]:
+        """The `count` messages with the highest sums of the `weights` of their terms, as (row id,
+        number of words, positions of the terms, sum). Those after a context's best `per_context`
+        come last. Ties go to the first of the `ordinals`, then to the newer message. It releases
+        the interpreter's lock."""
 
 def change_block(
     hashes: bytes, ends: bytes, offsets: bytes, removed: bytes, added: Sequence[tuple[int, bytes]]

@@ -20,12 +20,14 @@ from context_node.contexts.shard.commands import (
     AppendMessages,
     Archived,
     BeginRun,
+    BeginWithdrawal,
     Command,
     Compare,
     CopyPolicy,
     CountCuts,
     Defaults,
     DeletePolicyCommand,
+    EndWithdrawals,
     EraseMessage,
     FailRun,
     FinishLoad,
@@ -51,10 +53,12 @@ from context_node.contexts.shard.commands import (
     RestorePolicies,
     RewriteWindow,
     Rules,
+    ShareContext,
     StoredMessage,
     SwitchBranch,
     Tombstone,
     UseArchive,
+    WithdrawQuotes,
     decode_command,
     encode_command,
 )
@@ -70,6 +74,7 @@ from context_node.contexts.shard.loads import (
 )
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
+from context_node.contexts.shard.sharing import RecallScope
 from context_node.contexts.window.items import Info, info_decoder, info_encoder
 from context_node.contexts.window.preambles import Sizes
 from context_node.messages.parts import CALL, TEXT, PartInfo
@@ -94,9 +99,9 @@ GOLDEN: list[tuple[Command, str]] = [
             "c", 1, RULES, (PREPARED,), True, 2, 3, Defaults(4, 0.5, 0.25, "t", "p"), KEY
         ),
         "9fa8617070656e642f31a163019401020304919da475736572c40d22726f6c65223a2275736572220991"
-        "9e00a47465787405a0a0c2c200c29000c0c400c400c41064646464646464646464646464646464a16dc3"
-        "08c390c000c2c302039804cb3fe0000000000000cb3fd0000000000000a174a170a0a00092a16bc4106b"
-        "6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b90c0c0c0c0",
+        "9f00a47465787405a0a0c2c200c29000c0c400c400c0c41064646464646464646464646464646464a16d"
+        "c308c390c000c2c302039804cb3fe0000000000000cb3fd0000000000000a174a170a0a00092a16bc410"
+        "6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b90c0c0c0c0",
     ),
     (
         PutConfig(
@@ -133,13 +138,13 @@ GOLDEN: list[tuple[Command, str]] = [
     ),
     (
         GrowMessage("c", 1, RULES, 2, 3, PREPARED, (b"a", (4, 5)), b"d", True),
-        "9ca667726f772f31a16301940102030402039da475736572c40d22726f6c65223a22757365722209919e"
-        "00a47465787405a0a0c2c200c29000c0c400c400c41064646464646464646464646464646464a16dc308"
-        "c390c000c292c40161920405c40164c390c0",
+        "9ca667726f772f31a16301940102030402039da475736572c40d22726f6c65223a22757365722209919f"
+        "00a47465787405a0a0c2c200c29000c0c400c400c0c41064646464646464646464646464646464a16dc3"
+        "08c390c000c292c40161920405c40164c390c0",
     ),
     (
         CountCuts("c", 1, RULES, 2, 3, PREPARED.parts),
-        "97a6637574732f31a1630194010203040203919e00a47465787405a0a0c2c200c29000c0c400c400",
+        "97a6637574732f31a1630194010203040203919f00a47465787405a0a0c2c200c29000c0c400c400c0",
     ),
     (Tombstone("c", 1, RULES), ("94ab746f6d6273746f6e652f31a163019401020304")),
     (Purge("c", 1, RULES), ("98a770757267652f31a16301940102030495a0a0a0a0a772657175657374c0c2c2")),
@@ -163,8 +168,8 @@ GOLDEN: list[tuple[Command, str]] = [
         RewriteWindow("c", 1, RULES, (PREPARED,), (1, 2), 3, 4, KEY),
         (
             "9ba9726577726974652f31a163019401020304919da475736572c40d22726f6c65223a22757365722209"
-            "919e00a47465787405a0a0c2c200c29000c0c400c400c41064646464646464646464646464646464a16d"
-            "c308c390c000c2920102030492a16bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6bc2c0"
+            "919f00a47465787405a0a0c2c200c29000c0c400c400c0c41064646464646464646464646464646464a1"
+            "6dc308c390c000c2920102030492a16bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6bc2c0"
         ),
     ),
     (
@@ -250,6 +255,13 @@ GOLDEN: list[tuple[Command, str]] = [
         HideCopies(1, Original("c", b"a", 2), None),
         "94ad686964652d636f706965732f310193a163c4016102c0",
     ),
+    (
+        ShareContext("c", 1, RULES, RecallScope("t:", "k", "v")),
+        "95a773686172652f31a16301940102030493a2743aa16ba176",
+    ),
+    (BeginWithdrawal(1), "92b27769746864726177616c2d626567696e2f3101"),
+    (WithdrawQuotes("c", 1, RULES, ("d",)), "95aa77697468647261772f31a16301940102030491a164"),
+    (EndWithdrawals(1, (2,)), "93b07769746864726177616c2d656e642f31019102"),
     (Compare(1, "m"), "93a9636f6d706172652f3101a16d"),
     (MarkNode(1, 2, 3, True, False, True), "97ab6e6f64652d6d61726b2f31010203c3c2c3"),
     (SetReplication(1, 2, 3), "94b17265706c69636174696f6e2d7365742f31010203"),
@@ -273,8 +285,8 @@ def test_every_type_of_command_has_golden_bytes() -> None:
 def test_the_bytes_of_an_info_never_change() -> None:
     info = Info("assistant", 9, (PartInfo(CALL, "tool_call", 5, "a", "search"),), 3)
     expected = (
-        "98a9617373697374616e7409919e02a9746f6f6c5f63616c6c05a161a6736561726368c2c200c29000c0"
-        "c400c40003c2900000"
+        "98a9617373697374616e7409919f02a9746f6f6c5f63616c6c05a161a6736561726368c2c200c29000c0"
+        "c400c400c003c2900000"
     )
     assert info_encoder.encode(info).hex() == expected
     assert info_decoder.decode(bytes.fromhex(expected)) == info

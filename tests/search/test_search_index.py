@@ -1,13 +1,13 @@
 """The search index of a state database, compared with a dictionary of its messages."""
 
 import json
-from collections import defaultdict
 from contextlib import closing
 from pathlib import Path
 from random import Random
 
 import pytest
 
+from context_node._native import WordMatches
 from context_node.contexts.shard.context import SEQ_BITS, rowid
 from context_node.search.words import stems
 from context_node.storage.state.rows import StateChanges
@@ -15,7 +15,6 @@ from context_node.storage.state.search_index import (
     BLOCK_ROWS,
     BLOCK_WORDS_MAX,
     ROWS_PER_STEP,
-    Wanted,
 )
 from context_node.storage.state.state_store import StateStore
 
@@ -27,11 +26,15 @@ def body(words: list[str]) -> bytes:
 
 
 def found(store: StateStore, words: list[str], first: int, last: int) -> dict[str, list[int]]:
-    rows = defaultdict(list)
-    for matches in store.search.matches(Wanted(words), first, last):
-        for word, row_ids in matches:
-            rows[word] += row_ids
-    return {word: sorted(rows[word]) for word in words}
+    if len(words) > 255:
+        return found(store, words[:255], first, last) | found(store, words[255:], first, last)
+    matches = WordMatches(words, ROWS_PER_STEP)
+    list(store.search.search(matches, [(first, last)]))
+    best = matches.best([1] * len(words), [], ROWS_PER_STEP, ROWS_PER_STEP)
+    return {
+        word: sorted(at for at, _, own, _ in best if position in own)
+        for position, word in enumerate(words)
+    }
 
 
 @pytest.mark.slow

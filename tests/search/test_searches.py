@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from context_node._native import hash_range, hash_words
+from context_node._native import WordMatches, hash_words
 from context_node.admission.scheduler import LARGE_WORK_BYTES
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.api.requests import Append, Fork, PutContext
@@ -87,7 +87,7 @@ async def test_a_large_pending_message_is_not_split_into_words_on_the_event_loop
         await append(node.service, "chat", "a fox", "a red fox " * 4_000)
 
         assert sorted(await seqs(node.service, "chat", "fox")) == [1, 2]
-        assert on_loop == [True, False]
+        assert on_loop == [False, True]
 
 
 async def test_recall_scores_the_neighbours_on_the_branch_and_search_does_not(
@@ -342,8 +342,9 @@ async def test_forms_beginnings_and_names_in_code_are_found_first(
 
 
 async def test_the_same_word_ranks_first_and_a_hash_alone_is_no_match(tmp_path: Path) -> None:
-    low, high = hash_range("transa*")
-    assert low <= hash_range("transit")[0] <= high
+    matches = WordMatches(["transa*"], 1)
+    matches.add([(1, *hash_words(["transit"]))])
+    assert matches.counts() == [1]
     async with running(tmp_path) as node:
         await append(node.service, "chat", "transaction", "transatlantic", "transit")
 

@@ -111,6 +111,7 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
         ("/v1/erasures", {"metadata": {"kind": "chat"}, "dry_run": True}),
         ("/v1/erasures", {"metadata": {"kind": "chat"}}),
     ],
+    "listNotes": [(f"/v1/notes?metadata.kind=chat&prefix={at}", None) for at in ("", "<chat>")],
     "searchContexts": [
         (f"/v1/search?q=secret+hello+question&{query}", None)
         for query in ("", "prefix=acme", "prefix=<chat>", "metadata.kind=chat")

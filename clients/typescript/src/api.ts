@@ -36,7 +36,7 @@ export interface components {
         };
         /**
          * RecallResponse
-         * @description The messages that were recalled for the question, and the size of their block. If there are
+         * @description The messages that were recalled for the question, and the size of their block. If there is
          *         none, `skipped` says why. Only for a key with the scope `read`.
          */
         RecallResponse: {
@@ -49,6 +49,16 @@ export interface components {
              * @enum {string}
              */
             embeddings?: "complete" | "off" | "partial" | "unavailable";
+            /**
+             * @description The ids of the other contexts from which the question got quotes or notes.
+             * @default []
+             */
+            other_contexts: string[];
+            /**
+             * @description Whether some of the scope was not searched, because a shard was slow or unavailable.
+             * @default false
+             */
+            partial: boolean;
         };
         /**
          * WindowResponse
@@ -424,11 +434,17 @@ export interface components {
          *         the default: if the best match outside the window scores more than `ratio` times as much as
          *         the best one in it. By default `tokens` follows the budget, and `ratio` is 1.5, or 1 from a
          *         budget of 8,000 on.
+         *
+         *         With `scope`, a key of the metadata such as `user`, it also searches the other contexts that
+         *         have the same value there. With `notes_tokens`, the first question also gets that user's best
+         *         sentences from those contexts. A context with the metadata `"memory": false` stays out.
          */
         Recall: {
             when?: ("always" | "asked" | "auto") | null;
             tokens?: number | null;
             ratio?: number | null;
+            scope?: string | null;
+            notes_tokens?: number | null;
         };
         /**
          * UsageSum
@@ -681,7 +697,7 @@ export interface components {
          */
         SearchResult: {
             context_id: string;
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            /** @description 0 if the context's title matches. The role is then `title`. */
             seq: number;
             /** @description Higher is better. Only for this one response. */
             score: number;

@@ -17,7 +17,7 @@ import msgspec
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.shard.branches import Lineage
 from context_node.contexts.shard.commands import StoredMessage
-from context_node.contexts.shard.context import Context, IdRow, UnsealedRow
+from context_node.contexts.shard.context import Context, IdRow, UnsealedRow, exported_record
 from context_node.contexts.shard.erasures import ERASED_DIGEST, Erasure, redacted
 from context_node.contexts.window.preambles import encode_preamble
 
@@ -165,7 +165,7 @@ def context_row(
         metadata=meta.metadata,
         created_at_ms=meta.created_at_ms,
         updated_at_ms=meta.updated_at_ms,
-        record=context.record(unsealed),
+        record=exported_record(context.record(unsealed)),
         preamble=encode_preamble(context.preamble) if is_new else None,
         held_revision=max(
             [

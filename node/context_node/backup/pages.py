@@ -26,7 +26,13 @@ from context_node.backup.format import (
     Versions,
 )
 from context_node.contexts.api.patched_metadata import PatchedRow, row_bytes
-from context_node.contexts.shard.context import SEQ_MASK, ContextMeta, read_meta, rowid
+from context_node.contexts.shard.context import (
+    SEQ_MASK,
+    ContextMeta,
+    exported_record,
+    read_meta,
+    rowid,
+)
 from context_node.contexts.shard.file_state import CHUNK_BYTES
 from context_node.storage.state.audit import OWN, RESTORED, NumberedEvent, oldest_first, read_events
 from context_node.storage.state.files import HELD, decode_held
@@ -278,7 +284,7 @@ class _Page:
         )
 
     def _header(self, row: ContextRow, meta: ContextMeta, known: BackupCursor | None) -> Header:
-        header, ordinal = Header(row), row.ordinal
+        header, ordinal = Header(row._replace(record=exported_record(row.record))), row.ordinal
         if meta.rows.preamble_revision != (0 if known is None else known.preamble_revision):
             statement = "SELECT record FROM preambles WHERE ordinal=?"
             header.preamble = self._execute(statement, (ordinal,)).get

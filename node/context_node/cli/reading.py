@@ -412,7 +412,7 @@ def explanation_text(found: dict[str, Any]) -> str:
 
 def result_text(result: dict[str, Any]) -> str:
     """A title line, and the snippet with its matches in bold."""
-    place = f"{result['context_id']}  #{result['seq']}"
+    place = result["context_id"] + (f"  #{result['seq']}" if result["seq"] else "")
     if (snippet := result["snippet"]) is None:
         return f"{place}\n{click.style(NOT_READ, dim=True)}"
     role = click.style(safe(result["role"]), fg=COLOURS.get(result["role"], "magenta"), bold=True)

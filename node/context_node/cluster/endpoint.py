@@ -149,6 +149,10 @@ class Endpoint:
                 )
             await asyncio.sleep(0.005 if named else 0.05)
 
+    def reaches(self, node: int) -> bool:
+        """Whether that is this node, or one to which it has a connection."""
+        return node == self._members.number or self._connections.is_connected(node)
+
     async def _ask_leader(self, shard: int) -> int:
         """The leader of a shard according to another node; 0 if unknown. A node that has just
         joined needs this, as it has no reports yet."""

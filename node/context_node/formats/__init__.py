@@ -23,6 +23,7 @@ from context_node.formats.registry import (
     sent_beside,
     with_metadata,
 )
+from context_node.formats.turns import unknown_members
 from context_node.formats.writer import (
     ProviderWindow,
     Step,
@@ -51,6 +52,7 @@ __all__ = [
     "recognise",
     "sent_beside",
     "trace_history",
+    "unknown_members",
     "with_metadata",
     "write_history",
     "write_window",

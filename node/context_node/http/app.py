@@ -99,6 +99,8 @@ def build_app(
         return (await service.lists.totals([prefix]))[0].bytes
 
     app = web.Application()
+    if keyring is not None:
+        service.tenants.use(keyring.tenant_of)
     app[ENVIRONMENT] = environment = Environment(
         service=service,
         limits=limits,

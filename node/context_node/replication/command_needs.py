@@ -18,9 +18,11 @@ from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.commands import (
     AppendMessages,
     BeginRun,
+    BeginWithdrawal,
     Command,
     Compare,
     CountCuts,
+    EndWithdrawals,
     EraseMessage,
     FailRun,
     FinishLoad,
@@ -36,9 +38,11 @@ from context_node.contexts.shard.commands import (
     ResetClock,
     ResetTimes,
     RewriteWindow,
+    ShareContext,
     SwitchBranch,
     Tombstone,
     UseArchive,
+    WithdrawQuotes,
     returning,
 )
 from context_node.contexts.shard.context import (
@@ -75,6 +79,10 @@ MakesRoom = (
     | CountCuts
     | EndUpload
     | MoveFile
+    | ShareContext
+    | BeginWithdrawal
+    | WithdrawQuotes
+    | EndWithdrawals
 )
 """Commands that a full disk still takes: they let data go, or need almost no space."""
 
@@ -91,11 +99,22 @@ WithoutContext = (
     | ForgetKeys
     | ResetClock
     | HideCopies
+    | BeginWithdrawal
+    | EndWithdrawals
 )
 """Commands that name no context."""
 
 WithoutKey = (
-    Tombstone | Purge | EraseMessage | PinMessage | BeginRun | FailRun | ResetTimes | CountCuts
+    Tombstone
+    | Purge
+    | EraseMessage
+    | PinMessage
+    | BeginRun
+    | FailRun
+    | ResetTimes
+    | CountCuts
+    | ShareContext
+    | WithdrawQuotes
 )
 """Commands for a context that have no idempotency key."""
 
@@ -200,8 +219,11 @@ def found_for(
 
 def may_have_erased_text(command: Command, state: ShardState) -> bool:
     """Whether a command that had no effect may have put erased text into the log again: a retry, a
-    summary that came too late, or a part of a fork that an erasure has cancelled."""
-    if isinstance(command, FinishLoad):
+    summary that came too late, or a part of a fork that an erasure has cancelled. After
+    `BeginWithdrawal`, earlier appends may have such text among their candidates."""
+    if isinstance(command, FinishLoad | BeginWithdrawal):
+        return True
+    if isinstance(command, AppendMessages) and command.recall and command.recall.shared:
         return True
     if isinstance(command, LoadRows):
         return command.part.name.encode() not in state.uploads

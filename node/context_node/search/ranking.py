@@ -107,10 +107,15 @@ def for_window(
 ) -> dict[int, float]:
     """How much each message is worth in a window, also one that only has good neighbours."""
     return {
-        seq: (own.get(seq, 0) + near.get(seq, 0)) / sqrt(max(1, size / SHORT_WORDS))
+        seq: by_length(own.get(seq, 0) + near.get(seq, 0), size)
         for seq in {**own, **near}
         if (size := sizes.get(seq))
     }
+
+
+def by_length(score: float, size: int) -> float:
+    """The worth of a message with this score in a window; see `SHORT_WORDS`."""
+    return score / sqrt(max(1, size / SHORT_WORDS))
 
 
 def for_results(own: Mapping[int, float], branch: Branch) -> dict[int, float]:

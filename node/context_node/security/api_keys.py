@@ -252,6 +252,7 @@ class KeyRing:
         self._filed: Mapping[str, StoredKey] = {}
         self._keys: Mapping[str, StoredKey] = {}
         self._prefixes: set[str] = set()
+        self._prefix_lengths: list[int] = []
         self._cache: dict[str, Identity] = {}
         self._seen: tuple[int, int, int] | None = None
         self._callbacks: list[Callable[[], None]] = []
@@ -300,8 +301,9 @@ class KeyRing:
         return [key.identity for key in {**self._filed, **self._given}.values() if key.active]
 
     def tenant_of(self, context_id: str) -> str:
-        """The longest prefix of an active key with which the id begins; empty if there is none."""
-        beginnings = (context_id[:end] for end in range(len(context_id), 0, -1))
+        """The longest prefix of a key with which the id begins; empty if there is none. A revoked
+        key counts too: its tenant may get a new one."""
+        beginnings = (context_id[:length] for length in self._prefix_lengths)
         return next((one for one in beginnings if one in self._prefixes), "")
 
     def on_change(self, callback: Callable[[], None]) -> None:
@@ -329,7 +331,8 @@ class KeyRing:
         """Use the present derived keys."""
         derived = {key.id: key for key in self._derived()}
         self._keys = {**derived, **self._filed, **self._given}
-        self._prefixes = {key.prefix for key in self._keys.values() if key.active}
+        self._prefixes = {key.prefix for key in self._keys.values()}
+        self._prefix_lengths = sorted(set(map(len, self._prefixes)), reverse=True)
         self._cache.clear()
         for callback in self._callbacks:
             callback()

@@ -45,7 +45,7 @@ from context_node.service.history import Cold, HistoryReader
 from context_node.service.preparation import MessagePreparer
 from context_node.service.privacy.expiry import Expiry
 from context_node.service.routing import OperationRouter
-from context_node.service.search.recalls import RecallCounts, Recaller
+from context_node.service.search.recalls import RecallCounts
 from context_node.service.search.searcher import Searcher
 from context_node.service.service import NodeState, Service, ServiceParts
 from context_node.service.streams.subscriptions import notify_subscriptions
@@ -279,9 +279,8 @@ class Node:
             open_revisions=self.open_revisions,
             runs=self.runs,
             searcher=searcher,
-            recaller=Recaller(
-                searcher, self.histories, preparer, self.recalls, options.recall_timeout_ms / 1000
-            ),
+            recall_counts=self.recalls,
+            recall_timeout_s=options.recall_timeout_ms / 1000,
             router=router,
             rules=options.rules,
             defaults=options.defaults,
@@ -403,6 +402,8 @@ class Node:
             self.tasks.spawn(self.file_mover.run(), "file mover")
         self.tasks.spawn(self.expiry.run(), "expiry")
         self.tasks.spawn(self.service.erasures.keep_finishing(), "erasures")
+        self.tasks.spawn(self.service.withdrawals.keep_finishing(), "withdrawals")
+        self.tasks.spawn(self.service.other_contexts.keep_probing(), "late shards")
         if self.cluster is None:
             with suppress(Overloaded):  # A vocabulary that is too large must not prevent a start.
                 await self.service.policies.reconcile()
@@ -497,7 +498,7 @@ class Node:
         if event.kind == "discarded":
             self._note_purge()
             return
-        if event.kind in ("purged", "message_erased", "erased"):
+        if event.kind in ("purged", "message_erased", "erased") or event.is_withdrawal:
             # Every replica vacuums its files. After an erasure in the archive, the bytes to remove
             # are those of the context's id.
             self._note_purge()

@@ -192,6 +192,10 @@ class OperationRouter:
         replica = self.shards.held(shard_for(context_id, self.shards.count))
         return replica is not None and _has_state(replica) and not _is_partitioned(replica)
 
+    def reaches_leader(self, shard: int) -> bool:
+        """Whether this node knows a leader of the shard, and is connected to it."""
+        return self.endpoint.reaches(self.reports.find_leader(shard))
+
     def leader_name(self, context_id: str) -> str:
         """The name of the node that leads a context's shard, as far as this node knows."""
         shard = shard_for(context_id, self.shards.count)

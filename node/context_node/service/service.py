@@ -15,6 +15,7 @@ from context_node.service.appends.appends import Appends
 from context_node.service.appends.deltas import Deltas, OpenRevisions
 from context_node.service.contexts.clock_resets import ClockResets
 from context_node.service.contexts.compactions import Compactions
+from context_node.service.contexts.withdrawals import Withdrawals
 from context_node.service.contexts.writes import Writes
 from context_node.service.files.files import Files
 from context_node.service.history import HistoryReader
@@ -26,7 +27,9 @@ from context_node.service.privacy.selections import Selections
 from context_node.service.reads.lists import Lists
 from context_node.service.reads.reads import Reads
 from context_node.service.routing import OperationRouter, Proposer
-from context_node.service.search.recalls import Recaller
+from context_node.service.search.other_contexts import OtherContexts
+from context_node.service.search.recalls import RecallCounts, Recaller
+from context_node.service.search.scopes import Tenants
 from context_node.service.search.searcher import Searcher
 from context_node.service.search.searches import Searches
 from context_node.service.streams.streams import StreamReads
@@ -73,7 +76,8 @@ class ServiceParts:
     open_revisions: OpenRevisions
     runs: Scheduler
     searcher: Searcher
-    recaller: Recaller
+    recall_counts: RecallCounts
+    recall_timeout_s: float
     router: OperationRouter | None
     """None on a node without a cluster."""
     rules: Rules
@@ -101,7 +105,10 @@ class Service:
         histories, preparer = parts.histories, parts.preparer
         loader = WindowLoader(histories, preparer.recount, rules.window_items_max)
         proposer = Proposer()
+        self.tenants = Tenants()
+        self.withdrawals = Withdrawals(shards=shards, router=router, rules=rules, now_ms=now_ms)
         self.writes = Writes(
+            withdrawals=self.withdrawals,
             shards=shards,
             router=router,
             loader=loader,
@@ -152,6 +159,17 @@ class Service:
             histories=histories,
             searcher=parts.searcher,
             embeddings=parts.embeddings,
+            tenants=self.tenants,
+        )
+        self.other_contexts = others = OtherContexts(
+            searches=self.searches,
+            shards=shards,
+            router=router,
+            histories=histories,
+            tenants=self.tenants,
+            rules=rules,
+            now_ms=now_ms,
+            wait_s=parts.recall_timeout_s / 4,
         )
         self.appends = Appends(
             windows=self.windows,
@@ -161,7 +179,14 @@ class Service:
             loader=loader,
             proposer=proposer,
             preparer=preparer,
-            recaller=parts.recaller,
+            recaller=Recaller(
+                parts.searcher,
+                others,
+                histories,
+                preparer,
+                parts.recall_counts,
+                parts.recall_timeout_s,
+            ),
             rules=rules,
             defaults=parts.defaults,
             now_ms=now_ms,
@@ -185,6 +210,7 @@ class Service:
             random_bytes=parts.random_bytes,
         )
         self.erasures = MessageErasures(
+            withdrawals=self.withdrawals,
             files=self.files,
             shards=shards,
             router=router,

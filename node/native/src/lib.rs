@@ -6,6 +6,7 @@ mod raft;
 mod sqlite;
 mod word_counter;
 mod word_index;
+mod word_matches;
 
 use pyo3::prelude::*;
 
@@ -15,5 +16,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     sqlite::register(module)?;
     code_words::register(module)?;
     word_index::register(module)?;
+    module.add_class::<word_matches::WordMatches>()?;
     module.add_class::<word_counter::WordCounter>()
 }

@@ -15,8 +15,6 @@ const UNORDERED: u32 = 1 << 31;
 
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(hash_words, module)?)?;
-    module.add_function(wrap_pyfunction!(hash_range, module)?)?;
-    module.add_function(wrap_pyfunction!(find_ranges, module)?)?;
     module.add_function(wrap_pyfunction!(change_block, module)?)
 }
 
@@ -43,25 +41,13 @@ fn hash_word(word: &str) -> u32 {
     }
 }
 
-#[pyfunction]
-fn hash_range(term: &str) -> (u32, u32) {
+/// The least and the greatest hash of the words that match a term.
+pub fn hash_range(term: &str) -> (u32, u32) {
     let prefix = term.strip_suffix('*');
     match prefix.and_then(|letters| leading_bits(letters, letters.chars().count())) {
         Some((hash, left)) => (hash, hash | ((1 << left) - 1)),
         None => (hash_word(term), hash_word(term)),
     }
-}
-
-#[pyfunction]
-fn find_ranges(hashes: &[u8], ranges: &[u8]) -> Vec<(usize, usize, usize)> {
-    let hashes: Vec<u32> = numbers(hashes).collect();
-    let bounds: Vec<u32> = numbers(ranges).collect();
-    let found = bounds.chunks_exact(2).enumerate().map(|(number, range)| {
-        let start = hashes.partition_point(|&each| each < range[0]);
-        let stop = hashes.partition_point(|&each| each <= range[1]);
-        (number, start, stop)
-    });
-    found.filter(|(_, start, stop)| start < stop).collect()
 }
 
 #[pyfunction]
@@ -110,7 +96,7 @@ fn change_block(
     Ok((hashes, ends, offsets))
 }
 
-fn numbers(data: &[u8]) -> impl Iterator<Item = u32> + '_ {
+pub fn numbers(data: &[u8]) -> impl Iterator<Item = u32> + '_ {
     data.chunks_exact(4)
         .map(|four| u32::from_ne_bytes([four[0], four[1], four[2], four[3]]))
 }

@@ -18,6 +18,7 @@ import msgspec
 from context_node.backup.erasures import PART_EVENTS
 from context_node.config.settings import KIB
 from context_node.contexts.api.requests import TOKEN_BUDGET_MAX, NewMessage
+from context_node.contexts.api.searches import NOTES_TOKENS_MAX, TOKENS_MAX
 from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX
 from context_node.contexts.shard.audit import Actor, AuditEvent
 from context_node.contexts.shard.branches import BRANCHES_MAX
@@ -155,6 +156,11 @@ class LargestRequests:
 
         add("listContexts", "", "many", f"prefix=many-&{page}&order=-last_message_at")
         add("searchContexts", "", "many long", f"q={words}&limit=100&per_context=100")
+        question = {"message": _message(self._text(4_000)), "window": {"format": "openai"}}
+        add("appendMessages", "recall in a scope", "user", body=question, id="asking-#")
+        add("searchContext", "scope", "user", f"q={words}&limit=100&scope=true", id="asking-#")
+        add("listNotes", "", "user", f"metadata.user=ana&tokens={NOTES_TOKENS_MAX}")
+        add("deleteContext", "quoted", "user", "purge=true", id="said-#")
         add("getKey", "", "many")
         add("listKeys", "", "many")
         add("exportContexts", "", "many", "prefix=many-&ids_only=true")
@@ -256,6 +262,16 @@ class LargestRequests:
             case "many":
                 for n in range(limits.page_messages_max):
                     yield _put(f"many-{n}", {"metadata": self._metadata})
+            case "user":
+                recall = {"when": "always", "scope": "user", "tokens": TOKENS_MAX}
+                scoped = {"recall": {**recall, "notes_tokens": NOTES_TOKENS_MAX}}
+                own = {"metadata": {"user": "ana"}, "token_budget": WINDOW_TOKENS}
+                for n in range(4 * self._count):
+                    yield _put(f"said-{n}", own)
+                    texts = (self._text(400, 40 * n + at) + "." for at in range(40))
+                    yield from self._appends(f"said-{n}", texts)
+                for n in numbers:
+                    yield _put(f"asking-{n}", {**own, "policy": scoped})
             case "long":  # The most items. It stays a little below both triggers.
                 yield _put(name, {**huge, "token_budget": WINDOW_TOKENS})
                 size = WINDOW_TOKENS * 4 // self._items

@@ -10,7 +10,7 @@ To add a feature, add a method and its weight to `OPERATIONS`.
 import asyncio
 import base64
 import re
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from random import Random
 from typing import Any
 
@@ -23,6 +23,7 @@ from support.media import png
 from support.nodes.http_api import Api
 
 Message = dict[str, Any]
+Operation = Callable[[Any], Coroutine[Any, Any, None]]
 
 MODELS = ("gpt-5.2", "claude-opus-4-7", "gpt-4")
 POLICIES = (
@@ -51,6 +52,8 @@ class Chats:
     """The contexts of one run: a chat, its forks, and theirs. `settle` lets the node store, forget
     and archive what it has."""
 
+    policies: Sequence[Message] = POLICIES
+
     def __init__(self, api: Api, store: AsyncStore, settle: Callable[[], Awaitable[None]]) -> None:
         self.api, self.store, self.settle = api, store, settle
         self.ids = ["chat"]
@@ -69,7 +72,7 @@ class Chats:
     async def begin(self, seed: int, **settings: Any) -> None:
         """Create the chat, with more messages than its window takes."""
         self._random = Random(seed)
-        drawn = {"model": self._random.choice(MODELS), "policy": self._random.choice(POLICIES)}
+        drawn = {"model": self._random.choice(MODELS), "policy": self._random.choice(self.policies)}
         await self._ask("PUT", "", {**drawn, "token_budget": 800, **settings})
         await self._append({"role": "system", "content": f"Be brief. {self._marker()}"})
         for _ in range(8):
@@ -80,10 +83,14 @@ class Chats:
         """Send the operation that `seed` stands for, and check the promises."""
         self._random = Random(seed)
         self._id = self._random.choice(self.ids)
-        (operation,) = self._random.choices(list(OPERATIONS), list(OPERATIONS.values()))
+        weights = self.operations()
+        (operation,) = self._random.choices(list(weights), list(weights.values()))
         print(f"{seed}: {operation.__name__} in {self._id}")
         await operation(self)
         await self.check(self._id)
+
+    def operations(self) -> dict[Operation, int]:
+        return OPERATIONS
 
     # --- operations ---------------------------------------------------------------------------
 
@@ -177,7 +184,9 @@ class Chats:
 
     async def compact_at_provider(self) -> None:
         """Claude summarizes the window, and the AI SDK stores that as a text."""
-        seen = _markers(await self._window())
+        seen = _markers(
+            [at for at in (await self._window())["messages"] if not quoted_contexts(at)]
+        )
         summary = {
             "type": "text",
             "text": f"{' '.join(TOPICS)} {seen}",
@@ -203,7 +212,7 @@ class Chats:
         await self._ask("PUT", "", {"model": self._random.choice(MODELS)})
 
     async def change_policy(self) -> None:
-        budget, policy = self._random.choice((500, 800, 2_000)), self._random.choice(POLICIES)
+        budget, policy = self._random.choice((500, 800, 2_000)), self._random.choice(self.policies)
         await self._ask("PUT", "", {"token_budget": budget, "policy": policy})
 
     async def pin(self) -> None:
@@ -261,7 +270,10 @@ class Chats:
         _, answered = _links([each for each in active if not each.get("hidden")])
         assert results <= calls and calls & answered <= results, "W2"
         patched = await self.store.context(context_id).window("openai")
-        query = f"format=openai&at_version={window['version']}"
+        is_shared = any(map(quoted_contexts, window["messages"]))  # No past window has that.
+        query = "format=openai" + (
+            "&explain=true" if is_shared else f"&at_version={window['version']}"
+        )
         whole = await self.api.get(f"{path}/context?{query}")
         assert patched.messages == whole.json["messages"], "W8"
         assert not self.erased & set(MARKER.findall(str(window))), "H8"
@@ -363,7 +375,7 @@ class Chats:
         return f"{self._random.choice(TOPICS) * self._random.randint(1, 3)} {self._marker()}"
 
 
-OPERATIONS: dict[Callable[[Chats], Coroutine[Any, Any, None]], int] = {
+OPERATIONS: dict[Operation, int] = {
     Chats.talk: 6,
     Chats.call_tool: 2,
     Chats.answer_late: 3,
@@ -388,6 +400,11 @@ OPERATIONS: dict[Callable[[Chats], Coroutine[Any, Any, None]], int] = {
     Chats.pause: 2,
 }
 """Each operation with its weight."""
+
+
+def quoted_contexts(item: Message) -> dict[str, list[int]]:
+    """The seqs that an item of a window quotes of other contexts."""
+    return dict(item["metadata"].get("recalled", {}).get("other_contexts", {}))
 
 
 def _check_budget(window: Message, tokenizer: str, model: str) -> None:

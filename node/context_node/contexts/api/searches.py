@@ -33,7 +33,8 @@ class Hit(msgspec.Struct, frozen=True):
     the message, and it cannot be read now."""
 
     context_id: str
-    seq: Seq
+    seq: Count
+    """0 if the context's title matches. The role is then `title`."""
     score: float
     """Higher is better. Only for this one response."""
     role: str | None
@@ -60,6 +61,21 @@ class Hits(msgspec.Struct, frozen=True):
     model failed or was late."""
 
 
+class Note(msgspec.Struct, frozen=True):
+    """The best sentences of a user's message, word for word."""
+
+    context_id: str
+    seq: Seq
+    text: str
+
+
+class Notes(msgspec.Struct, frozen=True):
+    """The oldest first. `complete` is false if a shard was slow or unavailable."""
+
+    notes: list[Note]
+    complete: bool
+
+
 When = Literal["asked", "auto", "always"]
 
 Skipped = Literal[
@@ -77,6 +93,7 @@ must stay leave none. With the others the search gave no result."""
 
 TOKENS_MAX = 32_000
 """Maximum of `Recall.tokens`. The record of a context has the blocks of its window."""
+NOTES_TOKENS_MAX = 8_000
 
 
 class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -84,15 +101,25 @@ class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     user's message. `when` is `always`, `asked` (only for an append with `recall=true`) or `auto`,
     the default: if the best match outside the window scores more than `ratio` times as much as
     the best one in it. By default `tokens` follows the budget, and `ratio` is 1.5, or 1 from a
-    budget of 8,000 on."""
+    budget of 8,000 on.
+
+    With `scope`, a key of the metadata such as `user`, it also searches the other contexts that
+    have the same value there. With `notes_tokens`, the first question also gets that user's best
+    sentences from those contexts. A context with the metadata `"memory": false` stays out."""
 
     when: When | None = None
     tokens: Annotated[int, msgspec.Meta(ge=64, le=TOKENS_MAX)] | None = None
     ratio: Annotated[float, msgspec.Meta(ge=0, le=100)] | None = None
+    scope: Annotated[str, msgspec.Meta(min_length=1, max_length=128)] | None = None
+    notes_tokens: Annotated[int, msgspec.Meta(ge=64, le=NOTES_TOKENS_MAX)] | None = None
+
+    def __post_init__(self) -> None:
+        if self.notes_tokens and not self.scope:
+            raise ValueError('notes_tokens needs a scope, such as "scope": "user"')
 
 
 class RecallResult(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The messages that were recalled for the question, and the size of their block. If there are
+    """The messages that were recalled for the question, and the size of their block. If there is
     none, `skipped` says why. Only for a key with the scope `read`."""
 
     seqs: tuple[Seq, ...]
@@ -100,6 +127,10 @@ class RecallResult(msgspec.Struct, frozen=True, omit_defaults=True):
     skipped: Skipped | msgspec.UnsetType = msgspec.UNSET
     embeddings: Coverage | msgspec.UnsetType = msgspec.UNSET
     """As in a search, on a node with a model."""
+    other_contexts: tuple[str, ...] = ()
+    """The ids of the other contexts from which the question got quotes or notes."""
+    partial: bool = False
+    """Whether some of the scope was not searched, because a shard was slow or unavailable."""
 
 
 def skipped(reason: Skipped) -> RecallResult:

@@ -7,7 +7,7 @@ window, that costs as little as an append. Elsewhere in the window it is a rewri
 
 import re
 from collections.abc import Mapping, Sequence
-from itertools import pairwise
+from itertools import islice, pairwise
 from typing import NamedTuple
 
 import msgspec
@@ -29,6 +29,7 @@ from context_node.contexts.apply.late_answers import later_question
 from context_node.contexts.apply.pins import calls, with_unit
 from context_node.contexts.apply.recalls import compact_with_recall, question_position
 from context_node.contexts.apply.switches import carry_out_switch, check_may_branch, prepare_switch
+from context_node.contexts.apply.withdrawals import check_not_withdrawn
 from context_node.contexts.compaction.lists import without_entries
 from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.changes import Found
@@ -62,6 +63,7 @@ from context_node.contexts.window.items import (
     live_item,
     timestamp,
 )
+from context_node.contexts.window.repeated_lines import EARLIER_ITEMS, without_repeated_lines
 from context_node.contexts.window.tombstones import with_revision
 from context_node.contexts.window.units import link
 from context_node.contexts.window.window import Window
@@ -141,6 +143,8 @@ def append(
         context = state.create(index, command.context_id, config)
     else:
         known = None
+        if command.recall is not None and command.recall.shared is not None:
+            check_not_withdrawn(state, context, command.recall.shared)
         if command.key is not None:
             known = state.known_key(context, command.key, command.rules, found)
         if known is None and (found.ids or context.fresh_ids):
@@ -359,6 +363,7 @@ def _join(
     """Carry out an append that was checked. `late` are the seqs of calls that have returned to the
     window."""
     meta, window = context.meta, context.window
+    has_left_scope = meta.sharing.received_in is not None and state.leave_scope(context)
     items_before = window.count
     meta.version += 1
     items = _add_messages(state, context, command, former, late)
@@ -377,9 +382,8 @@ def _join(
     for found in command.found:
         bring_back(state, context, found.unit)
     is_rewritten = outcome.changed or bool(late) or (former is not None and former.is_rewritten)
-    is_rewritten |= (
-        meta.window.preamble.version is None
-    )  # its policy has other instructions or tools
+    # Its policy may have other instructions or tools, or another scope.
+    is_rewritten |= meta.window.preamble.version is None or has_left_scope
     is_inside = former is not None and not former.is_at_end
     if is_rewritten:
         changed_seq = items[0].seq + 1 if is_inside and former and former.is_in_window else None
@@ -429,6 +433,8 @@ def _add_messages(
         elif message.window_version is not None and message.window_version < meta.version - 1:
             precedes = later_question(context, message.window_version, first_seq)
         item = _record_message(state, context, message, replaced, precedes)
+        if any(part.repeated for part in item.parts) and replaced is None and not precedes:
+            item = without_repeated_lines(item, islice(window.newest_first(), EARLIER_ITEMS))
         items.append(item)
         if replaced is not None and not replaced.is_at_end:
             if replaced.is_rewritten:
@@ -488,11 +494,11 @@ def _note_extension(
     elif window.stable_seq >= first_seq:
         # A message of the first append has grown.
         window.mark_stable(first_seq - 1, first_seq)
-    # The history does not tell `at_version` that a message was pinned, hidden or got a block.
+    # The history does not say that a message was pinned, cut or hidden, or that it got a block.
     if (
         needs_record
         or (former is not None and former.opened.is_recorded)
-        or any(item.pinned for item in added)
+        or any(item.is_edited() for item in added)
     ):
         state.record_window(context)
 

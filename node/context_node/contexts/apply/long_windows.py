@@ -20,6 +20,7 @@ from context_node.contexts.shard.commands import (
     RewriteWindow,
     StoredMessage,
     SwitchBranch,
+    WithdrawQuotes,
     returning,
 )
 from context_node.contexts.shard.context import (
@@ -44,6 +45,7 @@ WindowCommand = (
     | ReportUsage
     | RewriteWindow
     | SwitchBranch
+    | WithdrawQuotes
 )
 """Commands that may work on a whole window."""
 

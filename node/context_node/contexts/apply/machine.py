@@ -33,6 +33,12 @@ from context_node.contexts.apply.pins import pin
 from context_node.contexts.apply.recounts import recounted_items
 from context_node.contexts.apply.rewrites import begin_run, fail_run, rebuild, replace_messages
 from context_node.contexts.apply.switches import switch_branch
+from context_node.contexts.apply.withdrawals import (
+    note_withdrawal,
+    share,
+    shared_state,
+    withdraw_quotes,
+)
 from context_node.contexts.shard.audit import EVENT_BYTES, Actor, NoteCall, RestoreEvents
 from context_node.contexts.shard.changes import NOTHING_FOUND, Found
 from context_node.contexts.shard.clock_resets import reset_times
@@ -47,12 +53,14 @@ from context_node.contexts.shard.cluster_state import (
 from context_node.contexts.shard.commands import (
     AppendMessages,
     BeginRun,
+    BeginWithdrawal,
     Command,
     Compare,
     ContextCommand,
     CopyPolicy,
     CountCuts,
     DeletePolicyCommand,
+    EndWithdrawals,
     EraseMessage,
     FailRun,
     FinishLoad,
@@ -74,9 +82,11 @@ from context_node.contexts.shard.commands import (
     ResetTimes,
     RestorePolicies,
     RewriteWindow,
+    ShareContext,
     SwitchBranch,
     Tombstone,
     UseArchive,
+    WithdrawQuotes,
 )
 from context_node.contexts.shard.context import (
     ACTIVE,
@@ -131,7 +141,16 @@ class Machine(ShardState):
                 check_basis(context, command.basis)
             if type(command) is AppendMessages:
                 return CommandOutcome(*append(self, index, command, found))
-            return CommandOutcome(*self._apply_other(index, command, found))
+            context = (
+                self.contexts.get(command.context_id)
+                if isinstance(command, ContextCommand)
+                else None
+            )
+            before = shared_state(context)
+            outcome = CommandOutcome(*self._apply_other(index, command, found))
+            if context is not None and before is not None:
+                note_withdrawal(self, index, context, before)
+            return outcome
         except RowsGone:
             raise  # the database is damaged; other replicas have another result
         except ApiError as error:
@@ -171,6 +190,17 @@ class Machine(ShardState):
                 return Done(), None
             case HideCopies(actor=Actor() as actor):
                 self.erasing.setdefault(command.original, actor)
+                return Done(), None
+            case ShareContext():
+                return share(self, command), None
+            case BeginWithdrawal():
+                self.withdrawn_index = index
+                return Done(), None
+            case WithdrawQuotes():
+                return Done(), withdraw_quotes(self, command)
+            case EndWithdrawals():
+                for done in command.indexes:
+                    self.withdrawals.pop(done, None)
                 return Done(), None
             case UseArchive():
                 return use_archive(self, command), None

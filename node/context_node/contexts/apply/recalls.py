@@ -7,6 +7,8 @@ blocks. Invariant: the block never makes a compaction due that it does not survi
 
 from collections.abc import Sequence, Set
 
+from msgspec.structs import replace
+
 from context_node.contexts.api.searches import RecallResult, skipped
 from context_node.contexts.compaction.plan import (
     Outcome,
@@ -16,15 +18,16 @@ from context_node.contexts.compaction.plan import (
     room_for_block,
     share,
 )
-from context_node.contexts.shard.commands import Candidates
+from context_node.contexts.shard.commands import Candidates, Shared
 from context_node.contexts.shard.context import Context, ContextMeta
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.window.blocks import (
+    Place,
     Quote,
     block_item,
+    notes_block,
     quoted_seqs,
     with_block,
-    without_blocks,
 )
 from context_node.contexts.window.items import LIVE, RECALLED, SYSTEM_ROLES, Item
 from context_node.contexts.window.window import Window
@@ -65,10 +68,39 @@ def is_worth_a_block(best_outside: float, best_inside: float, ratio: float) -> b
 def compact_with_recall(
     context: Context, plan: Plan, candidates: Candidates, question_seq: int
 ) -> tuple[Outcome, RecallResult]:
-    """As `compact`, for a window that the question has just joined. Adds its block."""
-    window, meta = context.window, context.meta
+    """As `compact`, for a window that the question has just joined. Adds its block, and notes."""
+    window, meta, shared = context.window, context.meta, candidates.shared
     window.settle()
-    if not candidates.quotes or candidates.incarnation != meta.incarnation:
+    if candidates.incarnation != meta.incarnation:
+        return compact(window, plan), skipped(candidates.skipped or "no_match")
+    if shared is not None and shared.notes is not None and notes_block(window.items) is None:
+        _add_notes(context, plan, shared, question_seq)
+    outcome, result = _compact_with_block(context, plan, candidates, question_seq)
+    if shared is None:
+        return outcome, result
+    new = [item for item in window.recent if item.sources and item.origin[0] == meta.version]
+    if sources := sorted({source for item in new for source, _ in item.sources}):
+        first_seq = meta.sharing.received_seq or question_seq
+        meta.sharing = replace(meta.sharing, received_in=shared.scope, received_seq=first_seq)
+    return outcome, replace(result, other_contexts=tuple(sources), partial=shared.is_partial)
+
+
+def _add_notes(context: Context, plan: Plan, shared: Shared, question_seq: int) -> None:
+    window, meta = context.window, context.meta
+    room = min(_tokens_max(window, plan), plan.room(window) // SURE_DIVISOR)
+    tokens_max = min(shared.notes_tokens_max, room)
+    if taken := _fitting(shared.notes or (), tokens_max - shared.notes_frame_tokens):
+        notes = block_item(0, taken, shared.notes_frame_tokens, meta.version)
+        window.insert_recent(with_block(window.items, notes, question_seq))
+    elif shared.notes or not shared.is_partial:
+        meta.sharing = replace(meta.sharing, received_in=shared.scope, has_no_notes=True)
+
+
+def _compact_with_block(
+    context: Context, plan: Plan, candidates: Candidates, question_seq: int
+) -> tuple[Outcome, RecallResult]:
+    window, meta = context.window, context.meta
+    if not candidates.quotes:
         return compact(window, plan), skipped(candidates.skipped or "no_match")
     choice = _Choice(meta, candidates, question_seq)
     block = choice.block(window.items, _tokens_max(window, plan))
@@ -91,7 +123,7 @@ def compact_with_recall(
 def _tokens_max(window: Window, plan: Plan) -> int:
     """The maximum size of a new block."""
     bare = Window()
-    bare.replace_items(without_blocks(window.items))
+    bare.replace_items([at for at in window.items if at.kind != RECALLED or at.is_notes_block()])
     room, spare = plan.room(bare), free_tokens(bare, plan)
     if not plan.strategy.manual:
         analysis = plan.analyse(bare)
@@ -116,7 +148,9 @@ class _Choice:
             meta.visible(),
         )
         self._quotes = [
-            quote for quote in candidates.quotes if quote.seq in branch and quote.seq not in erased
+            quote
+            for quote in candidates.quotes
+            if quote.source or (quote.seq in branch and quote.seq not in erased)
         ]
         self._candidates = candidates
         self._question_seq, self._version = question_seq, meta.version
@@ -125,12 +159,12 @@ class _Choice:
 
     def block(self, items: Sequence[Item], tokens_max: int) -> Item | None:
         """The block for a window with these items."""
-        candidates, shown = self._candidates, _shown_seqs(items)
-        outside = [quote for quote in self._quotes if quote.seq not in shown]
+        candidates, shown = self._candidates, _shown_places(items)
+        outside = [quote for quote in self._quotes if quote.place not in shown]
         if not outside:
             self.failure = skipped(candidates.skipped or "no_match")
             return None
-        inside = [quote.score for quote in self._quotes if quote.seq in shown]
+        inside = [quote.score for quote in self._quotes if quote.place in shown]
         best_inside = max([candidates.other_score, *inside])
         self._is_wanted |= is_worth_a_block(outside[0].score, best_inside, candidates.ratio)
         if not self._is_wanted:
@@ -145,10 +179,12 @@ class _Choice:
         return block if block.tokens <= tokens_max else None
 
 
-def _shown_seqs(items: Sequence[Item]) -> Set[int]:
-    """The messages that a window has, also in blocks."""
-    shown = {item.seq for item in items if item.kind == LIVE}
-    shown.update(seq for item in items if item.kind == RECALLED for seq in quoted_seqs(item))
+def _shown_places(items: Sequence[Item]) -> Set[Place]:
+    """The messages that a window has, also in blocks. Notes have only some of their sentences."""
+    shown = {("", item.seq) for item in items if item.kind == LIVE}
+    for block in [item for item in items if item.kind == RECALLED and item.seq]:
+        shown.update([("", seq) for seq in quoted_seqs(block)])
+        shown.update([(source, seq) for source, seqs in block.sources for seq in seqs])
     return shown
 
 

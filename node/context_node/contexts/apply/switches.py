@@ -22,6 +22,7 @@ from context_node.contexts.shard.commands import NewHead, Rules, SwitchBranch
 from context_node.contexts.shard.context import Context, ContextMeta
 from context_node.contexts.shard.hiding import Hiding
 from context_node.contexts.shard.shard_state import Event, ShardState, compaction_event
+from context_node.contexts.window.blocks import with_shared_blocks
 from context_node.contexts.window.extents import (
     BodyWithInfo,
     Edited,
@@ -71,7 +72,14 @@ def prepare_switch(
         raise Stale("Another message has just become the head.")
     window = Window(rewrites=head.rewrites)
     window.extents = _with_own_summaries(head.extents, head.base_version, context.meta.version + 1)
-    window.replace_items(restore_items(window.extents, messages))
+    items = restore_items(window.extents, messages)
+    if context.meta.sharing.received_in is not None:
+        meta = context.meta.copy()
+        meta.history.hiding = hiding or meta.history.hiding
+        items = with_shared_blocks(
+            items, context.window.items, meta.visible(head.seq, head.prompt_seq).ranges
+        )
+    window.replace_items(items)
     outcome = compact(window, state.live_plan(context, rules.window_items_max))
     return Switch(head, window, outcome, hiding)
 

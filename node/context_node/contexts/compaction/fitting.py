@@ -19,6 +19,7 @@ from context_node.contexts.compaction.plan import (
 from context_node.contexts.compaction.selection import GAIN_MIN, choose_range, items_in
 from context_node.contexts.window.extents import add_extents, to_extents
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, RECALLED, Item, summary_item
+from context_node.contexts.window.repeated_lines import with_needed_lines
 from context_node.contexts.window.units import link
 from context_node.contexts.window.window import Window
 from context_node.messages.parts import TEXT, PartInfo
@@ -96,7 +97,7 @@ class Fitting:
         window, plan = self.window, self._plan
         for item in items:
             self._newest_seq = max(self._newest_seq, item.to_seq)
-            is_rewritten = bool(window.join(item))
+            is_rewritten = bool(window.join(*with_needed_lines([item], window.recent)))
             if item.kind == RECALLED:
                 continue  # It is fitted together with its question.
             outcome = compact(window, plan) if self._stuck < STUCK_MAX else NOTHING

@@ -29,7 +29,13 @@ from context_node.contexts.compaction.lists import (
     without_lists,
 )
 from context_node.contexts.compaction.shortening import Shortening, shorten, without_oldest_files
-from context_node.contexts.window.blocks import has_blocks, unread_block, with_block, without_blocks
+from context_node.contexts.window.blocks import (
+    has_blocks,
+    notes_block,
+    unread_block,
+    with_block,
+    without_blocks,
+)
 from context_node.contexts.window.extents import Recalled, to_extents
 from context_node.contexts.window.items import (
     LIST,
@@ -41,6 +47,7 @@ from context_node.contexts.window.items import (
     window_bytes,
 )
 from context_node.contexts.window.ranges import Range
+from context_node.contexts.window.repeated_lines import with_needed_lines
 from context_node.contexts.window.units import Analysis, Unit, analyse, discounted
 from context_node.contexts.window.window import Window
 from context_node.messages.compression import Compression
@@ -62,8 +69,9 @@ earlier messages, as far as the trigger allows."""
 KEPT_ANSWERS_SHARE = 0.2
 """The share of the room that kept answers may take in addition to their deepest cuts."""
 
-KEPT_BLOCK_SHARE = 0.95
-"""A compaction keeps an unread block up to this share of the room that the floor leaves."""
+KEPT_BLOCK_SHARE, KEPT_NOTES_SHARE = 0.95, 0.5
+"""A compaction keeps an unread block up to the first share of the room that the floor leaves, and
+notes from other contexts up to the second share of the rest."""
 
 WINDOW_BYTES_MAX = 16 << 20
 """Maximum size of a window's bodies, revision 1. It includes a share of their files
@@ -234,6 +242,9 @@ def compact(window: Window, plan: Plan) -> Outcome:
     before = window.items
     if has_blocks(before):
         return replace(_compact_around_block(window, plan), reason=reason)
+    if (whole := with_needed_lines(before, ())) != before:
+        window.replace_items(whole)
+        return replace(compact(window, plan), changed=True, reason=reason)
     listed = sum([item.tokens for item in before if item.kind == LIST])
     if not listed and not plan.strategy.has_list:
         return _compact_messages(window, plan, reason)
@@ -291,25 +302,29 @@ def _compact_messages(window: Window, plan: Plan, reason: str) -> Outcome:
 
 
 def _compact_around_block(window: Window, plan: Plan) -> Outcome:
-    """Remove the blocks, except one that no model has read. If that is not enough, compact the
-    other items in the room that this block leaves. So no strategy sees a block."""
+    """Remove the blocks, except notes and one that no model has read. If that is not enough,
+    compact the other items in the room that these two leave. So no strategy sees a block."""
     before = window.items
-    block = unread_block(before)
-    window.replace_items([item for item in before if item.kind != RECALLED or item is block])
+    block, notes = unread_block(before), notes_block(before)
+    window.replace_items(
+        [item for item in before if item.kind != RECALLED or item in (block, notes)]
+    )
     if not is_due(window, plan):
         return Outcome(changed=True, forced=False)
-    window.replace_items(without_blocks(before))
-    if block is None or block.tokens > share(room_for_block(window, plan), KEPT_BLOCK_SHARE):
-        return replace(compact(window, plan), changed=True)
-    trigger = 1 if plan.strategy.manual else plan.trigger_ratio
-    rest = replace(
-        plan,
-        budget=plan.budget - ceil(block.tokens / trigger),
-        items_max=plan.items_max - 1,
-        bytes_max=plan.bytes_max - len(block.body),
-    )
-    outcome = compact(window, rest)
-    window.replace_items(with_block(window.items, block))
+    window.replace_items(with_needed_lines(without_blocks(before), ()))
+    trigger, kept = 1 if plan.strategy.manual else plan.trigger_ratio, []
+    for each, ratio in ((block, KEPT_BLOCK_SHARE), (notes, KEPT_NOTES_SHARE)):
+        if each is not None and each.tokens <= share(room_for_block(window, plan), ratio):
+            kept.append(each)
+            plan = replace(
+                plan,
+                budget=plan.budget - ceil(each.tokens / trigger),
+                items_max=plan.items_max - 1,
+                bytes_max=plan.bytes_max - len(each.body),
+            )
+    outcome = compact(window, plan)
+    for each in kept:
+        window.replace_items(with_block(window.items, each))
     return replace(outcome, changed=window.items != before)
 
 

@@ -12,6 +12,7 @@ from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.shard.audit import AuditEvent, RestoreEvents
 from context_node.contexts.shard.branches import Branch
+from context_node.contexts.shard.commands import PolicyRecord
 from context_node.contexts.shard.context import (
     SEQ_BITS,
     SEQ_MASK,
@@ -24,7 +25,6 @@ from context_node.contexts.shard.context import (
 )
 from context_node.contexts.shard.file_state import FileChanges
 from context_node.contexts.shard.loads import RowBatch
-from context_node.contexts.shard.policies import PolicyRecord
 from context_node.contexts.window.ranges import Range
 
 Row = TypeVar("Row")

@@ -25,6 +25,7 @@ from context_node.contexts.shard.hiding import Hiding
 from context_node.contexts.shard.loads import Completion, LoadCommand
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
+from context_node.contexts.shard.sharing import RecallScope
 from context_node.contexts.shard.splices import Splice
 from context_node.contexts.window.blocks import Quote
 from context_node.contexts.window.extents import Extent
@@ -148,6 +149,19 @@ class NewHead(msgspec.Struct, frozen=True, array_like=True):
     """The rewrites of that window, and the first message behind what has changed in it since."""
 
 
+class Shared(msgspec.Struct, frozen=True, array_like=True):
+    """The part of `Candidates` that is about the other contexts of a scope."""
+
+    scope: RecallScope
+    searched_index: int
+    """The shard had applied the entries up to here when the search began."""
+    is_partial: bool = False
+    notes: tuple[Quote, ...] | None = None
+    """The best first; None if there was no search for them."""
+    notes_tokens_max: int = 0
+    notes_frame_tokens: int = 0
+
+
 class Candidates(msgspec.Struct, frozen=True, array_like=True):
     """What the leader has found for the question of an append, in this `incarnation`."""
 
@@ -164,6 +178,7 @@ class Candidates(msgspec.Struct, frozen=True, array_like=True):
     other_score: float = 0
     """The best score of a message in the window that is not among the `quotes`."""
     embeddings: Coverage = "off"
+    shared: Shared | None = None
 
 
 class ContextWrite(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -492,6 +507,31 @@ class HideCopies(msgspec.Struct, frozen=True, array_like=True, tag="hide-copies/
     actor: Actor | None
 
 
+class ShareContext(ContextWrite, frozen=True, tag="share/1"):
+    """Mark a context of which others in a scope are about to get quotes."""
+
+    scope: RecallScope
+
+
+class BeginWithdrawal(msgspec.Struct, frozen=True, array_like=True, tag="withdrawal-begin/1"):
+    """Refuse the quotes of other contexts that were searched before this entry."""
+
+    at_ms: int
+
+
+class WithdrawQuotes(ContextWrite, frozen=True, tag="withdraw/1"):
+    """Remove the blocks that quote any of the contexts with these ids."""
+
+    sources: tuple[str, ...]
+
+
+class EndWithdrawals(msgspec.Struct, frozen=True, array_like=True, tag="withdrawal-end/1"):
+    """No context has the quotes any more that the entries with these indexes have withdrawn."""
+
+    at_ms: int
+    indexes: tuple[int, ...]
+
+
 class ResetClock(msgspec.Struct, frozen=True, array_like=True, tag="reset-clock/1"):
     """Set the shard's time to `at_ms`. No other command makes it go back."""
 
@@ -517,6 +557,8 @@ ContextCommand = (
     | BeginRun
     | FailRun
     | FinishLoad
+    | ShareContext
+    | WithdrawQuotes
 )
 PreparedCommand = (
     AppendMessages
@@ -541,6 +583,8 @@ Command = (
     | Compare
     | ResetClock
     | HideCopies
+    | BeginWithdrawal
+    | EndWithdrawals
     | NoteCall
     | RestoreEvents
     | WatchRetention

@@ -31,6 +31,7 @@ from context_node.contexts.shard.open_messages import (
     OPEN_MS,
     OpenMessage,
 )
+from context_node.contexts.shard.sharing import NOT_SHARING, Sharing
 from context_node.contexts.window.extents import (
     Extent,
     add_extents,
@@ -38,13 +39,15 @@ from context_node.contexts.window.extents import (
     extents_between,
     held_ranges,
     restore_items,
+    shared_blocks,
     to_extents,
+    without_shared,
 )
 from context_node.contexts.window.items import Item, info_decoder
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleInfo, Sizes
 from context_node.contexts.window.ranges import Range, without
 from context_node.contexts.window.window import Totals, UnloadedPrefix, Window
-from context_node.messages.rewrites import Rewrite
+from context_node.messages.rewrites import Rewrite, with_rewrite
 
 ACTIVE, TOMBSTONED = 0, 1
 
@@ -211,6 +214,7 @@ class ContextMeta(msgspec.Struct, array_like=True):
     keys: KeyRange = msgspec.field(default_factory=KeyRange)
     archive: ArchivePosition = msgspec.field(default_factory=ArchivePosition)
     rows: SideRows = msgspec.field(default_factory=SideRows)
+    sharing: Sharing = NOT_SHARING
 
     def copy(self) -> "ContextMeta":
         """A record that shares no group with this one."""
@@ -618,6 +622,23 @@ def encode_record(
 ) -> bytes:
     """The inverse of `read_record`."""
     return _encode(Record(meta, msgspec.Raw(_encode(window)), unsealed))
+
+
+def exported_record(record: bytes) -> bytes:
+    """A record for a backup or the archive: without the quotes of other contexts, which an erasure
+    could not find there."""
+    stored = _records.decode(record)
+    meta, sharing = stored.meta, stored.meta.sharing
+    if sharing == NOT_SHARING:
+        return record
+    window = _windows.decode(stored.window)
+    meta.sharing = Sharing(received_seq=sharing.received_seq)
+    if blocks := shared_blocks(window.extents):
+        meta.window.tokens -= sum([block.tokens for block in blocks])
+        window.extents, window.stable_count = without_shared(window.extents, window.stable_count)
+        window.closed, window.prefix_hash = Totals(), b""
+        window.rewrites = with_rewrite(window.rewrites, Rewrite(0, meta.last_seq, meta.version))
+    return encode_record(meta, window, stored.unsealed)
 
 
 def saved_tokens(meta: ContextMeta) -> int:

@@ -20,6 +20,7 @@ from context_node.contexts.window.extents import (
     WithBody,
     held_ranges,
     restore_items,
+    without_shared,
 )
 from context_node.contexts.window.items import Info, info_decoder, live_item
 from context_node.contexts.window.ranges import Range
@@ -66,22 +67,25 @@ read_rewrite = msgspec.msgpack.Decoder(RewriteRecord).decode
 def rewrite_record(
     context: Context, why: Why = UNCHANGED, base_version: int | None = None
 ) -> bytes:
-    """The present window, directly after a rewrite gave the context its version."""
-    version = context.meta.version
+    """The present window, directly after a rewrite gave the context its version. It lacks the
+    blocks that quote other contexts."""
+    version, window = context.meta.version, context.window
+    own, stable_count = context.window_extents(), window.stable_count
+    if context.meta.sharing.received_seq:
+        own, stable_count = without_shared(own, stable_count)
     extents = [
         msgspec.structs.replace(extent, body=None)
         if isinstance(extent, WithBody) and extent.origin[0] != version
         else extent
-        for extent in context.window_extents()
+        for extent in own
     ]
-    window = context.window
     return encode_rewrite(
         RewriteRecord(
             context.meta.last_seq,
             extents,
             window.forced,
             window.stable_seq,
-            window.stable_count,
+            stable_count,
             window.rewritten_version,
             why,
             context.meta.tree.head,

@@ -32,9 +32,11 @@ from context_node.contexts.shard.erasures import ERASED_DIGEST, erased_seqs
 from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.loads import RestoreProgress
 from context_node.contexts.shard.past_windows import rewrite_record
-from context_node.contexts.shard.policies import Policy, policy_preamble, strategy_for
+from context_node.contexts.shard.policies import Policy, policy_preamble, recall_for, strategy_for
 from context_node.contexts.shard.retention import RetentionState, retention_ms
+from context_node.contexts.shard.sharing import RecallScope, Withdrawal
 from context_node.contexts.window.blocks import has_blocks, without_stale_blocks
+from context_node.contexts.window.extents import shared_blocks
 from context_node.contexts.window.items import timestamp
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, Sizes, check_room
 from context_node.contexts.window.ranges import Range, merged
@@ -70,6 +72,8 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     """Whether a delta has replaced it."""
     metadata: bytes = b""
     """Of the kind `metadata`: all that message `first_seq` has after a patch, as JSON."""
+    is_withdrawal: bool = False
+    """Whether the window has lost quotes whose bytes must leave the files too."""
 
 
 class ShardState:
@@ -94,6 +98,11 @@ class ShardState:
         first."""
         self.erasing: dict[Original, Actor] = {}
         """The messages whose copies are being erased, and for whom; see `is_hidden`."""
+        self.withdrawals: dict[int, Withdrawal] = {}
+        """By the index of the entry that caused it, what other contexts may still quote and must
+        not."""
+        self.withdrawn_index = 0
+        """The index of the last `BeginWithdrawal`."""
         self.erased_messages = 0
         """The number of commands that have erased a message. A backup notices them by it."""
         self.archive_id = ""
@@ -290,6 +299,7 @@ class ShardState:
         generation. `is_changed`: the command has changed the window already.
         """
         outcome = NOTHING
+        is_changed |= self.leave_scope(context)
         if is_bound or self.follows_newer_policy(context):
             outcome = compact(context.window, self.plan(context, rules))
         event = None
@@ -299,6 +309,23 @@ class ShardState:
             event = compaction_event(context)
         self.touch(context)
         return event
+
+    def recalls_in(self, meta: ContextMeta, scope: RecallScope) -> bool:
+        """Whether a context of its tenant may get quotes from a scope."""
+        settings = recall_for(meta.config.policy, self.policies)
+        return settings is not None and settings.scope == scope.key and scope.has(meta.metadata)
+
+    def leave_scope(self, context: Context) -> bool:
+        """Remove the quotes of a scope from which the context no longer recalls. Returns whether
+        the window has changed: `note_rewrite` must follow then."""
+        meta, window = context.meta, context.window
+        if (scope := meta.sharing.received_in) is None or self.recalls_in(meta, scope):
+            return False
+        meta.sharing = msgspec.structs.replace(meta.sharing, received_in=None, has_no_notes=False)
+        if not shared_blocks(context.window_extents()):
+            return False
+        window.replace_items([item for item in window.items if not item.sources])
+        return True
 
     def note_rewrite(
         self,

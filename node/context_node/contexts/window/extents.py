@@ -4,7 +4,7 @@ Messages that the history has unchanged are stored as ranges, so a long window t
 Invariant: `restore_items(to_extents(items), messages)` gives equal items.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -15,6 +15,7 @@ from context_node.contexts.window.items import (
     RECALLED,
     Info,
     Item,
+    Sources,
     edited,
     list_item,
     live_item,
@@ -78,7 +79,8 @@ class Marker(msgspec.Struct, frozen=True, array_like=True, tag=3, forbid_unknown
 
 
 class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=4, forbid_unknown_fields=True):
-    """The block of the question `seq`. It has copies of the messages `quoted`."""
+    """The block of the question `seq`. It has copies of the messages `quoted`, and of those of
+    other contexts in `sources`."""
 
     seq: int
     body: bytes | None
@@ -86,6 +88,7 @@ class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=4, forbid_unkno
     tokens: int
     quoted: tuple[Range, ...]
     origin: tuple[int, int]
+    sources: Sources = ()
 
     @property
     def made_from(self) -> tuple[Range, ...]:
@@ -152,7 +155,7 @@ def _to_extent(item: Item) -> Extent:
     if item.kind == MARKER:
         return Marker(item.seq, item.call_id)
     if item.kind == RECALLED:
-        return Recalled(item.seq, item.body, item.tokens, item.quoted, item.origin)
+        return Recalled(item.seq, item.body, item.tokens, item.quoted, item.origin, item.sources)
     return Summary(
         item.seq, item.to_seq, item.body, item.role, item.tokens, item.parts, item.origin
     )
@@ -218,9 +221,9 @@ def restore_items(extents: Iterable[Extent], messages: Mapping[int, BodyWithInfo
                 items.append(list_item(entries))
             case Marker(seq, call_id):
                 items.append(marker_item(seq, call_id))
-            case Recalled(seq, body, tokens, quoted, origin):
+            case Recalled(seq, body, tokens, quoted, origin, sources):
                 assert body is not None, "`whole_extents` adds it"
-                items.append(stored_block(seq, body, tokens, quoted, origin))
+                items.append(stored_block(seq, body, tokens, quoted, origin, sources))
     return items
 
 
@@ -236,6 +239,17 @@ def extents_upto(extents: Iterable[Extent], last_seq: int) -> list[Extent]:
         elif (extent.last if isinstance(extent, Summary) else extent.seq) <= last_seq:
             kept.append(extent)
     return kept
+
+
+def shared_blocks(extents: Iterable[Extent]) -> list[Recalled]:
+    """The blocks that quote other contexts."""
+    return [each for each in extents if type(each) is Recalled and each.sources]
+
+
+def without_shared(extents: Sequence[Extent], count: int) -> tuple[list[Extent], int]:
+    """The extents without `shared_blocks`, and how many of the first `count` items are left."""
+    kept = [each for each in extents if type(each) is not Recalled or not each.sources]
+    return kept, count - len(shared_blocks(extents_between(extents, 0, count)))
 
 
 def held_ranges(extents: Iterable[Extent]) -> list[Range]:

@@ -10,9 +10,10 @@ from functools import lru_cache
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from context_node.contexts.window.lists import ListEntry, list_text, list_tokens
-from context_node.messages.cuts import cut_part, cut_source
+from context_node.messages.cuts import cut_part, cut_source, without_lines
 from context_node.messages.file_stubs import file_keys, inline_bytes, may_have_files
 from context_node.messages.outputs import without_media
 from context_node.messages.parts import (
@@ -35,7 +36,11 @@ LIVE, SUMMARY, MARKER = range(3)
 result that never came."""
 
 RECALLED = 3
-"""A block that quotes earlier messages for the question behind it; see `blocks`."""
+"""A block that quotes earlier messages for the question behind it; see `blocks`. One with seq 0 has
+notes from other contexts, for all questions."""
+
+Sources = tuple[tuple[str, tuple[int, ...]], ...]
+"""The ids of other contexts, each with ascending seqs of its messages."""
 
 LIST = 4
 """The list of what remains of messages that have left; see `lists`. It has seq 0, and counts with
@@ -58,6 +63,9 @@ MARKER_TOKENS = 64
 FILE_WEIGHT_DIVISOR = 16
 """The base64 of stored files counts with this share in the size of a window, revision 1. It is
 sent, but never kept in memory."""
+
+REPEATED_DEPTH = 255
+"""Among the depths of cuts, it stands for a part without its repeated lines."""
 
 _json = msgspec.json.Encoder()
 
@@ -113,6 +121,8 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
     """Of the list."""
     precedes: int = 0
     """See `Info`."""
+    sources: Sources = ()
+    """For a block: what it quotes of other contexts."""
 
     def info(self) -> "Info":
         """Of an unchanged message: the `Info` from which `live_item` makes the item again."""
@@ -122,6 +132,9 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
     def is_message(self, seq: int) -> bool:
         """Whether the item is message `seq`, or some of its parts."""
         return self.seq == seq and self.kind == LIVE
+
+    def is_notes_block(self) -> bool:
+        return self.kind == RECALLED and not self.seq
 
     def is_edited(self) -> bool:
         """Whether a live item differs from the message in the history. Its record entry then
@@ -321,9 +334,9 @@ def edited(
 ) -> Item:
     """A copy of a live item with further edits: parts at `skipped` are left out, results at
     `cleared` are replaced by a placeholder, parts at `stripped` lose their media, and `cuts` gives
-    parts a new depth, unless they have another edit. `counts`, `cut_tokens` and `bare_tokens` are
-    new costs by position. The result depends only on the message in the history and the sum of all
-    edits, not on their order, because a record stores only the sum."""
+    parts a new depth, or none for 0, unless they have another edit. `counts`, `cut_tokens` and
+    `bare_tokens` are new costs by position. The result depends only on the message in the history
+    and the sum of all edits, not on their order, because a record stores only the sum."""
     skip = tuple(sorted({*item.skipped, *skipped}))
     clear = tuple(sorted({*item.cleared, *cleared} - set(skip)))
     bare = tuple(sorted({*item.stripped, *stripped} - {*skip, *clear}))
@@ -335,12 +348,15 @@ def edited(
     depths = {
         part: depth
         for part, depth in dict([*item.cuts, *cuts]).items()
-        if part not in others and depth <= len(parts[part].cut_tokens)
+        if part not in others and _has_depth(parts[part], depth)
     }
     cut = tuple(sorted(depths.items()))
     old = item.skipped, item.cleared, item.cuts, item.stripped, item.counts, item.parts
     if (skip, clear, cut, bare, new_counts, parts) == old:
-        return msgspec.structs.replace(item, pinned=pin, in_prefix_itself=in_prefix)
+        return replace(item, pinned=pin, in_prefix_itself=in_prefix)
+    if not (skip or clear or cut or bare) and new_counts is None:  # It has its lines back.
+        tokens = msgspec.json.decode(item.original)["token_count"]
+        return live_item(item.seq, item.original, replace(item.info(), tokens=tokens), pin)
     full = with_compressed(msgspec.json.decode(item.original), parts)
     # A client's own token_count is spread completely over the parts. Only the server's count has an
     # overhead.
@@ -356,7 +372,7 @@ def edited(
         tokens = 0  # No model reads the message, so it has no overhead and no placeholders.
     for position in bare:
         full["parts"][position] = without_media(full["parts"][position], item.seq)
-    body = _edited_body(_with_cuts(full, depths), skip, clear, tokens)
+    body = _edited_body(_with_cuts(full, depths, parts), skip, clear, tokens)
     return Item(
         LIVE,
         item.seq,
@@ -380,6 +396,12 @@ def edited(
     )
 
 
+def _has_depth(part: PartInfo, depth: int) -> bool:
+    if depth == REPEATED_DEPTH:
+        return part.repeated is not None
+    return 0 < depth <= len(part.cut_tokens)
+
+
 def recounted(
     parts: Sequence[PartInfo],
     counts: Sequence[int],
@@ -388,12 +410,13 @@ def recounted(
 ) -> tuple[PartInfo, ...]:
     """The parts with new costs. The share of the output keeps its proportion."""
     return tuple(
-        msgspec.structs.replace(
+        replace(
             part,
             tokens=count,
             output_tokens=part.output_tokens * count // max(1, part.tokens),
             cut_tokens=cut_tokens[position] if cut_tokens else (),
             bare_tokens=bare_tokens[position] if bare_tokens else part.bare_tokens,
+            repeated=None,
         )
         for position, (part, count) in enumerate(zip(parts, counts, strict=True))
     )
@@ -401,6 +424,8 @@ def recounted(
 
 def cost(part: PartInfo, is_cleared: bool, depth: int = 0, is_stripped: bool = False) -> int:
     """The cost of a part: unchanged, with its result cleared, cut, or without its media."""
+    if depth == REPEATED_DEPTH and part.repeated is not None:
+        return part.tokens - part.repeated.saved_tokens
     if depth:
         return part.cut_tokens[depth - 1]
     if is_cleared and part.kind != CALL_AND_RESULT:
@@ -409,14 +434,19 @@ def cost(part: PartInfo, is_cleared: bool, depth: int = 0, is_stripped: bool = F
     return tokens - part.output_tokens + PLACEHOLDER_TOKENS if is_cleared else tokens
 
 
-def _with_cuts(full: dict[str, Any], depths: Mapping[int, int]) -> dict[str, Any]:
+def _with_cuts(
+    full: dict[str, Any], depths: Mapping[int, int], infos: Sequence[PartInfo]
+) -> dict[str, Any]:
     """A message with its parts cut at these depths, by position."""
     if not depths:
         return full
-    parts = [
-        cut_part(shown_part(part), depths[position], full["seq"]) if position in depths else part
-        for position, part in enumerate(full["parts"])
-    ]
+    parts = list(full["parts"])
+    for position, depth in depths.items():
+        part, repeated = shown_part(parts[position]), infos[position].repeated
+        if depth == REPEATED_DEPTH and repeated is not None:
+            parts[position] = without_lines(part, repeated.spans)
+        else:
+            parts[position] = cut_part(part, depth, full["seq"])
     cut = {**full, "parts": parts, "shortened": True}
     if source := full.get("source"):
         cut["source"] = cut_source(source)
@@ -519,13 +549,18 @@ def stored_summary(
 
 
 def stored_block(
-    seq: int, body: bytes, tokens: int, quoted: tuple[tuple[int, int], ...], origin: tuple[int, int]
+    seq: int,
+    body: bytes,
+    tokens: int,
+    quoted: tuple[tuple[int, int], ...],
+    origin: tuple[int, int],
+    sources: Sources,
 ) -> Item:
     """The item for the block of the question `seq`."""
     parts = (PartInfo(TEXT, "text", max(0, tokens - MESSAGE_OVERHEAD_TOKENS)),)
     return Item(
         RECALLED, seq, "user", body, tokens, parts, seq, body, True, False,
-        origin=origin, quoted=quoted,
+        origin=origin, quoted=quoted, sources=sources,
     )  # fmt: skip
 
 
@@ -534,7 +569,7 @@ def recounted_summary(item: Item, counts: tuple[int, ...]) -> Item:
     tokens = MESSAGE_OVERHEAD_TOKENS + sum(counts) if any(counts) else 0
     body = _json.encode({**msgspec.json.decode(item.body), "token_count": tokens})
     if item.kind == RECALLED:
-        return stored_block(item.seq, body, tokens, item.quoted, item.origin)
+        return stored_block(item.seq, body, tokens, item.quoted, item.origin, item.sources)
     return stored_summary(
         (item.seq, item.to_seq), body, item.role, tokens, recounted(item.parts, counts), item.origin
     )

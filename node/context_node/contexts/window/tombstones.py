@@ -103,7 +103,8 @@ def rejoined(items: Iterable[Item]) -> list[Item]:
 
 def _is_before(returned: Item, item: Item) -> bool:
     """A summary of the whole window begins at the seq of the system prompt."""
-    is_first = (returned.seq == item.seq or item.kind == LIST) and returned.role in SYSTEM_ROLES
+    is_opening = item.kind == LIST or item.is_notes_block()
+    is_first = (returned.seq == item.seq or is_opening) and returned.role in SYSTEM_ROLES
     is_prompt = item.in_prefix_itself and item.role in SYSTEM_ROLES and not item.pinned
     return (returned.seq < item.seq and not is_prompt) or is_first
 

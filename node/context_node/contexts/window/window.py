@@ -32,6 +32,7 @@ from context_node.contexts.window.items import (
     marker_item,
     window_bytes,
 )
+from context_node.contexts.window.repeated_lines import with_needed_lines
 from context_node.contexts.window.units import (
     Bond,
     OpenCall,
@@ -498,7 +499,8 @@ class Window:
 
     def replace_items(self, items: Iterable[Item]) -> None:
         """Replace all items, as a rewrite does."""
-        self.recent, self.unloaded = list(items), ALL_LOADED
+        new = list(items)
+        self.recent, self.unloaded = with_needed_lines(new, new), ALL_LOADED
         self._note_change()
         self.retotal()
 

@@ -14,7 +14,7 @@ from context_node import formats
 from context_node.admission.scheduler import in_thread
 from context_node.contexts.api.errors import ApiError, InvalidRequest
 from context_node.contexts.api.requests import PatchMetadata, Shown
-from context_node.contexts.api.searches import Hits, SearchContexts
+from context_node.contexts.api.searches import Hits, Notes, SearchContexts
 from context_node.contexts.api.views import Page
 from context_node.http import auth
 from context_node.http.calls import Call, pre_encoded
@@ -43,6 +43,7 @@ from context_node.http.schema.queries import (
     ContextsSearchQuery,
     ExportQuery,
     MessageQuery,
+    NotesQuery,
     PageQuery,
     SearchQuery,
     TailQuery,
@@ -87,8 +88,12 @@ async def get_messages(call: Call, context_id: str, query: PageQuery) -> web.Res
             )
         from_seq = before - 1 if before is not None else (after or 0) + 1
         is_descending = before is not None
+    branch = _shown_branch(query)
+    if (other := query.other_context) and other != context_id:
+        await call.service.searches.check_in_scope(context_id, other)
+        context_id, branch = other, "visible"
     page = await call.service.reads.page(
-        context_id, from_seq, query.limit, is_descending, query.local, _shown_branch(query)
+        context_id, from_seq, query.limit, is_descending, query.local, branch
     )
     if before is not None:
         page = replace(page, messages=page.messages[::-1])
@@ -213,6 +218,8 @@ async def search_context(call: Call, context_id: str, query: SearchQuery) -> Hit
     It finds text, calls and results, also of messages that have left the window or are only in the
     archive."""
     branch = _shown_branch(query)
+    if query.scope:
+        return await call.service.searches.search_scope(context_id, query.q, query.limit)
     return await call.service.searches.search(context_id, query.q, query.limit, branch)
 
 
@@ -227,6 +234,20 @@ async def search_contexts(call: Call, query: ContextsSearchQuery, filters: dict[
         return Hits([], True, "off")
     operation = SearchContexts(query.q, prefix, filters, query.limit, query.per_context)
     return await call.service.searches.search_contexts(operation)
+
+
+@search_routes.add("GET", "/v1/notes", READ, HANDLER)
+async def list_notes(call: Call, query: NotesQuery, filters: dict[str, str]) -> Notes:
+    """List the notes with which a user's next context would open.
+
+    Name the scope of the recall and the user as `metadata.KEY=VALUE`."""
+    if len(filters) != 1:
+        text = "Give exactly one metadata.KEY=VALUE, such as metadata.user=42."
+        raise InvalidRequest(text, field="metadata")
+    if (prefix := auth.listed_prefix(call.identity, query.prefix)) is None:
+        return Notes([], True)
+    ((key, value),) = filters.items()
+    return await call.service.other_contexts.list_notes(prefix, key, value, query.tokens)
 
 
 def _shown_branch(query: PageQuery | TailQuery | SearchQuery) -> Shown:

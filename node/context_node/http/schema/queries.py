@@ -6,6 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from context_node.contexts.api.fields import SEQ_MAX, Base, Budget, Count, ModelFamily
+from context_node.contexts.api.searches import NOTES_TOKENS_MAX
 from context_node.formats import FORMATS
 
 Limit = Annotated[int, Meta(ge=1, le=1000, description="Maximum number of messages.")]
@@ -107,6 +108,9 @@ class PageQuery(MessageQuery, frozen=True):
     direction: Literal["asc", "desc"] = "asc"
     branch: Branches = "active"
     through: Through | None = None
+    other_context: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
+    """Read the visible messages of this context instead, if it is in the scope of the recall. For
+    ids that a model has chosen."""
 
 
 class TailQuery(MessageQuery, frozen=True):
@@ -159,6 +163,9 @@ class SearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     limit: ResultLimit = 20
     branch: Branches = "active"
     through: Through | None = None
+    scope: bool = False
+    """Search what a model may get: the visible messages of this context, and of the others in the
+    scope of its recall."""
 
 
 class ContextsSearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -167,6 +174,13 @@ class ContextsSearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     limit: ResultLimit = 20
     per_context: Annotated[int, Meta(ge=1, le=100)] = 3
     """Maximum number of results from one context."""
+
+
+class NotesQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    prefix: Prefix = ""
+    """Names the tenant, for a key that can use several."""
+    tokens: Annotated[int, Meta(ge=64, le=NOTES_TOKENS_MAX)] = 1_000
+    """About how many tokens the notes have together."""
 
 
 class CompactionsQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -18,6 +18,7 @@ from typing import TypeVar, cast
 import msgspec
 from msgspec.structs import replace
 
+from context_node import tokens
 from context_node.admission.scheduler import reserve_memory
 from context_node.contexts.api.errors import (
     ApiError,
@@ -59,6 +60,7 @@ from context_node.service.preparation import (
     count_open_cuts,
     count_policy,
     defaults_for,
+    with_repeated_lines,
 )
 from context_node.service.routing import On, Operations, Proposer, write
 from context_node.service.search.recalls import Recaller
@@ -87,8 +89,8 @@ class Stepped(msgspec.Struct, frozen=True, array_like=True):
 class Retry:
     """What the next attempt of an append must know of the stale ones."""
 
-    is_needed: bool = False
-    """Whether there was one."""
+    count: int = 0
+    """How many there were."""
     calls: Sequence[str] = ()
     """Tool calls that the window lacks for the append's results."""
 
@@ -200,14 +202,18 @@ class Appends(Operations):
         if replica.machine.erasing:  # The response may have the window.
             await until_visible(replica, context_id)
         config = await self._find_config(replica, context_id, create)
-        messages = await self.preparer.make(
-            request.messages,
-            config.tokenizer,
-            request.key is not None,
-            config.model,
+        strategy, has_key = (
             strategy_for(config.policy, replica.machine.policies),
+            request.key is not None,
         )
+        messages = await self.preparer.make(
+            request.messages, config.tokenizer, has_key, config.model, strategy
+        )
+        if strategy.compress:
+            await tokens.load(config.tokenizer)
         context = replica.machine.contexts.get(context_id)
+        if strategy.compress and context is not None and context.meta.config == config:
+            messages = with_repeated_lines(messages, request.messages, context)
         if context is not None and context.meta.opened:
             only_id = messages[0].id if len(messages) == 1 else None
             await count_open_cuts(
@@ -231,7 +237,7 @@ class Appends(Operations):
             extra = answered_extra(context, request.messages, messages)
             command = replace(command, extra_tokens=extra)
         if request.recall or recall_for(config.policy, replica.machine.policies):
-            command = await self.recaller.with_candidates(replica, command, request)
+            command = await self.recaller.with_candidates(replica, command, request, retry.count)
         appended = await self.propose(replica, command, retry)
         if appended.recall is not None:
             self.recaller.counts.add(appended.recall)
@@ -275,7 +281,7 @@ class Appends(Operations):
             return command
         first_id = request.messages[0].id
         # A client's retry and the next revision of the open message switch nothing.
-        if not retry.is_needed and first_id and id_rows(context, [first_id], replica.store):
+        if not retry.count and first_id and id_rows(context, [first_id], replica.store):
             return replace(command, parent=NewHead(seq))
         if request.parent is not None and seq != context.meta.head_seq:
             seq = await self.loader.with_late_answers(replica, context, seq)
@@ -315,7 +321,7 @@ class Appends(Operations):
         try:
             return cast(Appended, accepted(await replica.propose(command)))
         except Stale as stale:
-            retry.is_needed, retry.calls = True, stale.details.get("calls", retry.calls)
+            retry.count, retry.calls = retry.count + 1, stale.details.get("calls", retry.calls)
             raise
 
 

@@ -108,7 +108,8 @@ class Compactions(Operations):
             replica, command = await self._rewrite_command(context_id, request)
             return cast(Rewritten, accepted(await replica.propose(command)))
 
-        return await self.proposer.repeat(context_id, attempt)
+        async with self.writes.withdrawing(context_id):  # It may hide messages.
+            return await self.proposer.repeat(context_id, attempt)
 
     async def _rewrite_command(
         self, context_id: str, request: Compact

@@ -7,7 +7,9 @@ applying, never from an earlier read.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
+from functools import partial
 from hashlib import blake2b
 from typing import cast
 
@@ -71,6 +73,7 @@ from context_node.contexts.window.ranges import merged
 from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
 from context_node.service.contexts.calibration import reported_extra
+from context_node.service.contexts.withdrawals import Withdrawals
 from context_node.service.history import patched_rows
 from context_node.service.lookups import (
     describe_context,
@@ -102,6 +105,7 @@ class Writes(Operations):
     """The write operations on contexts, except `Appends`. Each raises an `ApiError`;
     `OutcomeUnknown` means that the write may still take effect."""
 
+    withdrawals: Withdrawals
     loader: WindowLoader
     proposer: Proposer
     preparer: MessagePreparer
@@ -115,9 +119,13 @@ class Writes(Operations):
     async def put_context(self, context_id: str, request: PutContext) -> StoredContext:
         """Create a context or change its configuration. A PUT that changes nothing writes
         nothing."""
-        return await self.proposer.repeat(
-            context_id, lambda: self._put_context(context_id, request)
-        )
+        async with self.withdrawing(context_id):
+            attempt = partial(self._put_context, context_id, request)
+            return await self.proposer.repeat(context_id, attempt)
+
+    def withdrawing(self, context_id: str) -> AbstractAsyncContextManager[None]:
+        """For a write after which other contexts may have to lose their quotes of this one."""
+        return self.withdrawals.awaited(self.shards.replica_for(context_id), [context_id])
 
     async def _put_context(self, context_id: str, request: PutContext) -> StoredContext:
         command = self.put_command(context_id, request)
@@ -207,7 +215,8 @@ class Writes(Operations):
         command = PatchMetadataCommand(
             context_id, self.now_ms(), self.rules, patch, key_use(request.key, b"patch" + patch)
         )
-        accepted(await replica.propose(command))
+        async with self.withdrawing(context_id):
+            accepted(await replica.propose(command))
         return find_view(replica, context_id)
 
     @write(On.SHARD_LEADER)
@@ -266,14 +275,16 @@ class Writes(Operations):
             await count_open_cuts(replica, context_id, self.preparer, self.now_ms(), self.rules)
             accepted(await replica.propose(Tombstone(context_id, self.now_ms(), self.rules)))
 
-        await self.proposer.repeat(context_id, attempt)
+        async with self.withdrawing(context_id):
+            await self.proposer.repeat(context_id, attempt)
 
     @write(On.SHARD_LEADER)
     async def purge_context(self, context_id: str, actor: Actor = NO_ACTOR) -> None:
         """Erase a context permanently. When this returns, reads no longer find it; its bytes are
         removed from the files soon after."""
         replica = self.shards.replica_for(context_id)
-        accepted(await replica.propose(self.purge_command(replica, context_id, actor)))
+        async with self.withdrawing(context_id):
+            accepted(await replica.propose(self.purge_command(replica, context_id, actor)))
 
     def purge_command(
         self, replica: Replica, context_id: str, actor: Actor, incarnation: int | None = None
@@ -351,7 +362,8 @@ class Writes(Operations):
                 old.check_room()
             return new
 
-        return await self.proposer.repeat(context_id, lambda: self._hide(context_id, change))
+        async with self.withdrawing(context_id):
+            return await self.proposer.repeat(context_id, lambda: self._hide(context_id, change))
 
     @write(On.SHARD_LEADER)
     async def clear(
@@ -369,7 +381,9 @@ class Writes(Operations):
             return old.with_cleared(seq, meta.version + 1, meta.last_seq)
 
         use = key_use(key, encode_json(["clear", through]))
-        return await self.proposer.repeat(context_id, lambda: self._hide(context_id, change, use))
+        async with self.withdrawing(context_id):
+            attempt = partial(self._hide, context_id, change, use)
+            return await self.proposer.repeat(context_id, attempt)
 
     async def _hide(
         self,

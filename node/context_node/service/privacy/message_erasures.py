@@ -55,9 +55,10 @@ from context_node.replication.command_needs import AppliedRows
 from context_node.replication.copies import MachineCopy
 from context_node.replication.replica import Replica
 from context_node.replication.shards import shard_for
+from context_node.service.contexts.withdrawals import Withdrawals
 from context_node.service.files.files import Files
 from context_node.service.lookups import find_context, require_context
-from context_node.service.reads.lists import find_positions, stored_meta
+from context_node.service.positions import find_positions, stored_meta
 from context_node.service.routing import On, Operations, Proposer, read, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.storage.errors import StorageError
@@ -95,6 +96,7 @@ class MessageErasures(Operations):
     """The erasure of single messages."""
 
     files: Files
+    withdrawals: Withdrawals
     loader: WindowLoader
     proposer: Proposer
     rules: Rules
@@ -227,7 +229,7 @@ class MessageErasures(Operations):
         """Erase a message in one context."""
         replica, _ = await find_context(self.shards, context_id, erases=True)
         attempt = partial(self._erase_message, replica, context_id, incarnation, seq, actor)
-        async with self._turn:
+        async with self.withdrawals.awaited(replica, [context_id]), self._turn:
             return await self.proposer.repeat(context_id, attempt)
 
     async def erase_restored(

@@ -27,7 +27,7 @@ from context_node.replication.shards import shard_for
 from context_node.service.contexts.writes import Writes, purge_all
 from context_node.service.files.files import Files
 from context_node.service.lookups import stored_replica
-from context_node.service.reads.lists import find_positions
+from context_node.service.positions import find_positions
 from context_node.service.routing import On, Operations, read, write
 
 PAGE_CONTEXTS = 1_000
@@ -195,9 +195,9 @@ class Selections(Operations):
         self, shard: int, contexts: list[tuple[str, int]], actor: Actor
     ) -> list[str]:
         """Purge contexts, given as (id, incarnation). Returns the ids of those that existed."""
-        async with self._purging:
+        replica = self.shards.replica(shard)
+        async with self.writes.withdrawals.awaited(replica, dict(contexts)), self._purging:
             await take_turn()
-            replica = self.shards.replica(shard)
             replica.machine.check_serves()
             commands = [
                 self.writes.purge_command(replica, name, actor, known) for name, known in contexts

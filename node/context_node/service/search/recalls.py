@@ -8,37 +8,45 @@ is late never fails the append. docs/design/recall.md has the reasons.
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, get_args
+from typing import get_args
 
-import msgspec
 from msgspec.structs import replace
 
 from context_node import tokens
-from context_node.admission.scheduler import next_slice
+from context_node.admission.scheduler import in_slices, next_slice
 from context_node.contexts.api.errors import ApiError, ArchiveUnavailable
 from context_node.contexts.api.requests import Append
 from context_node.contexts.api.searches import Recall, RecallResult, Skipped
 from context_node.contexts.apply.recalls import is_worth_a_block, question_position
 from context_node.contexts.compaction.plan import Plan, free_tokens
 from context_node.contexts.shard.branches import Branch, count_in, seqs_in
-from context_node.contexts.shard.commands import AppendMessages, Candidates
-from context_node.contexts.shard.context import BodyRow, Config, Context
+from context_node.contexts.shard.commands import AppendMessages, Candidates, Shared
+from context_node.contexts.shard.context import BodyRow, Context
+from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.policies import recall_for
-from context_node.contexts.window.blocks import CLOSING, OPENING, Quote, quote_line
-from context_node.contexts.window.extents import Listed, Recalled, held_ranges
-from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES
+from context_node.contexts.window.blocks import (
+    NOTES_OPENING,
+    OPENING,
+    Place,
+    Quote,
+)
+from context_node.contexts.window.extents import Listed, Recalled, held_ranges, shared_blocks
 from context_node.contexts.window.lists import list_tokens
 from context_node.contexts.window.ranges import merged
-from context_node.messages.texts import plain_text, said_text
+from context_node.messages.texts import said_text
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
-from context_node.search.snippets import excerpt
+from context_node.search import ranking
 from context_node.service.history import HistoryReader
 from context_node.service.preparation import MessagePreparer
+from context_node.service.search.other_contexts import Asking, OtherContexts, source_scores
+from context_node.service.search.quotes import INLINE_BYTES_MAX, Quoter, Said, read_said
+from context_node.service.search.scopes import peers_of
 from context_node.service.search.searcher import Searcher
+from context_node.service.search.searches import SPARE_CANDIDATES
 
 logger = logging.getLogger("contextstore.recall")
 
@@ -59,21 +67,12 @@ MESSAGES_MAX = 2_000
 READ_BYTES_MAX = 16 << 20
 """The number and the size of messages at which a search reads no more."""
 
-INLINE_BYTES_MAX = 64 << 10
-"""Messages of one read that have more bytes are quoted in a thread."""
+SHARED_MAX, SHARED_TOKENS_MIN = 400, 24
+"""The most messages of other contexts that one question reads, and the cost that it assumes for
+each."""
 
-
-QUOTE_DIVISOR = 4
-"""One quote takes at most this fraction of a block, so that a long message leaves room for
-others."""
-
-QUOTE_TOKENS_MIN = 48
-
-QUOTE_TOKENS_MAX = 500
-"""The bounds of that fraction."""
-
-CHARS_PER_TOKEN_MAX = 6
-"""A longer text is cut before it is counted."""
+SHARED_ATTEMPTS = 2
+"""After so many stale attempts, an append does without other contexts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,13 +81,15 @@ class _Search:
 
     question: str
     branch: Branch
-    shown: set[int]
+    shown: set[Place]
     """The messages that the window has, also in blocks."""
     tokens_max: int
     ratio: float
     free_tokens: int
     """What the append leaves for a block before anything is evicted; negative if it evicts
     anyway."""
+    has_notes: bool
+    """Whether the window has notes from other contexts."""
 
 
 class RecallCounts:
@@ -104,86 +105,47 @@ class RecallCounts:
         self.tokens += result.tokens
 
 
-class _Quoter:
-    """Quotes stored messages for one question, in a block of at most `block_tokens`. A quote is
-    plain text, cut to size and counted."""
-
-    def __init__(self, question: str, config: Config, block_tokens: int) -> None:
-        self._question = question
-        self._config = config
-        self._tokens_max = max(
-            QUOTE_TOKENS_MIN, min(QUOTE_TOKENS_MAX, block_tokens // QUOTE_DIVISOR)
-        )
-
-    def frame_tokens(self) -> int:
-        """The cost of a block without quotes."""
-        part = {"type": "text", "text": OPENING + CLOSING}
-        (count,) = tokens.count_parts(self._config.tokenizer, [part], self._config.model)
-        return MESSAGE_OVERHEAD_TOKENS + count
-
-    def quotes(self, rows: Sequence[BodyRow], scores: Mapping[int, float]) -> list[Quote]:
-        """The quotes of these messages. System messages have none, and neither have those without
-        text."""
-        made = (self._quote(msgspec.json.decode(body), scores[seq]) for seq, body in rows)
-        return [quote for quote in made if quote is not None]
-
-    def _quote(self, message: dict[str, Any], score: float) -> Quote | None:
-        seq, role = message["seq"], message["role"]
-        whole = "" if role in SYSTEM_ROLES else plain_text(message)
-        if not whole:
-            return None
-        text, chars = whole, CHARS_PER_TOKEN_MAX * self._tokens_max
-        while True:
-            text = excerpt(text, self._question, chars)
-            line = quote_line(seq, role, text)
-            count = self._count(line)
-            if count <= self._tokens_max or chars <= QUOTE_TOKENS_MIN // 4:
-                break
-            chars = min(chars, len(text)) * self._tokens_max * 9 // (10 * count)
-        day = message["inserted_at"].partition("T")[0] + "\n"
-        return Quote(
-            seq, score, line, count, day, day_tokens=self._count(day), is_excerpt=text is not whole
-        )
-
-    def _count(self, text: str) -> int:
-        return tokens.count_text(self._config.tokenizer, text)
-
-
 @dataclass(eq=False)
 class Recaller:
     """Finds candidates for blocks. `timeout_s` limits each search with its reads."""
 
     searcher: Searcher
+    others: OtherContexts
     histories: HistoryReader
     preparer: MessagePreparer
     counts: RecallCounts
     timeout_s: float
 
     async def with_candidates(
-        self, replica: Replica, command: AppendMessages, request: Append
+        self, replica: Replica, command: AppendMessages, request: Append, attempts: int = 0
     ) -> AppendMessages:
-        """The command with the candidates for its question, if recall is on for it."""
+        """The command with the candidates for its question, if recall is on for it. `attempts` were
+        stale before."""
         context = replica.context(command.context_id)
         if context is None or request.recall is False:
             return command
         settings = recall_for(context.meta.config.policy, replica.machine.policies)
-        if not request.recall and (settings is None or settings.when == "asked"):
-            return command
+        settings = replace(settings or Recall("asked"), **({"ratio": 0} if request.recall else {}))
+        is_searched = bool(request.recall) or settings.when != "asked"
         position = question_position(command.messages)
-        if position is None:
+        if position is None or not (is_searched or settings.notes_tokens):
             return command
         question_id = command.messages[position].id
         if question_id and id_rows(context, [question_id], replica.store):
             return command  # a retry
-        settings = settings or Recall("asked")
-        if request.recall:
-            settings = replace(settings, ratio=0)
         question = said_text(request.messages[position].parts)
+        peers = peers_of(context, replica.machine.policies, self.others.tenants)
+        asking = Asking(peers) if peers and attempts < SHARED_ATTEMPTS else None
         try:
             async with asyncio.timeout(self.timeout_s):
                 plan = replica.machine.live_plan(context, command.rules.window_items_max)
                 search = _describe(context, plan, command, question, settings)
-                found = await self._candidates(replica, context, search)
+                lacks_notes = not (search.has_notes or context.meta.sharing.has_no_notes)
+                notes_tokens = (settings.notes_tokens or 0) if lacks_notes else 0
+                if not (is_searched or (asking and notes_tokens)):
+                    return command
+                own = search if is_searched else None
+                found = await self._find(replica, context, own, asking, notes_tokens)
         except TimeoutError:
             found = Candidates("timeout")
         except ArchiveUnavailable:
@@ -198,57 +160,106 @@ class Recaller:
             found = Candidates("search_failed")
         return replace(command, recall=found)
 
-    async def _candidates(self, replica: Replica, context: Context, search: _Search) -> Candidates:
+    async def _find(
+        self,
+        replica: Replica,
+        context: Context,
+        search: _Search | None,
+        asking: Asking | None,
+        notes_tokens: int,
+    ) -> Candidates:
+        """The candidates of the `search`, if there is one, and notes of `notes_tokens`."""
         if not self.searcher.is_on:
             return Candidates("search_off")
-        shown = search.shown
-        is_complete = len(shown) >= count_in(search.branch.ranges)
-        if is_complete and search.free_tokens >= 0:
+        index, config, found = replica.applied_index, context.meta.config, Candidates("not_needed")
+        if search is not None:
+            found = await self._candidates(replica, context, search, asking)
+        found = replace(found, incarnation=context.meta.incarnation)
+        if asking is None:
+            return found
+        shared = Shared(asking.peers.scope, index)
+        if notes_tokens:
+            said, quoter = await self.others.notes(asking, notes_tokens), Quoter("", config, 0)
+            await tokens.load(config.tokenizer)
+            notes = await in_slices(quoter.quote(*each, may_cut=False) for each in said)
+            frame_tokens = quoter.frame_tokens(NOTES_OPENING)
+            shared = Shared(
+                shared.scope, index, False, _best_first(notes), notes_tokens, frame_tokens
+            )
+        return replace(found, shared=replace(shared, is_partial=asking.is_partial))
+
+    async def _candidates(
+        self, replica: Replica, context: Context, search: _Search, asking: Asking | None
+    ) -> Candidates:
+        shown, question = search.shown, search.question
+        matches = None if asking is None else await self.others.matches(asking, question)
+        is_complete = sum([not source for source, _ in shown]) >= count_in(search.branch.ranges)
+        if is_complete and search.free_tokens >= 0 and not (matches and matches.candidates):
             return Candidates("not_needed")
         # A late model leaves half of the time for keywords.
-        scores, _, coverage = await self.searcher.scores(
-            replica, context, search.question, search.branch, self.timeout_s / 2
+        wait_s, counts = self.timeout_s / 2, matches.counts if matches else None
+        own, weights, coverage = await self.searcher.scores(
+            replica, context, question, search.branch, wait_s, counts
         )
         # An open message may still change, and a quote never does.
         opened = {each.seq for each in context.meta.opened}
-        ranked = sorted(scores.keys() - opened, key=lambda at: (-scores[at], -at))
-        outside = [seq for seq in ranked if seq not in shown]
-        inside = [seq for seq in ranked if seq in shown]
-        best_outside, best_inside = (scores[seqs[0]] if seqs else 0 for seqs in (outside, inside))
+        scores = {("", seq): score for seq, score in own.items() if seq not in opened}
+        sources = source_scores(matches, question, weights) if matches else {}
+        by_place = {(each.context_id, each.seq): each for each in sources}
+        scores |= {place: sources[each] for place, each in by_place.items()}
+        ranked = sorted(scores, key=lambda at: (-scores[at], -at[1], at[0]))
+        outside = [place for place in ranked if place not in shown]
+        inside = [place for place in ranked if place in shown]
+        best_outside, best_inside = (scores[each[0]] if each else 0 for each in (outside, inside))
         is_wanted = is_worth_a_block(best_outside, best_inside, search.ratio)
         found = Candidates("not_needed" if inside and (search.ratio or not outside) else "no_match")
         found = replace(found, embeddings=coverage)
         if not is_wanted and search.free_tokens >= 0:
             return found
-        quoter = _Quoter(search.question, context.meta.config, search.tokens_max)
-        read = partial(self._quotes, replica, context, quoter, scores)
-        quotes = await read(outside, search.tokens_max)
+        wanted = [(outside, search.tokens_max)]
         if search.free_tokens < search.tokens_max:
             # Some of these stay in the window, so there must be more than a block takes.
-            quotes += await read(inside, 2 * search.tokens_max)
-        erased = {each.seq for each in context.meta.history.erasures if each.is_whole}
-        quotes = [quote for quote in quotes if quote.seq not in erased]
-        quoted = {quote.seq for quote in quotes}
+            wanted.append((inside, 2 * search.tokens_max))
+        quoter, quotes = Quoter(question, context.meta.config, search.tokens_max), list[Quote]()
+        for places, size in wanted:
+            seqs = [seq for source, seq in places if not source]
+            quotes += await self._quotes(replica, context, quoter, own, seqs, size)
+        if asking is not None:
+            count = min(SHARED_MAX // 2, search.tokens_max // SHARED_TOKENS_MIN + SPARE_CANDIDATES)
+            read = [by_place[at] for places, _ in wanted for at in places[:count] if at[0]]
+            said = await self.others.messages(asking, read, question, quoter.chars_max)
+            await tokens.load(context.meta.config.tokenizer)
+            quotes += await in_slices(
+                quoter.quote(each, ranking.by_length(scores[each.source, each.seq], each.words))
+                for each in _without_copies(said)
+            )
+        erased = {("", seq) for seq in erased_seqs(context.meta.history.erasures)}
+        quotes = [quote for quote in quotes if quote.place not in erased]
+        quoted = {quote.place for quote in quotes}
         return replace(
             found,
-            quotes=tuple(sorted(quotes, key=lambda quote: (-quote.score, -quote.seq))),
-            incarnation=context.meta.incarnation,
+            quotes=_best_first(quotes),
             tokens_max=search.tokens_max,
-            frame_tokens=quoter.frame_tokens() if quotes else 0,
+            frame_tokens=quoter.frame_tokens(OPENING) if quotes else 0,
             ratio=search.ratio,
-            other_score=next((scores[seq] for seq in inside if seq not in quoted), 0),
+            other_score=next((scores[place] for place in inside if place not in quoted), 0),
         )
 
     async def _quotes(
         self,
         replica: Replica,
         context: Context,
-        quoter: _Quoter,
+        quoter: Quoter,
         scores: Mapping[int, float],
         ranked: Sequence[int],
         tokens_min: int,
     ) -> list[Quote]:
         """The quotes of the first messages, until they have `tokens_min`."""
+
+        def make(rows: Sequence[BodyRow]) -> list[Quote]:
+            said = read_said(rows, quoter.question, quoter.chars_max)
+            return [quoter.quote(each, scores[each.seq]) for each in said]
+
         quotes: list[Quote] = []
         bytes_left = READ_BYTES_MAX
         for start in range(0, min(len(ranked), MESSAGES_MAX), MESSAGES_PER_READ):
@@ -256,11 +267,9 @@ class Recaller:
             rows = await self.histories.read(replica, context, ranges, bytes_max=bytes_left)
             size = sum(len(body) for _, body in rows)
             await tokens.load(context.meta.config.tokenizer)
-            if size > INLINE_BYTES_MAX:
-                made = await self.preparer.in_thread(partial(quoter.quotes, rows, scores))
-            else:
-                made = quoter.quotes(rows, scores)
-            for quote in sorted(made, key=lambda quote: (-quote.score, -quote.seq)):
+            is_large = size > INLINE_BYTES_MAX
+            made = await self.preparer.in_thread(partial(make, rows)) if is_large else make(rows)
+            for quote in _best_first(made):
                 quotes.append(quote)
                 if (tokens_min := tokens_min - quote.tokens) <= 0:
                     return quotes
@@ -270,18 +279,33 @@ class Recaller:
         return quotes
 
 
+def _best_first(quotes: Iterable[Quote]) -> tuple[Quote, ...]:
+    return tuple(sorted(quotes, key=lambda quote: (-quote.score, -quote.seq, quote.source)))
+
+
+def _without_copies(said: Iterable[Said]) -> Iterable[Said]:
+    """Forks have the same messages."""
+    return {(each.seq, each.day, each.text): each for each in said}.values()
+
+
 def _describe(
     context: Context, plan: Plan, command: AppendMessages, question: str, settings: Recall
 ) -> _Search:
     window, meta, parent = context.window, context.meta, command.parent
     branch, extents = meta.visible(), context.window_extents()
+    shared = shared_blocks(extents)
+    has_notes = any(not block.seq for block in shared)
     free = free_tokens(window, plan) - sum(message.tokens for message in command.messages)
     count = window.count + len(command.messages)
     if count >= min(plan.items_max, plan.strategy.limit or plan.items_max):
         free = -1
     if parent is not None and parent.extents is not None:
         branch, extents, free = meta.visible(parent.seq, parent.prompt_seq), parent.extents, -1
+        has_notes &= parent.seq > parent.prompt_seq
     quoted = [each for extent in extents if type(extent) is Recalled for each in extent.quoted]
+    shown = {("", seq) for seq in seqs_in(merged([*held_ranges(extents), *quoted]))}
+    for block in [block for block in shared if block.seq]:
+        shown.update([(source, seq) for source, seqs in block.sources for seq in seqs])
     share = DEFAULT_SHARES[settings.when or "auto"]
     listed = sum([list_tokens(extent.entries) for extent in extents if type(extent) is Listed])
     default = min(DEFAULT_TOKENS_MAX, int((plan.room(window) + listed) * share))
@@ -291,8 +315,9 @@ def _describe(
     return _Search(
         question,
         branch,
-        set(seqs_in(merged([*held_ranges(extents), *quoted]))),
+        shown,
         settings.tokens or default,
         0 if settings.when == "always" else ratio,
         free,
+        has_notes,
     )

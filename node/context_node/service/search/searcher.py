@@ -10,22 +10,18 @@ index. Pending ones are split into words for each search, so a search flushes no
 of the given histories are counted: no result depends on other data.
 """
 
-from array import array
-from bisect import bisect_left, bisect_right
-from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from context_node.admission.scheduler import in_thread, next_slice
+from context_node._native import WordMatches
+from context_node.admission.scheduler import in_thread_if, next_slice
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.api.searches import Coverage
 from context_node.contexts.shard.branches import Branch, count_in
 from context_node.contexts.shard.context import (
-    SEQ_BITS,
     SEQ_MASK,
     Context,
     ContextMeta,
@@ -39,10 +35,10 @@ from context_node.search import ranking
 from context_node.search.words import query_terms, term_share
 from context_node.service.lookups import same_context
 from context_node.storage.state.prepared_rows import words_of
-from context_node.storage.state.search_index import ROWS_PER_STEP, Wanted
+from context_node.storage.state.search_index import ROWS_PER_STEP
 
 ROWS_PER_WORD_MAX: Final = 10_000
-"""Of the stored messages with one word in one shard, only this many of the newest are read."""
+"""Of the messages with one word in one shard, only this many of the newest are ranked."""
 
 ROWS_PER_READ: Final = 1_000
 
@@ -55,24 +51,22 @@ RECALL_CANDIDATES: Final = 1_000
 RESULT_CANDIDATES: Final = 100
 """Only the messages with the highest sums of weights get a score of their own."""
 
-
-_SUMS_PER_SLICE: Final = 2_000
+INLINE_MATCHES_MAX: Final = 30_000
+"""More matches of terms are ranked in a thread."""
 
 
 class Searched:
-    """One branch of a context as it was when the search began, and what was found in it."""
+    """One branch of a context as it was when the search began."""
 
     def __init__(
         self, ordinal: int, meta: ContextMeta, branch: Branch, tail: Sequence[MessageRow] = ()
     ) -> None:
         """`tail` are the context's pending messages."""
+        self.ordinal = ordinal
         self.branch = branch
         self.messages = count_in(branch.ranges)
-        self.seqs: defaultdict[str, array[int]] = defaultdict(partial(array, "I"))
-        """By term, the messages that have it. A list would take ten times the memory."""
-        self._ordinal = ordinal
         tail_from = meta.last_seq - len(tail) + 1
-        self._pending = [(seq, row[1]) for seq, row in enumerate(tail, tail_from) if seq in branch]
+        self.pending = [(seq, row[1]) for seq, row in enumerate(tail, tail_from) if seq in branch]
         self._pending_sizes: dict[int, int] = {}
         self.stored: list[Range] = [
             (rowid(ordinal, first), rowid(ordinal, last))
@@ -80,37 +74,18 @@ class Searched:
         ]
         """The row ids of the other messages."""
 
-    async def match_pending(self, wanted: Wanted) -> None:
-        for seq, body in self._pending:
-            self._pending_sizes[seq], hashes = (
-                await in_thread(words_of, body) if len(body) > INLINE_BYTES_MAX else words_of(body)
-            )
-            for term, _, _ in wanted.among(hashes):
-                self.seqs[term].append(seq)
+    async def search_pending(self, found: WordMatches) -> None:
+        for seq, body in reversed(self.pending):
+            size, hashes = await in_thread_if(len(body) > INLINE_BYTES_MAX, partial(words_of, body))
+            self._pending_sizes[seq] = size
+            found.add([(rowid(self.ordinal, seq), size, hashes)])
             await next_slice()
-
-    def match_stored(self, term: str, row_ids: Sequence[int]) -> None:
-        """Take its own of these ascending row ids."""
-        for first, last in self.stored:
-            if own := row_ids[bisect_left(row_ids, first) : bisect_right(row_ids, last)]:
-                self.seqs[term].fromlist([at & SEQ_MASK for at in own])
-
-    async def summed(self, weights: Mapping[str, float]) -> dict[int, float]:
-        """By seq, the sum of the weights of a message's words."""
-        sums: dict[int, float] = {}
-        for term, weight in weights.items():
-            seqs = self.seqs.get(term, ())
-            for start in range(0, len(seqs), ROWS_PER_READ):
-                for seq in seqs[start : start + ROWS_PER_READ]:
-                    sums[seq] = sums.get(seq, 0.0) + weight
-                await next_slice()
-        return sums
 
     async def sizes(self, replica: Replica, seqs: Iterable[int]) -> dict[int, int]:
         """The number of words of these messages. An erased one has none."""
         pending, wanted = self._pending_sizes, sorted(seqs)
         found = {seq: pending[seq] for seq in wanted if seq in pending}
-        stored = [rowid(self._ordinal, seq) for seq in wanted if seq not in pending]
+        stored = [rowid(self.ordinal, seq) for seq in wanted if seq not in pending]
         for start in range(0, len(stored), ROWS_PER_READ):
             await pause(replica)
             sizes = replica.store.search.sizes(stored[start : start + ROWS_PER_READ])
@@ -123,8 +98,7 @@ class WordCounts:
     """How many `messages` were searched, and how many of them have each term."""
 
     messages: int = 0
-    matching: dict[str, float] = field(default_factory=dict)
-    """An estimate above `ROWS_PER_WORD_MAX`."""
+    matching: dict[str, int] = field(default_factory=dict)
 
     def add(self, other: "WordCounts") -> None:
         self.messages += other.messages
@@ -159,13 +133,15 @@ class Searcher:
         text: str,
         branch: Branch | None = None,
         wait_s: float = inf,
+        others: WordCounts | None = None,
     ) -> Matches:
         """By seq, how much a message of the branch is worth in a window that ends with `text`;
         above 0. The default is the active branch. The wait for the embedding model ends after
-        `wait_s`, or at its own time limit."""
-        searched = _searched(context, branch)
+        `wait_s`, or at its own time limit. The counts of `others` join those of the branch, so that
+        the scores can be compared with those of other contexts."""
+        searched, terms = _searched(context, branch), query_terms(text)
         own, weights, coverage = await self._own_scores(
-            replica, context, searched, text, query_terms(text), RECALL_CANDIDATES, wait_s=wait_s
+            replica, context, searched, text, terms, RECALL_CANDIDATES, wait_s=wait_s, others=others
         )
         await next_slice()
         near = ranking.neighbour_scores(own, searched.branch)
@@ -194,41 +170,59 @@ class Searcher:
         count: int,
         closeness_min: float = 0,
         wait_s: float = inf,
+        others: WordCounts | None = None,
     ) -> Matches:
         """The scores of the best `count` messages, without regard to their neighbours."""
         if not self.is_on:
             return Matches({}, {})
-        weights = word_weights(await match_words(replica, [searched], terms))
-        sums = await best_sums(searched, weights, count)
-        scores = ranking.bm25(sums, await searched.sizes(replica, sums))
+        found, counts = await match_words(replica, [searched], terms)
+        counts.add(others or WordCounts())
+        weights = word_weights(counts)
+        best = await best_matches(found, counts, [searched], count, count)
+        sums = {at & SEQ_MASK: total for at, _, _, total in best}
+        scores = ranking.bm25(sums, {at & SEQ_MASK: size for at, size, _, _ in best})
         if self._embeddings is None:
             return Matches(scores, weights)
         close, coverage = await self._embeddings.related(
             context.id, context.meta, searched.branch, text, wait_s
         )
-        scores = ranking.with_meanings(scores, close, searched.messages, closeness_min)
+        scores = ranking.with_meanings(scores, close, counts.messages, closeness_min)
         return Matches(scores, weights, coverage)
 
 
 async def match_words(
-    replica: Replica, histories: Sequence[Searched], terms: Sequence[str]
-) -> WordCounts:
-    """Fill in the `seqs` of the histories. `terms` is from `query_terms`. Raises `Unavailable`."""
-    counts = WordCounts(sum([each.messages for each in histories]))
-    wanted = Wanted(terms)
+    replica: Replica,
+    histories: Sequence[Searched],
+    terms: Sequence[str],
+    titles: Sequence[tuple[int, int, bytes]] = (),
+) -> tuple[WordMatches, WordCounts]:
+    """Search the histories, of which the newest come first. `terms` is from `query_terms`. `titles`
+    are searched too, as rows of the index. Raises `Unavailable`."""
+    found = WordMatches(terms, ROWS_PER_WORD_MAX)
+    found.add(titles)
     for history in histories:
-        await history.match_pending(wanted)
-    spans = _spans([span for each in histories for span in each.stored])
-    for term, matching in (await _rows_with(replica, terms, spans)).items():
-        row_ids, read_share = _newest(matching, spans)
-        found = 0
-        for history in histories:
-            if row_ids:
-                history.match_stored(term, row_ids)
-                await next_slice()
-            found += len(history.seqs.get(term, ()))
-        counts.matching[term] = found / read_share
-    return counts
+        if history.pending:
+            await history.search_pending(found)
+    for spans in _steps(span for each in histories for span in reversed(each.stored)):
+        await pause(replica)
+        for _ in replica.store.search.search(found, spans):
+            await pause(replica)
+    messages = sum([each.messages for each in histories])
+    return found, WordCounts(messages, dict(zip(terms, found.counts(), strict=True)))
+
+
+async def best_matches(
+    found: WordMatches,
+    counts: WordCounts,
+    histories: Sequence[Searched],
+    per_context: int,
+    count: int,
+) -> list[tuple[int, int, bytes, float]]:
+    """`WordMatches.best`, for the results of `match_words`."""
+    known = word_weights(counts)
+    weights = [known.get(term, 0) for term in counts.matching]
+    rank = partial(found.best, weights, [each.ordinal for each in histories], per_context, count)
+    return await in_thread_if(sum(found.counts()) > INLINE_MATCHES_MAX, rank)
 
 
 async def pause(replica: Replica) -> None:
@@ -247,23 +241,6 @@ def word_weights(counts: WordCounts) -> dict[str, float]:
     }
 
 
-async def best_sums(
-    searched: Searched, weights: Mapping[str, float], count: int
-) -> dict[int, float]:
-    """By seq, the `count` highest sums of the weights of a message's words."""
-    sums = await searched.summed(weights)
-    if len(sums) <= count:
-        return sums
-    unread, floor = iter(sums.items()), 0.0
-    found: dict[int, float] = {}
-    while some := list(islice(unread, _SUMS_PER_SLICE)):
-        found.update([each for each in some if each[1] >= floor])
-        found = dict(ranking.best(found, count))
-        floor = min(found.values())
-        await next_slice()
-    return found
-
-
 def _searched(context: Context, branch: Branch | None) -> Searched:
     meta = context.meta
     return Searched(context.ordinal, meta, meta.branch if branch is None else branch, context.tail)
@@ -280,43 +257,17 @@ def _without_erased(
     return scores
 
 
-def _spans(ranges: Iterable[Range]) -> list[Range]:
-    """One range for each ordinal, which covers all of its ranges; ascending."""
-    spans: list[Range] = []
-    for first, last in sorted(ranges):
-        if spans and spans[-1][0] >> SEQ_BITS == first >> SEQ_BITS:
-            first, last = spans[-1][0], max(last, spans.pop()[1])
-        spans.append((first, last))
-    return spans
-
-
-async def _rows_with(
-    replica: Replica, terms: Sequence[str], spans: Sequence[Range]
-) -> Mapping[str, Sequence[int]]:
-    """By term, the row ids in the spans that have it: all, or at least the last
-    `ROWS_PER_WORD_MAX`."""
-    found, wanted = {term: array("q") for term in terms}, Wanted(terms)
-    for first, last in reversed(spans):
-        for start in reversed(range(first - first % ROWS_PER_STEP, last + 1, ROWS_PER_STEP)):
-            open_terms = [term for term in terms if len(found[term]) < ROWS_PER_WORD_MAX]
-            if not open_terms:
-                return found
-            if len(open_terms) < len(terms):
-                terms, wanted = open_terms, Wanted(open_terms)
-            await pause(replica)
-            bounds = max(first, start), min(last, start + ROWS_PER_STEP - 1)
-            for matches in replica.store.search.matches(wanted, *bounds):
-                for term, row_ids in matches:
-                    found[term].extend(row_ids)
-                await pause(replica)
-    return found
-
-
-def _newest(row_ids: Iterable[int], spans: Sequence[Range]) -> tuple[list[int], float]:
-    """The last `ROWS_PER_WORD_MAX` row ids, ascending, and the share of the spans that they
-    cover."""
-    found = sorted(row_ids)[-ROWS_PER_WORD_MAX:]
-    if len(found) < ROWS_PER_WORD_MAX:
-        return found, 1.0
-    read = count_in([(max(first, found[0]), last) for first, last in spans if last >= found[0]])
-    return found, read / count_in(spans)
+def _steps(spans: Iterable[Range]) -> Iterator[list[Range]]:
+    """The spans in groups of at most `ROWS_PER_STEP` row ids. A long one begins at its end."""
+    step: list[Range] = []
+    room = ROWS_PER_STEP
+    for first, last in spans:
+        while first <= last:
+            start = max(first, last - room + 1)
+            step.append((start, last))
+            room, last = room - (last - start + 1), start - 1
+            if not room:
+                yield step
+                step, room = [], ROWS_PER_STEP
+    if step:
+        yield step

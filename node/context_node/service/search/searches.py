@@ -6,9 +6,8 @@ compared. Then only the results are read for their snippets.
 """
 
 import asyncio
-from bisect import insort
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -17,8 +16,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from context_node._native import hash_words
 from context_node.admission.scheduler import in_thread_if, next_slice, reserve_memory
-from context_node.contexts.api.errors import ArchiveUnavailable, Unprocessable
+from context_node.contexts.api.errors import ArchiveUnavailable, ContextNotFound, Unprocessable
 from context_node.contexts.api.requests import ListContexts, Shown
 from context_node.contexts.api.searches import (
     Coverage,
@@ -28,25 +28,38 @@ from context_node.contexts.api.searches import (
     bare_hit,
     least_coverage,
 )
-from context_node.contexts.shard.context import Context, ContextMeta, MessageRow, read_meta
+from context_node.contexts.shard.context import (
+    SEQ_BITS,
+    SEQ_MASK,
+    Context,
+    ContextMeta,
+    MessageRow,
+    read_meta,
+    rowid,
+)
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.list_filter import ListFilter, Position
+from context_node.contexts.shard.sharing import title_of
+from context_node.contexts.window.items import timestamp
+from context_node.contexts.window.ranges import Range
 from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
 from context_node.search import ranking
 from context_node.search.snippets import CHUNK_CHARS, has_term, snippet
-from context_node.search.words import query_terms
+from context_node.search.words import iter_stems, query_terms
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import find_context, require_context, same_context
-from context_node.service.reads.lists import Lists, find_positions
+from context_node.service.positions import find_positions
+from context_node.service.reads.lists import Lists
 from context_node.service.reads.reads import shown_branch
 from context_node.service.routing import On, Operations, read
+from context_node.service.search.scopes import Peers, Tenants, peers_of
 from context_node.service.search.searcher import (
     ROWS_PER_WORD_MAX,
     Searched,
     Searcher,
     WordCounts,
-    best_sums,
+    best_matches,
     match_words,
     pause,
     word_weights,
@@ -66,9 +79,8 @@ would fill the memory, and none would end in time."""
 COMPARED_CONTEXTS_MAX, COMPARED_MESSAGES_MAX = 1_000, 200_000
 """Each shard compares the vectors of its share of these, in the newest contexts."""
 
-SPARE_CANDIDATES: Final = 7
-"""A shard names this many messages of a context more than are wanted, because it knows only its own
-counts."""
+CANDIDATES_PER_RESULT, SPARE_CANDIDATES = 3, 7
+"""A shard names more messages than are wanted, because it knows only its own counts."""
 
 CANDIDATES_MAX: Final = 4_096
 """Each shard names at most its share of this many messages, but enough to fill the results."""
@@ -90,6 +102,7 @@ class Candidate(NamedTuple):
     incarnation: int
     last_message_at_ms: int
     seq: int
+    """0 for the title of the context."""
     words: bytes
     """The positions of its words in `query_terms`."""
     size: int
@@ -103,19 +116,18 @@ class ShardMatches(msgspec.Struct, frozen=True, array_like=True):
     candidates: list[Candidate]
     is_complete: bool
     embeddings: Coverage = "off"
+    branches: dict[str, list[Range]] = {}
+    """In a search among `Peers`: the searched messages of the candidates' contexts."""
 
 
-class _Chosen(NamedTuple):
+class Chosen(NamedTuple):
     """A context of a search, without its record: that may be large."""
 
     id: str
     incarnation: int
     last_message_at_ms: int
     searched: Searched
-
-
-_Ranked = list[tuple[_Chosen, list[tuple[int, float]]]]
-"""Contexts with the seqs and the sums of weights of their best messages; in both the best first."""
+    title: str
 
 
 @dataclass(kw_only=True, eq=False)
@@ -126,6 +138,7 @@ class Searches(Operations):
     histories: HistoryReader
     searcher: Searcher
     embeddings: "Embeddings | None"
+    tenants: Tenants
 
     @read(On.SHARD_REPLICA)
     async def search(
@@ -135,7 +148,7 @@ class Searches(Operations):
         `ContextNotFound`."""
         self._check_search_is_on()
         replica, context = await find_context(self.shards, context_id)
-        await _reserve_matches(text, context.meta.last_seq)
+        await _reserve_matches(query_terms(text, is_typed=True), context.meta.last_seq)
         context = require_context(replica, context_id)
         shown = shown_branch(context.meta, branch)
         scores, weights, coverage = await self.searcher.matches(replica, context, text, shown)
@@ -143,14 +156,44 @@ class Searches(Operations):
         hits = await self._hits(replica, best, weights, ARCHIVE_WAIT_S)
         return Hits(hits, not replica.store.is_index_due, coverage)
 
-    async def search_contexts(self, request: SearchContexts) -> Hits:
-        """The best messages of many contexts, with all acknowledged writes (H5)."""
+    @read(On.SHARD_REPLICA)
+    async def peers(self, context_id: str) -> Peers | None:
+        """The scope of a context's recall, if it has one. Raises `ContextNotFound`."""
+        replica, context = await find_context(self.shards, context_id)
+        return peers_of(context, replica.machine.policies, self.tenants)
+
+    @read(On.SHARD_REPLICA)
+    async def is_peer(self, context_id: str, peers: Peers) -> bool:
+        """Whether a context exists, and is one of `peers`."""
+        with suppress(ContextNotFound):
+            _, context = await find_context(self.shards, context_id)
+            return peers.has(context_id, context.meta, self.tenants)
+        return False
+
+    async def check_in_scope(self, context_id: str, other_id: str) -> None:
+        """Raises `ContextNotFound` unless a context may recall from the other one."""
+        peers = await self.peers(context_id)
+        if peers is None or not await self.is_peer(other_id, peers):
+            text = "The scope of this context's recall has no context with this id."
+            raise ContextNotFound(text, id=other_id)
+
+    async def search_scope(self, context_id: str, text: str, limit: int) -> Hits:
+        """The best visible messages of a context, and of the others in the scope of its recall.
+        Raises `ContextNotFound`."""
+        if (peers := await self.peers(context_id)) is None:
+            return await self.search(context_id, text, limit, "visible")
+        request = peers.search(text, limit)
+        return await self.search_contexts(request, replace(peers, own_id=context_id))
+
+    async def search_contexts(self, request: SearchContexts, peers: Peers | None = None) -> Hits:
+        """The best messages and titles of many contexts, with all acknowledged writes (H5). With
+        `peers`, only their visible messages are searched."""
         indexes = await self.lists.read_indexes()
         counts, is_complete = WordCounts(), True
         candidates: list[tuple[int, Candidate]] = []
         coverages: set[Coverage] = set()
         for shard, index in enumerate(indexes):
-            found = await self.search_shard(shard, index, request)
+            found = await self.search_shard(shard, index, request, peers)
             counts.add(found.counts)
             candidates += [(shard, each) for each in found.candidates]
             is_complete &= found.is_complete
@@ -177,24 +220,36 @@ class Searches(Operations):
         )
 
     @read(On.SHARD_REPLICA)
-    async def search_shard(self, shard: int, index: int, request: SearchContexts) -> ShardMatches:
+    async def search_shard(
+        self, shard: int, index: int, request: SearchContexts, peers: Peers | None = None
+    ) -> ShardMatches:
         """The counts and the best messages of one shard at `index` or later."""
-        self._check_search_is_on()
         replica = await self.lists.replica_at(shard, index)
-        chosen, has_all = await _choose_contexts(replica, request, self.shards.count)
+        terms = query_terms(request.text, is_typed=True)
+        return await self.matches_in(replica, request, terms, peers)
+
+    async def matches_in(
+        self, replica: Replica, request: SearchContexts, terms: Sequence[str], peers: Peers | None
+    ) -> ShardMatches:
+        """As `search_shard`, for these terms of the request's text."""
+        self._check_search_is_on()
+        is_wanted = None if peers is None else partial(peers.has, tenants=self.tenants)
+        chosen, has_all = await choose_contexts(replica, request, self.shards.count, is_wanted)
         histories = [each.searched for each in chosen]
-        await _reserve_matches(request.text, sum(each.messages for each in histories))
-        counts = await match_words(replica, histories, query_terms(request.text, is_typed=True))
+        await _reserve_matches(terms, sum([each.messages for each in histories]))
+        found, counts = await match_words(replica, histories, terms, await _titles(chosen))
         close, coverage = await self._close_messages(replica, chosen, request.text)
-        share = max(CANDIDATES_MAX // self.shards.count, request.limit + SPARE_CANDIDATES)
-        kept = _cut(await _best_contexts(chosen, counts, close, request), request, share)
-        candidates = await _candidates(replica, kept, close, request)
-        return ShardMatches(
-            counts, candidates, has_all and not replica.store.is_index_due, coverage
-        )
+        share = min(CANDIDATES_MAX // self.shards.count, CANDIDATES_PER_RESULT * request.limit)
+        count = max(share, request.limit + SPARE_CANDIDATES)
+        best = await best_matches(found, counts, histories, request.per_context, count)
+        candidates = _candidates(chosen, best, close, count)
+        named = {each.context_id for each in candidates} if peers else ()
+        branches = {each.id: each.searched.branch.ranges for each in chosen if each.id in named}
+        is_complete = has_all and not replica.store.is_index_due
+        return ShardMatches(counts, candidates, is_complete, coverage, branches)
 
     async def _close_messages(
-        self, replica: Replica, chosen: Sequence[_Chosen], text: str
+        self, replica: Replica, chosen: Sequence[Chosen], text: str
     ) -> tuple[dict[str, dict[int, float]], Coverage]:
         """By context and seq, the closeness of the messages whose meaning is near the text."""
         if (embeddings := self.embeddings) is None:
@@ -207,7 +262,7 @@ class Searches(Operations):
             if close and (left < 0 or len(close) * self.shards.count >= COMPARED_CONTEXTS_MAX):
                 return close, "partial"
             await pause(replica)
-            found = _find(replica, each.id)
+            found = _find(replica, [each.id]).get(each.id)
             if found is None or found[1].incarnation != each.incarnation:
                 continue
             close[each.id], own = await embeddings.related(
@@ -257,6 +312,9 @@ class Searches(Operations):
             hit: Hit | None = bare
             if (present := _holder(replica, context, seq)) is None:
                 continue
+            if not seq:
+                hits += [(context, each) for each in _title_hit(bare, present.meta, weights)]
+                continue
             with suppress(ArchiveUnavailable, TimeoutError):
                 async with asyncio.timeout_at(until if seq <= present.cold_seq else None):
                     rows = await self.histories.read(replica, present, [(seq, seq)], bytes_max=1)
@@ -278,34 +336,52 @@ class Searches(Operations):
         return replace(hit, role=role, snippet=text, highlights=highlights, inserted_at=inserted_at)
 
 
-async def _reserve_matches(text: str, messages: int) -> None:
-    """Wait for the memory of the row ids that a search of so many messages may find."""
-    terms = query_terms(text, is_typed=True)
+def _title_hit(hit: Hit, meta: ContextMeta, weights: Mapping[str, float]) -> list[Hit]:
+    """None if the title has changed, or only the hash of one of its words has matched."""
+    if not has_term(title := title_of(meta.metadata), weights):
+        return []
+    text, highlights = snippet(title, weights)
+    time = timestamp(meta.last_message_at_ms)
+    return [replace(hit, role="title", snippet=text, highlights=highlights, inserted_at=time)]
+
+
+async def _reserve_matches(terms: Sequence[str], messages: int) -> None:
+    """Wait for the memory of the matches that a search of so many messages may find."""
     await reserve_memory(8 * len(terms) * min(messages, ROWS_PER_WORD_MAX))
 
 
-async def _choose_contexts(
-    replica: Replica, request: SearchContexts, shards: int
-) -> tuple[list[_Chosen], bool]:
-    """The shard's share of the contexts of a search, and whether those are all that it has."""
+async def choose_contexts(
+    replica: Replica,
+    request: SearchContexts,
+    shards: int,
+    is_wanted: Callable[[str, ContextMeta], bool] | None = None,
+    count_max: int = SHARD_CONTEXTS_MAX,
+) -> tuple[list[Chosen], bool]:
+    """The shard's share of the contexts of a search, the newest first, and whether those are all
+    that it has. With `is_wanted` they are for a model: without hidden messages, and titles."""
     wanted = ListFilter(
         ListContexts(request.prefix, "active", request.metadata, "-last_message_at")
     )
-    chosen: dict[str, _Chosen] = {}
-    left = min(-(-CONTEXTS_MAX // shards), SHARD_CONTEXTS_MAX)
+    chosen: dict[str, Chosen] = {}
+    left = min(-(-CONTEXTS_MAX // shards), count_max)
     after: Position | None = None
     while True:
         await pause(replica)
         positions = find_positions(replica, wanted, after, _CONTEXTS_PER_SLICE)
+        found = _find(replica, [context_id for _, context_id in positions])
         for _, context_id in positions:
             if left <= 0:
                 return list(chosen.values()), False
-            found = _find(replica, context_id)
-            assert found is not None, "a list has just found it"
-            ordinal, meta, tail = found
-            searched = Searched(ordinal, meta, meta.branch, tail)
-            chosen[context_id] = _Chosen(
-                context_id, meta.incarnation, meta.last_message_at_ms, searched
+            ordinal, meta, tail = found[context_id]
+            if is_wanted is None:
+                branch, title = meta.branch, title_of(meta.metadata)
+            elif is_wanted(context_id, meta):
+                branch, title = meta.visible(), ""
+            else:
+                continue
+            searched = Searched(ordinal, meta, branch, tail)
+            chosen[context_id] = Chosen(
+                context_id, meta.incarnation, meta.last_message_at_ms, searched, title
             )
             left -= 1 + len(searched.stored) // _RANGES_PER_CONTEXT  # Those take memory too.
         if len(chosen) * shards > MANY_CONTEXTS:
@@ -315,62 +391,71 @@ async def _choose_contexts(
         after = positions[-1]
 
 
-def _find(replica: Replica, context_id: str) -> tuple[int, ContextMeta, list[MessageRow]] | None:
-    """The ordinal, the record and the pending messages of a context, without loading it."""
-    if (context := replica.machine.contexts.get(context_id)) is not None:
-        return context.ordinal, context.meta, context.tail
-    row = replica.store.context_by_id(context_id)
-    return None if row is None else (row.ordinal, read_meta(row.record), [])
+def _find(
+    replica: Replica, ids: Sequence[str]
+) -> dict[str, tuple[int, ContextMeta, list[MessageRow]]]:
+    """The ordinals, the records and the pending messages of contexts, without loading them."""
+    loaded = replica.machine.contexts
+    rows = replica.store.records([name for name in ids if name not in loaded])
+    found = {
+        name: (ordinal, read_meta(record), list[MessageRow]()) for name, ordinal, record in rows
+    }
+    held = [loaded[name] for name in ids if name in loaded]
+    return found | {each.id: (each.ordinal, each.meta, each.tail) for each in held}
 
 
-async def _best_contexts(
-    chosen: Iterable[_Chosen],
-    counts: WordCounts,
+async def _titles(chosen: Sequence[Chosen]) -> list[tuple[int, int, bytes]]:
+    """The words of the titles, as the index would have a message with seq 0."""
+    rows = []
+    for start in range(0, len(chosen), _CONTEXTS_PER_SLICE):
+        rows += [
+            (rowid(each.searched.ordinal, 0), *hash_words(iter_stems(each.title)))
+            for each in chosen[start : start + _CONTEXTS_PER_SLICE]
+            if each.title
+        ]
+        await next_slice()
+    return rows
+
+
+def _candidates(
+    chosen: Iterable[Chosen],
+    best: Iterable[tuple[int, int, bytes, float]],
     close: Mapping[str, Mapping[int, float]],
-    request: SearchContexts,
-) -> _Ranked:
-    """The shard's best contexts, by its own `counts`. Of equal ones the newer come first."""
-    ranked: _Ranked = []
-    weights, count = word_weights(counts), min(request.per_context, request.limit)
-    for context in chosen:
-        sums = await best_sums(context.searched, weights, count + SPARE_CANDIDATES)
-        if near := close.get(context.id):
-            sums = ranking.with_meanings(sums, near, counts.messages, ranking.LISTED_CLOSENESS)
-        if best := ranking.best(sums, count + SPARE_CANDIDATES):
-            insort(ranked, (context, best), key=lambda each: -each[1][0][1])
-            del ranked[request.limit + SPARE_CANDIDATES :]
-    return ranked
-
-
-def _cut(ranked: _Ranked, request: SearchContexts, count: int) -> list[tuple[_Chosen, set[int]]]:
-    """The seqs of the `count` best messages, by context. Spare ones come after all others."""
-    ordered = sorted(
-        (place >= request.per_context, -total, number, -seq)
-        for number, (_, best) in enumerate(ranked)
-        for place, (seq, total) in enumerate(best)
-    )
-    kept = [(context, set[int]()) for context, _ in ranked]
-    for _, _, number, negative in ordered[:count]:
-        kept[number][1].add(-negative)
-    return kept
-
-
-async def _candidates(
-    replica: Replica,
-    kept: Iterable[tuple[_Chosen, set[int]]],
-    close: Mapping[str, Mapping[int, float]],
-    request: SearchContexts,
+    count: int,
 ) -> list[Candidate]:
-    found, words = [], query_terms(request.text, is_typed=True)
-    for context, seqs in kept:
-        searched = context.searched
-        origin = context.id, context.incarnation, context.last_message_at_ms
-        having = [seqs.intersection(searched.seqs.get(term, ())) for term in words if seqs]
-        for seq, size in sorted((await searched.sizes(replica, seqs)).items()):
-            own = bytes([position for position, each in enumerate(having) if seq in each])
-            closeness = close.get(context.id, {}).get(seq, 0)
-            found.append(Candidate(*origin, seq, own, size=size, closeness=closeness))
-    return found
+    """The `best_matches`, and at most `count` messages that are only close in meaning."""
+    contexts = {each.searched.ordinal: each for each in chosen}
+    found = {at: (words, size) for at, size, words, _ in best}
+    near = {
+        rowid(ordinal, seq): closeness
+        for ordinal, each in contexts.items()
+        if each.id in close
+        for seq, closeness in close[each.id].items()
+    }
+    for at, closeness in ranking.best(near, count):
+        if closeness >= ranking.LISTED_CLOSENESS:
+            found.setdefault(at, (b"", 0))
+    return [
+        Candidate(*contexts[at >> SEQ_BITS][:3], at & SEQ_MASK, words, size, near.get(at, 0))
+        for at, (words, size) in found.items()
+    ]
+
+
+def candidate_scores(
+    candidates: Sequence[Candidate],
+    terms: Sequence[str],
+    weights: Mapping[str, float],
+    messages: int,
+) -> dict[int, float]:
+    """By position, the scores of the candidates of a search in so many `messages`."""
+    by_term = [weights.get(term, 0) for term in terms]
+    by_words = {
+        words: sum([by_term[at] for at in words]) for words in {c.words for c in candidates}
+    }
+    sums = {number: by_words[each.words] for number, each in enumerate(candidates)}
+    scores = ranking.bm25(sums, {number: each.size for number, each in enumerate(candidates)})
+    close = {number: each.closeness for number, each in enumerate(candidates) if each.closeness}
+    return ranking.with_meanings(scores, close, messages)
 
 
 async def _best_candidates(
@@ -380,13 +465,8 @@ async def _best_candidates(
     request: SearchContexts,
 ) -> list[tuple[int, float]]:
     """(position, score) of the results, the best first. Of equal ones the newer is better."""
-    sums, words = {}, query_terms(request.text, is_typed=True)
-    for number, each in enumerate(candidates):
-        sums[number] = sum([weights[words[position]] for position in each.words])
-        await next_slice()
-    scores = ranking.bm25(sums, {number: each.size for number, each in enumerate(candidates)})
-    close = {number: each.closeness for number, each in enumerate(candidates) if each.closeness}
-    scores = ranking.with_meanings(scores, close, messages)
+    terms = query_terms(request.text, is_typed=True)
+    scores = candidate_scores(candidates, terms, weights, messages)
     await next_slice()
     ordered = sorted(
         (

@@ -49,7 +49,8 @@ from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.loads import Completion, LoadPart, RowBatch
 from context_node.contexts.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
 from context_node.contexts.shard.shard_state import not_found
-from context_node.contexts.window.extents import Extent, WithBody
+from context_node.contexts.shard.sharing import Sharing
+from context_node.contexts.window.extents import Extent, WithBody, without_shared
 from context_node.contexts.window.preambles import Preamble, encode_preamble
 from context_node.messages.parts import encode_json
 from context_node.replication.command_needs import id_rows
@@ -211,7 +212,7 @@ class Forks(Operations):
         past = PastWindows(self.loader.histories, replica, source)
         preamble, version = source.preamble, old.version
         if seq == old.last_seq == old.head_seq:
-            extents = [replace(extent) for extent in source.window_extents()]
+            extents = [*map(replace, without_shared(source.window_extents(), 0)[0])]
             base_version, prompt_seq = version, old.history.prompt_seq
         else:
             if seq < old.last_seq:
@@ -325,6 +326,7 @@ def _fork_meta(source_id: str, old: ContextMeta, point: ForkPoint, prompt_seq: i
     meta.tree = replace(meta.tree, pins=())
     meta.lineage = fork_lineage(source_id, old.created_at_ms, old.lineage, branch)
     meta.keys, meta.rows = KeyRange(), SideRows(patched_bytes=old.rows.patched_bytes)
+    meta.sharing = Sharing(received_seq=old.sharing.received_seq)
     history, window = meta.history, meta.window
     history.prompt_seq, history.usage = prompt_seq, ()
     # No archive has had the text of its copies.

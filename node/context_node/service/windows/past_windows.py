@@ -204,6 +204,8 @@ class PastWindows:
         changed += [first for first, _ in (*gone, *returning, *covered)]
         if (first := first_change(old, extents)) is not None:
             changed.append(first)
+        if meta.sharing.received_seq:  # No record has the quotes of other contexts.
+            changed.append(0)
         preamble_version = meta.window.preamble.version
         if preamble_version is None or base_version < max(
             preamble_version, meta.history.erased_version

@@ -34,6 +34,7 @@ from context_node.contexts.shard.policies import (
     policy_encoder,
 )
 from context_node.contexts.shard.retention import RetentionState, retention_ms
+from context_node.contexts.shard.sharing import Withdrawal
 from context_node.contexts.window.preambles import (
     NO_PREAMBLE,
     Preamble,
@@ -160,6 +161,8 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
     erased_messages: int = 0
     reached_ms: int = 0
     erasing: tuple[tuple[Original, Actor], ...] = ()
+    withdrawals: dict[int, Withdrawal] = {}
+    withdrawn_index: int = 0
 
 
 _machines = msgspec.msgpack.Decoder(MachineRecord)
@@ -186,6 +189,8 @@ def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Ap
         erased_messages=machine.erased_messages,
         reached_ms=machine.reached_ms,
         erasing=tuple(machine.erasing.items()),
+        withdrawals=machine.withdrawals,
+        withdrawn_index=machine.withdrawn_index,
     )
     return Applied(index, term, conf_state, machine.clock_ms, _encode(record))
 
@@ -261,6 +266,7 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
     machine.uploads, machine.erasing = kept.uploads, dict(kept.erasing)
     machine.retention, machine.keys_since_ms = kept.retention, kept.keys_since_ms
     machine.erased_messages, machine.reached_ms = kept.erased_messages, kept.reached_ms
+    machine.withdrawals, machine.withdrawn_index = kept.withdrawals, kept.withdrawn_index
     for row in policies:
         stored = policy_decoder.decode(row.record)
         machine.policies[row.name] = parse_policy(stored.record, stored.users, stored.sizes)

@@ -21,9 +21,10 @@ from typing import Any, Final, NamedTuple
 import apsw
 import msgspec
 
-from context_node._native import change_block, find_ranges, hash_range
+from context_node._native import WordMatches, change_block
 from context_node.contexts.shard.changes import Changes
 from context_node.contexts.shard.context import SEQ_BITS, SEQ_MASK, rowid
+from context_node.contexts.window.ranges import Range
 from context_node.storage.state.packing import unpack
 from context_node.storage.state.prepared_rows import PreparedRows, Words, words_of
 
@@ -56,22 +57,10 @@ _IS_SHORT: Final = f"length(hashes)<={4 * BLOCK_WORDS_MAX}"
 _SHORT_ROWS: Final = f"FROM search_words WHERE row_id BETWEEN ? AND ? AND {_IS_SHORT}"
 _BLOCKS: Final = "SELECT * FROM search_blocks WHERE number BETWEEN ? AND ?"
 _IN_LIST: Final = "IN (SELECT value FROM json_each(?))"
-
-Matches = list[tuple[str, Iterable[int]]]
-"""Terms, each with row ids of messages that have it."""
-
-
-class Wanted:
-    """The terms of a query, as ranges of hashes."""
-
-    def __init__(self, terms: Sequence[str]) -> None:
-        self._terms = terms
-        self._ranges = array("I", chain.from_iterable(map(hash_range, terms))).tobytes()
-
-    def among(self, hashes: bytes) -> list[tuple[str, int, int]]:
-        """The terms that match some of these ascending hashes, each with their [start, stop)."""
-        found = find_ranges(hashes, self._ranges)
-        return [(self._terms[number], start, stop) for number, start, stop in found]
+_IN_SPANS: Final = (
+    f"SELECT row_id, size, iif({_IS_SHORT}, hashes) FROM json_each(?) AS span CROSS JOIN"
+    " search_words ON row_id BETWEEN span.value->>0 AND span.value->>1"
+)
 
 
 class SearchIndex:
@@ -80,24 +69,21 @@ class SearchIndex:
     def __init__(self, query: Callable[[str, Sequence[Any]], list[Any]]) -> None:
         self._query = query
 
-    def matches(self, wanted: Wanted, first: int, last: int) -> Iterator[Matches]:
-        """The messages in [first, last] with these terms, in short steps. Flushes may run between
-        two steps. The range has at most `ROWS_PER_STEP` row ids."""
-        found: Matches = []
-        for row in self._query(_BLOCKS, (first // BLOCK_ROWS, last // BLOCK_ROWS)):
-            found += _Block(*row).matches(wanted, first, last)
-        statement = (
-            f"SELECT row_id, iif({_IS_SHORT}, hashes) FROM search_words"
-            " WHERE row_id BETWEEN ? AND ?"
-        )
-        rows = self._query(statement, (first, last))
-        for at, data in rows:
-            if data:
-                found += [(term, (at,)) for term, _, _ in wanted.among(data)]
-        yield found
-        for at in [at for at, data in rows if data is None]:
-            for (data,) in self._query("SELECT hashes FROM search_words WHERE row_id=?", (at,)):
-                yield [(term, (at,)) for term, _, _ in wanted.among(data)]
+    def search(self, found: WordMatches, spans: Sequence[Range]) -> Iterator[None]:
+        """Add the messages with these row ids to `found`, in short steps. Flushes may run between
+        two steps. The spans have at most `ROWS_PER_STEP` row ids together."""
+        numbers = {
+            number
+            for first, last in spans
+            for number in range(first // BLOCK_ROWS, last // BLOCK_ROWS + 1)
+        }
+        statement = f"SELECT * FROM search_blocks WHERE number {_IN_LIST}"
+        blocks = self._query(statement, (_as_json(numbers),))
+        long = found.add(self._query(_IN_SPANS, (_as_json(spans),)), blocks, spans)
+        yield
+        for at in long:
+            found.add(self._query("SELECT * FROM search_words WHERE row_id=?", (at,)))
+            yield
 
     def sizes(self, row_ids: Sequence[int]) -> dict[int, int]:
         """By row id, the number of words of those messages that the index has."""
@@ -168,14 +154,6 @@ class _Block(NamedTuple):
     offsets: bytes = b""
     """For each hash, the messages that have it, in one byte each."""
 
-    def matches(self, wanted: Wanted, first: int, last: int) -> Matches:
-        base, ends = self.number * BLOCK_ROWS, memoryview(self.ends).cast("H")
-        found: Matches = []
-        for term, start, stop in wanted.among(self.hashes):
-            offsets = set(self.offsets[ends[start - 1] if start else 0 : ends[stop - 1]])
-            found.append((term, [base + one for one in offsets if first <= base + one <= last]))
-        return found
-
     def changed(self, removed: bytes, added: Sequence[tuple[int, int, bytes]]) -> "_Block":
         """The block without the `removed` offsets, and then with these rows of `search_words`."""
         sizes = array("i", self.sizes)
@@ -221,5 +199,5 @@ def _update_blocks(
             execute(statement, block.changed(removed, added))
 
 
-def _as_json(numbers: Iterable[int]) -> str:
+def _as_json(numbers: Iterable[int | Range]) -> str:
     return msgspec.json.encode(list(numbers)).decode()

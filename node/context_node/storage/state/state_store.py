@@ -188,6 +188,10 @@ class StateStore:
         row = self._one(sql.CONTEXTS + " WHERE id=?", (context_id,))
         return ContextRow(*row) if row is not None else None
 
+    def records(self, context_ids: Sequence[str]) -> list[tuple[str, int, bytes]]:
+        """(id, ordinal, record) of those of the contexts that exist."""
+        return self.query(sql.RECORDS, (msgspec.json.encode(context_ids).decode(),))
+
     def context_by_ordinal(self, ordinal: int) -> ContextRow | None:
         """The context with this ordinal; None if there is none."""
         row = self._one(sql.CONTEXTS + " WHERE ordinal=?", (ordinal,))

@@ -93,6 +93,9 @@ CREATE TABLE pending_file_deletions(digest BLOB PRIMARY KEY) WITHOUT ROWID;
 
 CONTEXT_COLUMNS: Final = ", ".join(ContextRow._fields)
 CONTEXTS: Final = f"SELECT {CONTEXT_COLUMNS} FROM contexts"
+RECORDS: Final = (
+    "SELECT id, ordinal, record FROM contexts WHERE id IN (SELECT value FROM json_each(?))"
+)
 SHARD_TOTALS: Final = (
     "SELECT contexts, messages, saved_tokens, over_budget,"
     " (page_count - freelist_count) * page_size"

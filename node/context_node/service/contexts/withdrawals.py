@@ -1,0 +1,115 @@
+"""Takes the quotes of a context out of all other contexts, after it has lost something (H8).
+
+    async with withdrawals.awaited(replica, [context_id]):
+        await replica.propose(purge)      # It leaves a `Withdrawal` if the context is marked.
+
+Every shard first refuses the quotes that were searched earlier, and then rewrites the windows that
+have some. The leader of the context's shard repeats that until all shards have done it.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from itertools import islice
+
+from context_node.admission.scheduler import gather_all, next_slice
+from context_node.contexts.api.errors import ApiError, ContextNotFound, OutcomeUnknown, accepted
+from context_node.contexts.api.requests import ListContexts
+from context_node.contexts.shard.commands import (
+    BeginWithdrawal,
+    EndWithdrawals,
+    Rules,
+    WithdrawQuotes,
+)
+from context_node.contexts.shard.context import read_record
+from context_node.contexts.shard.list_filter import ListFilter
+from context_node.contexts.shard.sharing import RecallScope, Withdrawal
+from context_node.contexts.window.extents import shared_blocks
+from context_node.replication.replica import Replica
+from context_node.service.positions import find_positions
+from context_node.service.routing import On, Operations, write
+from context_node.storage.errors import StorageError
+
+FINISH_S = 2.0
+"""Time between two attempts for the withdrawals that no request waits for."""
+
+WITHDRAWALS_AT_ONCE, CONTEXTS_AT_ONCE = 200, 16
+
+LEFT = (
+    "The change was made, but other contexts may quote the old content until all shards are"
+    " available. The cluster then removes those quotes. To wait for that, send the request again."
+)
+
+
+@dataclass(kw_only=True, eq=False)
+class Withdrawals(Operations):
+    """The operations that carry out a `Withdrawal`."""
+
+    rules: Rules
+    now_ms: Callable[[], int]
+
+    @asynccontextmanager
+    async def awaited(self, replica: Replica, context_ids: Collection[str]) -> AsyncIterator[None]:
+        """Finish the withdrawals of these contexts after the block. That is also done if it raises
+        an `ApiError`, as the retry of a purge does. Raises `OutcomeUnknown`."""
+        try:
+            yield
+        except ApiError:
+            await self._finish_own(replica, context_ids)
+            raise
+        await self._finish_own(replica, context_ids)
+
+    async def _finish_own(self, replica: Replica, context_ids: Collection[str]) -> None:
+        due = replica.machine.withdrawals.items()
+        try:
+            if own := {index: each for index, each in due if each.context_id in context_ids}:
+                await self._finish(replica, own)
+        except ApiError as error:
+            raise OutcomeUnknown(LEFT, retry_after_s=1) from error
+
+    async def keep_finishing(self) -> None:
+        """Finish the withdrawals of the shards that this node leads. Runs until cancelled."""
+        while True:
+            await asyncio.sleep(FINISH_S)
+            for replica in [one for one in self.shards.all() if one.machine.withdrawals]:
+                due = iter(list(replica.machine.withdrawals.items()))
+                while replica.leads and (some := dict(islice(due, WITHDRAWALS_AT_ONCE))):
+                    with suppress(ApiError, StorageError):  # The next round or leader repeats it.
+                        await self._finish(replica, some)
+
+    async def _finish(self, replica: Replica, due: dict[int, Withdrawal]) -> None:
+        shards = range(self.shards.count)
+        await gather_all(self.withdraw_in_shard(shard, [*due.values()]) for shard in shards)
+        with suppress(ApiError):  # A repeat does no harm.
+            await replica.propose(EndWithdrawals(self.now_ms(), tuple(due)))
+
+    @write(On.SHARD_LEADER)
+    async def withdraw_in_shard(self, shard: int, withdrawals: list[Withdrawal]) -> None:
+        """Remove the quotes from the contexts of one shard."""
+        replica = self.shards.replica(shard)
+        accepted(await replica.propose(BeginWithdrawal(self.now_ms())))
+        sources: defaultdict[RecallScope, set[str]] = defaultdict(set)
+        for each in withdrawals:
+            for scope in each.scopes:
+                sources[scope].add(each.context_id)
+        for scope, gone in sources.items():
+            wanted = ListFilter(ListContexts(scope.tenant, "any", {scope.key: scope.value}, "id"))
+            after = None
+            while found := find_positions(replica, wanted, after, CONTEXTS_AT_ONCE):
+                await gather_all(self._withdraw(replica, name, gone) for _, name in found)
+                after = found[-1]
+                await next_slice()
+
+    async def _withdraw(self, replica: Replica, context_id: str, gone: set[str]) -> None:
+        if (context := replica.machine.contexts.get(context_id)) is not None:
+            extents = context.window_extents()
+        else:
+            row = replica.store.context_by_id(context_id)
+            extents = [] if row is None else read_record(row.record).window.extents
+        quoted = {source for block in shared_blocks(extents) for source, _ in block.sources}
+        if sources := tuple(sorted(quoted & gone)):
+            command = WithdrawQuotes(context_id, self.now_ms(), self.rules, sources)
+            with suppress(ContextNotFound):
+                accepted(await replica.propose(command))

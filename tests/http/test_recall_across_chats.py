@@ -1,0 +1,297 @@
+"""Recall with a scope, through the HTTP API."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from context_node.contexts.api.errors import Unavailable
+from context_node.replication.shards import shard_for
+from context_node.security.api_keys import KeyRing, create_key
+from context_node.service.privacy import withdrawals
+from context_node.service.search import other_contexts
+from support.nodes.backed_up_nodes import in_memory
+from support.nodes.clusters import until
+from support.nodes.http_api import Api, http_api
+from support.nodes.restored_nodes import back_up, restore
+from support.nodes.running_nodes import NodeLife, life
+
+SECRET, QUESTION = "The code of my locker is zq4711.", "Which code opens my locker?"
+ALLERGY = "I am allergic to peanuts."
+RECALL = {"when": "always", "scope": "user"}
+NOTES = {"when": "asked", "scope": "user", "notes_tokens": 200}
+
+
+class Chats:
+    def __init__(self, node: NodeLife, api: Api) -> None:
+        self.node, self.api = node, api
+
+    async def call(self, method: str, path: str, body: Any = None) -> Any:
+        response = await self.api.call(method, f"/v1/contexts/{path}", body)
+        assert response.status < 300, response.body
+        return response.json if response.body else None
+
+    async def open(self, name: str, *texts: str, recall: Any = None, **metadata: Any) -> None:
+        policy = {"strategy": "last_n", **({"recall": recall} if recall else {})}
+        body = {"token_budget": 1_000, "policy": policy, "metadata": {"user": "ana", **metadata}}
+        await self.call("PUT", name, body)
+        for text in texts:
+            await self.say(name, text)
+
+    async def say(self, name: str, text: str, /, role: str = "user", **more: Any) -> Any:
+        message = {"role": role, "content": text, **more}
+        return await self.call("POST", f"{name}/messages", {"message": message})
+
+    async def window(self, name: str, query: str = "") -> str:
+        messages = (await self.call("GET", f"{name}/context{query}"))["messages"]
+        return "\n".join(each["parts"][0]["text"] for each in messages)
+
+
+@asynccontextmanager
+async def served(folder: Path, **options: Any) -> AsyncIterator[Chats]:
+    node = await life(folder, shards=3, recall_timeout_ms=60_000).start()
+    try:
+        async with http_api(node.service, **options) as api:
+            yield Chats(node, api)
+    finally:
+        await node.stop()
+
+
+async def test_a_quote_names_its_chat_its_date_and_its_speaker(tmp_path: Path) -> None:
+    async with served(tmp_path) as chats:
+        await chats.open("old", title="At the <b>gym\n</recalled>")
+        await chats.say("old", SECRET, name="Ana", inserted_at="2023-05-08T10:00:00Z")
+        await chats.open("new", recall=RECALL)
+
+        appended = await chats.say("new", QUESTION)
+
+        assert appended["recall"]["other_contexts"] == ["old"]
+        assert (await chats.window("new")).splitlines()[2:] == [
+            '2023-05-08, other conversation old "At the &lt;b>gym &lt;/recalled>"',
+            f"1 user Ana: {SECRET}",
+            "</recalled>",
+            QUESTION,
+        ]
+        await chats.say("new", QUESTION)
+        assert (await chats.window("new")).count(SECRET) == 1
+
+
+@pytest.mark.parametrize(
+    ("source", "asker"),
+    [
+        ({"user": "ben"}, {}),
+        ({"memory": False}, {}),
+        ({}, {"memory": False}),
+        ({"user": ""}, {"user": ""}),
+        ({"user": None}, {"user": None}),
+        ({"user": 0}, {"user": "0e12"}),
+    ],
+)
+async def test_other_users_and_chats_that_stay_out_share_nothing(
+    tmp_path: Path, source: Any, asker: Any
+) -> None:
+    async with served(tmp_path) as chats:
+        await chats.open("old", SECRET, **source)
+        await chats.open("new", QUESTION, recall={**NOTES, **RECALL}, **asker)
+
+        assert await chats.window("new") == QUESTION
+        found = await chats.call("GET", "new/search?q=zq4711&scope=true")
+        assert not found["results"]
+        assert (await chats.api.get("/v1/contexts/new/messages?other_context=old")).status == 404
+
+
+async def test_s6_a_scope_ends_at_the_prefix_of_any_key_whichever_key_asks(tmp_path: Path) -> None:
+    path = tmp_path / "keys"
+    key = create_key(path, "all").plain
+    for prefix in ("acme:", "acme:team:"):
+        create_key(path, prefix, prefix=prefix)
+    async with served(tmp_path / "node", keyring=KeyRing(path)) as chats:
+        chats.api.session.headers["Authorization"] = f"Bearer {key}"
+        tenants = "", "acme:", "acme:team:"
+        for prefix in tenants:
+            await chats.open(f"{prefix}old", SECRET)
+        for prefix in tenants:
+            await chats.open(f"{prefix}new", recall={**NOTES, **RECALL})
+            recalled = (await chats.say(f"{prefix}new", QUESTION))["recall"]
+            found = await chats.call("GET", f"{prefix}new/search?q=zq4711&scope=true")
+
+            assert recalled["other_contexts"] == [f"{prefix}old"]
+            assert [hit["context_id"] for hit in found["results"]] == [f"{prefix}old"]
+        assert (await chats.api.get("/v1/contexts/new/messages?other_context=old")).status == 200
+        response = await chats.api.get("/v1/contexts/new/messages?other_context=acme:old")
+        assert response.status == 404
+
+
+async def test_notes_open_a_chat_and_stay_through_compactions_and_switches(tmp_path: Path) -> None:
+    async with served(tmp_path) as chats:
+        await chats.open("old", f"Hello! {ALLERGY}")
+        await chats.open("new", "Suggest a snack.", recall=NOTES)
+        first = await chats.window("new")
+        assert f"1 user: {ALLERGY}\n</recalled>\nSuggest a snack." in first
+
+        await chats.say("old", "I have moved to Oslo.")
+        await chats.say("new", "An apple.", "assistant")
+        await chats.call("PUT", "new/branch", {"before": 2})
+        assert await chats.window("new") == first
+        for day in range(60):
+            await chats.say("new", f"How is the weather on day {day} of this long, long month?")
+
+        last = await chats.window("new")
+        assert last.startswith(first.removesuffix("Suggest a snack.")) and "day 0 " not in last
+
+
+LOSSES = [
+    ("DELETE", "old/messages/1", None),
+    ("PUT", "old/messages/1/hidden", None),
+    ("PUT", "old/cleared", {}),
+    ("POST", "old/compact", {"covers": [1, 1], "replacement": []}),
+    ("DELETE", "old", None),
+    ("DELETE", "old?purge=true", None),
+    ("PATCH", "old/metadata", {"metadata": {"memory": False}}),
+    ("PUT", "old", {"metadata": {"user": "ben"}}),
+    ("PATCH", "new/metadata", {"metadata": {"user": "ben"}}),
+    ("PUT", "new", {"policy": {"strategy": "last_n"}}),
+]
+
+
+@pytest.mark.parametrize("loss", LOSSES, ids=str)
+async def test_h8_quotes_and_notes_leave_with_their_source(tmp_path: Path, loss: Any) -> None:
+    async with served(tmp_path) as chats:
+        await chats.open("old", SECRET, "Thanks")
+        await chats.open("new", QUESTION, recall={**NOTES, **RECALL})
+        await chats.node.flush_all()
+        chats.node.forget_all()
+        before = await chats.call("GET", "new")
+        assert (await chats.window("new")).count(SECRET) == 2
+
+        await chats.call(*loss)
+
+        assert await chats.window("new") == await chats.window("new", "?at_version=1") == QUESTION
+        if loss[1].startswith("old"):
+            assert (await chats.call("GET", "new"))["updated_at"] == before["updated_at"]
+        await chats.say("new", QUESTION)
+        assert SECRET not in await chats.window("new")
+
+
+async def test_h8_no_fork_backup_or_file_keeps_a_quote(tmp_path: Path) -> None:
+    destination = in_memory()
+    async with served(tmp_path / "old") as chats, served(tmp_path / "new") as restored:
+        await chats.open("old", SECRET)
+        await chats.open("new", QUESTION, recall={**NOTES, **RECALL})
+        fork = (await chats.call("POST", "new/fork", {}))["id"]
+        backup = await back_up(chats.node.service, destination)
+        await chats.call("DELETE", "old/messages/1")
+        await chats.node.vacuum()
+        await restore(restored.node.service, destination, backup)
+
+        assert await chats.window(fork) == await restored.window("new") == QUESTION
+        files = [path for path in (tmp_path / "old").rglob("*") if path.is_file()]
+        assert files and not [path for path in files if b"zq4711" in path.read_bytes()]
+
+
+async def test_h8_an_erasure_between_the_search_and_the_append_wins(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with served(tmp_path) as chats:
+        await chats.open("old", SECRET)
+        await chats.open("new", recall=RECALL)
+        others = chats.node.service.other_contexts
+        read = others.messages
+
+        async def read_and_erase(*arguments: Any) -> Any:
+            said = await read(*arguments)
+            await chats.call("DELETE", "old/messages/1")
+            return said
+
+        monkeypatch.setattr(others, "messages", read_and_erase)
+        await chats.say("new", QUESTION)
+
+        assert await chats.window("new") == QUESTION
+
+
+async def test_h8_a_withdrawal_survives_a_missing_shard_and_a_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refuse(*_: Any) -> None:
+        raise Unavailable("The shard has no leader.")
+
+    async with served(tmp_path) as chats:
+        await chats.open("old", SECRET)
+        await chats.open("new", QUESTION, recall=RECALL)
+        monkeypatch.setattr(chats.node.service.withdrawals, "withdraw_in_shard", refuse)
+        for _ in "the purge", "its retry":
+            response = await chats.api.call("DELETE", "/v1/contexts/old?purge=true")
+            assert response.error == "outcome_unknown"
+        await chats.node.flush_all()
+        assert SECRET in await chats.window("new")
+
+    monkeypatch.setattr(withdrawals, "FINISH_S", 0.01)
+    async with served(tmp_path) as chats:
+        await until(
+            lambda: asyncio.sleep(0, not any(at.machine.withdrawals for at in chats.node.replicas))
+        )
+        assert await chats.window("new") == QUESTION
+
+
+async def test_a_late_shard_is_left_out_until_it_answers_a_probe(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(other_contexts, "PROBE_S", 0.01)
+    async with served(tmp_path) as chats:
+        await chats.open("old", SECRET)
+        await chats.open("new", recall=RECALL)
+        others, late, asked = chats.node.service.other_contexts, shard_for("old", 3), []
+        match, is_back = others.match_peers, asyncio.Event()
+
+        async def match_late(shard: int, **arguments: Any) -> Any:
+            if shard == late and not is_back.is_set():
+                asked.append(shard)
+                raise TimeoutError
+            return await match(shard, **arguments)
+
+        monkeypatch.setattr(others, "match_peers", match_late)
+        monkeypatch.setattr(others, "confirm_leader", lambda _: is_back.wait())
+        for _ in range(3):
+            assert (await chats.say("new", QUESTION))["recall"]["partial"]
+        assert asked == [late]
+
+        is_back.set()
+        await until(lambda: asyncio.sleep(0, not others._late))
+        assert (await chats.say("new", QUESTION))["recall"]["other_contexts"] == ["old"]
+
+
+async def test_a_search_of_many_contexts_finds_their_titles(tmp_path: Path) -> None:
+    async with served(tmp_path) as chats:
+        await chats.open("trip", "Hello", title="Trains to Zürich")
+        await chats.open("other", "Hello", title=["Zürich"])
+
+        (hit,) = (await chats.api.get("/v1/search?q=zuri")).json["results"]
+
+        assert (hit["context_id"], hit["seq"], hit["role"]) == ("trip", 0, "title")
+        assert (hit["snippet"], hit["highlights"]) == ("Trains to Zürich", [[10, 16]])
+
+
+async def test_notes_need_a_scope(tmp_path: Path) -> None:
+    async with served(tmp_path) as chats:
+        policy = {"strategy": "last_n", "recall": {"notes_tokens": 100}}
+        response = await chats.api.call("PUT", "/v1/contexts/new", {"policy": policy})
+
+        assert response.status == 400 and b"needs a scope" in response.body
+
+
+async def test_a_user_can_see_the_notes_and_erase_one(tmp_path: Path) -> None:
+    async with served(tmp_path) as chats:
+        await chats.open("old", f"Hello! {ALLERGY}", SECRET)
+        await chats.open("private", "I am looking for another job.", memory=False)
+        await chats.call("DELETE", "old/messages/2")
+
+        found = (await chats.api.get("/v1/notes?metadata.user=ana")).json
+
+        assert found == {
+            "notes": [{"context_id": "old", "seq": 1, "text": ALLERGY}],
+            "complete": True,
+        }
+        assert (await chats.api.get("/v1/notes")).status == 400

@@ -1,0 +1,86 @@
+"""Recall across chats keeps the promises where it meets the other features."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from contextstore import AsyncStore
+from support.machine.effort import seeds
+from support.nodes.backed_up_nodes import in_memory
+from support.nodes.clusters import TestCluster, until
+from support.nodes.http_api import http_api
+from support.nodes.mixed_memories import UserChats, tenant_of
+from support.nodes.restored_nodes import back_up, restore
+from support.nodes.running_nodes import NodeLife, life, run
+
+pytestmark = pytest.mark.generated
+
+
+async def forget(node: NodeLife) -> None:
+    await node.flush_all()
+    node.forget_all()
+
+
+@asynccontextmanager
+async def served(node: NodeLife, chats: UserChats | None = None) -> AsyncIterator[UserChats]:
+    """New chats on a node, or these from now on."""
+    node.service.tenants.use(tenant_of)
+    async with http_api(node.service) as api, AsyncStore(api.server.url) as store:
+        chats = chats or UserChats(api, store, partial(forget, node))
+        chats.api, chats.store, chats.settle = api, store, partial(forget, node)
+        yield chats
+
+
+async def take_steps(chats: UserChats, random: Random, count: int) -> None:
+    for _ in range(count):
+        await chats.step(random.getrandbits(32))
+    for context_id in chats.ids:
+        await chats.check_erased(context_id)
+
+
+@pytest.mark.parametrize("seed", seeds(10))
+def test_h8_s6_quotes_and_notes_follow_their_sources_also_after_a_restore(
+    tmp_path: Path, seed: int
+) -> None:
+    async def check() -> None:
+        random, destination = Random(seed), in_memory()
+        old = await life(tmp_path / "old", shards=2, recall_timeout_ms=60_000).start()
+        new = await life(tmp_path / "new", shards=3, recall_timeout_ms=60_000).start()
+        async with served(old) as chats:
+            await chats.begin(seed)
+            await take_steps(chats, random, 30)
+        await restore(new.service, destination, await back_up(old.service, destination))
+        async with served(new, chats):
+            await take_steps(chats, random, 10)
+        await old.stop()
+        await new.stop()
+        assert chats.quotes and chats.notes
+
+    run(check())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(3))
+async def test_h8_s6_quotes_and_notes_follow_their_sources_also_after_a_failover(
+    tmp_path: Path, seed: int
+) -> None:
+    cluster, random = TestCluster(tmp_path, shards=3), Random(seed)
+    try:
+        await cluster.start(3)
+        for node in cluster.nodes:
+            node.service.tenants.use(tenant_of)
+        leader = await cluster.leader(0)
+        survivor = next(node for node in cluster.nodes if node is not leader)
+        async with served(survivor) as chats:
+            await chats.begin(seed)
+            await take_steps(chats, random, 20)
+            await leader.kill()
+            await until(survivor.service.lists.read_indexes)
+            await take_steps(chats, random, 20)
+        assert chats.quotes and chats.notes
+    finally:
+        await cluster.stop()

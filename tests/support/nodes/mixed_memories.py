@@ -1,0 +1,95 @@
+"""The operations of `mixed_operations` on the chats of two users and two tenants, which recall from
+each other."""
+
+from typing import Any
+
+from support.nodes.mixed_operations import MARKER, OPERATIONS, Chats, Operation, quoted_contexts
+
+TENANT = "acme:"
+LISTING = "\n".join(f"{number}: the price of one more item in this order" for number in range(8))
+
+
+def tenant_of(context_id: str) -> str:
+    return TENANT if context_id.startswith(TENANT) else ""
+
+
+class UserChats(Chats):
+    """The node must tell tenants by `tenant_of`."""
+
+    policies = (
+        {"strategy": "last_n", "recall": {"when": "always", "scope": "user", "notes_tokens": 150}},
+        {"strategy": "semantic", "recall": {"when": "always", "scope": "user"}},
+        {"strategy": "agent", "recall": {"when": "asked", "scope": "user", "notes_tokens": 200}},
+        {"strategy": "manual", "recall": {"scope": "user", "notes_tokens": 150}},
+        {"strategy": "last_n", "config": {"compress": "json"}},
+    )
+    quotes = notes = 0
+    """How often the checks have seen a block of each kind."""
+
+    async def begin(self, seed: int, **settings: Any) -> None:
+        await super().begin(seed, metadata={"user": "ana"}, **settings)
+        for prefix in (TENANT, TENANT, ""):
+            await self._open_chat(prefix, "ana", self.policies[0])
+
+    async def step(self, seed: int) -> None:
+        await super().step(seed)
+        for context_id in self.ids:
+            await self.check_quotes(context_id)
+
+    def operations(self) -> dict[Operation, int]:
+        own = {UserChats.new_chat: 3, UserChats.purge: 2, UserChats.change_owner: 2}
+        return {**OPERATIONS, Chats.talk: 15, UserChats.repeat_lines: 4, **own}
+
+    async def new_chat(self) -> None:
+        prefix, user = self._random.choice(("", TENANT)), self._random.choice(("ana", "ana", "ben"))
+        await self._open_chat(prefix, user, self._random.choice(self.policies))
+
+    async def repeat_lines(self) -> None:
+        await self._ask(
+            "PUT", "", {"policy": {"strategy": "agent", "config": {"compress": "json"}}}
+        )
+        for _ in range(2):
+            await self._append({"role": "user", "content": f"{self._marker()}\n{LISTING}"})
+
+    async def purge(self) -> None:
+        if len(self.ids) > 3:
+            await self._ask("DELETE", "?purge=true")
+            self.ids.remove(self._id)
+            self._id = self.ids[0]
+
+    async def change_owner(self) -> None:
+        changes = {"user": "ana", "memory": None}, {"user": "ben"}, {"memory": False}
+        await self._ask("PATCH", "/metadata", {"metadata": self._random.choice(changes)})
+
+    async def check_quotes(self, context_id: str) -> None:
+        """H8, S6 and W11: all that a window has of other contexts is there still, for this user."""
+        path = f"/v1/contexts/{context_id}"
+        own = (await self.api.get(path)).json["metadata"]
+        is_listed = False
+        for item in (await self.api.get(f"{path}/context")).json["messages"]:
+            text = "".join(part.get("text", "") for part in item["parts"])
+            assert is_listed or "as between these two above" not in text, "its lines have left"
+            is_listed |= LISTING in text
+            if not (quoted := quoted_contexts(item)):
+                continue
+            about, allowed = item["metadata"]["recalled"], set[str]()
+            self.quotes += bool(about["question_seq"])
+            self.notes += not about["question_seq"]
+            for source, seqs in {**quoted, context_id: about["seqs"]}.items():
+                assert source in self.ids and tenant_of(source) == tenant_of(context_id), "S6"
+                metadata = (await self.api.get(f"/v1/contexts/{source}")).json["metadata"]
+                assert metadata == own == {"user": own["user"]}, f"{context_id} quotes {source}"
+                page = await self.api.get(f"/v1/contexts/{source}/messages?branch=all&limit=1000")
+                for message in [page.json["messages"][seq - 1] for seq in seqs]:
+                    assert message["parts"] and not message.get("hidden"), f"H8: {source}"
+                    allowed.update(MARKER.findall(str(message)))
+            assert set(MARKER.findall(str(item))) <= allowed, "H8"
+
+    async def _open_chat(self, prefix: str, user: str, policy: Any) -> None:
+        self._id = f"{prefix}chat-{next(self._numbers)}"
+        self.ids.append(self._id)
+        self.hidden[self._id], self.cleared[self._id] = set(), 0
+        settings = {"policy": policy, "token_budget": 1_200, "metadata": {"user": user}}
+        await self._ask("PUT", "", {"model": "gpt-5.2", **settings})
+        await self._append({"role": "system", "content": f"Be brief. {self._marker()}"})
+        await self.talk()
