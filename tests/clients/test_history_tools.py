@@ -8,7 +8,7 @@ import pytest
 
 from context_node.formats.preamble import write_tools
 from context_node.formats.turns import Omissions
-from contextstore import Context, Store, history_tools
+from contextstore import Context, Note, Policy, Store, history_tools
 from support.nodes.contextstore_process import RunningNode
 from support.nodes.history_calls import LOG, MISTAKES, fill
 
@@ -65,3 +65,28 @@ def test_a_mistake_is_told_to_the_model(filled: Context, name: str, given: Any, 
 def test_a_model_goes_on_without_a_store_that_does_not_respond() -> None:
     with Store("http://127.0.0.1:1", retry_s=0) as store:
         assert "Go on without" in store.context("a").run_history_tool("read_message", {"seq": 1})
+
+
+def test_the_tools_follow_the_scope_of_the_recall(node: RunningNode) -> None:
+    with Store(node.url, prefix="scoped:") as store:
+        for user in ("ana", "ben"):
+            said = {"role": "user", "content": f"My locker is called {user}."}
+            store.context(f"old-{user}", metadata={"user": user}).append(said)
+        policy: Policy = {"strategy": "last_n", "recall": {"when": "asked", "scope": "user"}}
+        chat = store.context("new", metadata={"user": "ana"}, policy=policy)
+        chat.append({"role": "user", "content": "Hello"})
+
+        _, found = chat.run_history_tool("search_history", {"query": "locker"}).split("\n")
+        reads = [
+            chat.run_history_tool("read_message", {"seq": 1, "conversation": name})
+            for name in ("old-ana", "scoped:old-ana", "old-ben", "no such id")
+        ]
+
+        assert found.endswith(", other conversation old-ana: My locker is called ana.")
+        assert [each.startswith("[history: #1 user]") for each in reads] == [
+            True,
+            True,
+            False,
+            False,
+        ]
+        assert store.notes({"user": "ben"}) == [Note("old-ben", 1, "My locker is called ben.")]

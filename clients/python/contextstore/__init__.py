@@ -39,7 +39,7 @@ from contextstore.core.responses import (
     Window,
     WindowChange,
 )
-from contextstore.core.searches import SearchResult, SearchResults
+from contextstore.core.searches import Note, SearchResult, SearchResults
 from contextstore.policies import Policy
 from contextstore.store import Context, Store, Turn
 
@@ -61,6 +61,7 @@ __all__ = [
     "InvalidRequest",
     "KeyInfo",
     "NotFound",
+    "Note",
     "Page",
     "Policy",
     "PolicyPreview",

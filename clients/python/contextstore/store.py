@@ -60,7 +60,7 @@ from contextstore.core.responses import (
     Window,
     WindowChange,
 )
-from contextstore.core.searches import SearchResults
+from contextstore.core.searches import Note, SearchResults
 from contextstore.core.turns import TurnCalls
 from contextstore.core.windows import CACHE_BYTES
 from contextstore.policies import Policy
@@ -269,6 +269,23 @@ class Store:
         return self._run(
             searches.in_contexts(common.exchange, common.prefix, text, query, metadata)
         )
+
+    def notes(self, metadata: Mapping[str, Any], *, tokens: int = 1_000) -> Sequence[Note]:
+        """The notes with which a user's next context would open, the oldest first (`GET /notes`).
+        Erase or hide the message of a note to take it out of all contexts.
+
+            for note in store.notes({"user": "42"}):
+                print(note.context_id, note.seq, note.text)
+
+        Args:
+            metadata: One field: the `scope` of the recall, and the user's value.
+            tokens: About how many tokens the notes have together, 64 to 8,000.
+
+        Raises:
+            Unavailable: A shard is slow or unavailable.
+        """
+        common = self._shared
+        return self._run(searches.notes(common.exchange, common.prefix, metadata, tokens))
 
     def erase(
         self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None, dry_run: bool = False
@@ -797,9 +814,9 @@ class Context:
     def run_history_tool(
         self, name: str, input: Any, *, chars_max: int = history_tools.READ_CHARS
     ) -> str:
-        """Run a call of one of `history_tools`, on the active branch without hidden messages.
-        Returns the text for the model. A wrong call, an unknown name and `Unavailable` give a text
-        that says what to do.
+        """Run a call of one of `history_tools`, on the active branch without hidden messages, and
+        in the scope of its recall. Returns the text for the model. A wrong call, an unknown name
+        and `Unavailable` give a text that says what to do.
 
             content = chat.run_history_tool(call["name"], call["input"])
 
@@ -810,7 +827,8 @@ class Context:
         """
         common = self._store._shared
         search = partial(searches.in_context, common.exchange, common.prefix, self._calls.path)
-        return self._store._run(history_tools.run(self._calls, search, name, input, chars_max))
+        history = history_tools.History(self._calls, search, common.prefix, self.id)
+        return self._store._run(history_tools.run(history, name, input, chars_max))
 
     def follow(
         self,

@@ -98,6 +98,11 @@ export interface PageOptions<F extends Format = "parts"> {
   format?: F;
   /** `reference` gives the paths of files instead of their contents; `append` accepts them. */
   media?: "inline" | "reference";
+  /**
+   * With `afterSeq` or `beforeSeq`, the visible messages of this context instead. It has none
+   * unless it is in the scope of the recall, so a model may choose it.
+   */
+  otherContext?: string;
 }
 
 /** Messages in chronological order. `previous` and `next` lead to the neighbouring pages. */
@@ -404,7 +409,11 @@ export class Context {
   async page<F extends Format = "parts">(options: PageOptions<F> = {}): Promise<Page<F>> {
     const { beforeSeq, afterSeq, limit = 50, branch, format, media } = options;
     const path = beforeSeq === undefined && afterSeq === undefined ? "/tail" : "/messages";
-    const query = { before_seq: beforeSeq, after_seq: afterSeq, limit, branch, format, media };
+    const { prefix } = this.shared;
+    const other = options.otherContext;
+    const other_context = other && (other.startsWith(prefix) ? other : prefix + other);
+    const cursors = { before_seq: beforeSeq, after_seq: afterSeq };
+    const query = { ...cursors, limit, branch, format, media, other_context };
     try {
       return toPage(withBytes(read(await this.send("GET", path, { query })), format));
     } catch (error) {
@@ -427,14 +436,15 @@ export class Context {
    *     for (const { seq, snippet } of await chat.search("order number")) console.log(seq, snippet);
    *
    * @param text - Any text. A message needs only one of its words.
-   * @param options - `limit` is 1 to 100, by default 20. `branch` is as for `page`.
+   * @param options - `limit` is 1 to 100, by default 20. `branch` is as for `page`. With `scope`,
+   *   it searches the visible messages of all contexts in the scope of the recall.
    */
   async search(
     text: string,
-    { limit, branch }: Pick<PageOptions, "limit" | "branch"> = {},
+    { limit, branch, scope }: Pick<PageOptions, "limit" | "branch"> & { scope?: boolean } = {},
   ): Promise<SearchResults> {
     try {
-      const query = { q: searchQuery(text), limit, branch };
+      const query = { q: searchQuery(text), limit, branch, scope };
       return toResults(read(await this.send("GET", "/search", { query })), this.shared.prefix);
     } catch (error) {
       if (!isMissing(error)) throw error;

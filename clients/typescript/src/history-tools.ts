@@ -66,8 +66,9 @@ export function historyToolSet(chat: Context, options?: HistoryToolOptions): Rec
 }
 
 /**
- * Run a call of one of `historyTools`, on the active branch without hidden messages. Returns the
- * text for the model. A wrong call, an unknown name and `Unavailable` give it an error message.
+ * Run a call of one of `historyTools`, on the active branch without hidden messages, and in the
+ * scope of its recall. Returns the text for the model. A wrong call, an unknown name and
+ * `Unavailable` give it an error message.
  *
  *     const content = await runHistoryTool(chat, call.name, call.input);
  *
@@ -104,7 +105,8 @@ function functions() {
       name: SEARCH,
       description:
         "Search all earlier messages and tool results of this conversation, also those that you" +
-        " no longer see. Returns the seq and a snippet of the best matches.",
+        " no longer see, and the user's other conversations if you may. Returns" +
+        " the seq and a snippet of the best matches.",
       parameters: schema("query", {
         query: text("Words that the message probably has."),
         limit: integer("1 to 10 results; by default 5."),
@@ -119,6 +121,7 @@ function functions() {
         seq: integer("Its number, as in #12 or seq 12."),
         offset: integer("Characters to skip; by default 0."),
         find: text("Begin near this exact text."),
+        conversation: text("Its id, if it is another one."),
       }),
     },
   ];
@@ -149,12 +152,13 @@ async function search(chat: Context, input: Arguments): Promise<string> {
     throw new Mistake(`\`query\` must be a text with the words to look for. ${AGAIN}`);
   }
   const limit = Math.min(Math.max(whole(input, "limit", 5), 1), 10);
-  const results = await chat.search(query, { limit, branch: "visible" });
+  const results = await chat.search(query, { limit, scope: true });
   const note = results.complete ? "" : " Some messages could not be searched yet.";
   if (!results.length) return `[history: no match] Try other or fewer words.${note}`;
-  const lines = results.map(({ seq, role, inserted_at, snippet }) =>
+  const place = (id: string) => (id === chat.id ? "" : `, other conversation ${id}`);
+  const lines = results.map(({ context_id, seq, role, inserted_at, snippet }) =>
     inserted_at
-      ? `#${seq} ${role}, ${inserted_at.slice(0, 10)}: ${snippet}`
+      ? `#${seq} ${role}, ${inserted_at.slice(0, 10)}${place(context_id)}: ${snippet}`
       : `#${seq} cannot be read now.`,
   );
   return [`[history: best matches first] ${READ} gives a whole one.${note}`, ...lines].join("\n");
@@ -165,14 +169,16 @@ async function read(chat: Context, input: Arguments, charsMax: number): Promise<
   let start = whole(input, "offset", 0);
   // Every stored shape can be read in this format.
   const options = { limit: 1, branch: "visible", format: "openai", media: "reference" } as const;
-  const page = await chat.page({ afterSeq: Math.max(0, seq - 1), ...options });
+  const otherContext = `${input.conversation || ""}`.slice(0, 256) || undefined;
+  const page = await chat.page({ afterSeq: Math.max(0, seq - 1), otherContext, ...options });
   if (page.erased.includes(seq)) throw new Mistake(`Message #${seq} was erased. Go on without it.`);
   const messages = page.messages.filter((_, at) => page.seqs[at] === seq);
   // In code points, so that no part ends with half a character.
   const text = [...messages.flatMap(pieces).join("\n")];
   const { length } = text;
   if (!length) {
-    throw new Mistake(`This conversation has no message #${seq} with text. Use ${SEARCH}.`);
+    const which = otherContext ? "That" : "This";
+    throw new Mistake(`${which} conversation has no message #${seq} with text. Use ${SEARCH}.`);
   }
   if (start >= length) {
     throw new Mistake(`Message #${seq} has only ${length} characters. Use a smaller \`offset\`.`);

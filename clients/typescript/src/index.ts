@@ -19,6 +19,7 @@ export type {
   Message,
   Part,
   PolicyPreviewResponse,
+  Note,
   SearchResult,
   VersionResponse,
 } from "./api.js";

@@ -32,8 +32,13 @@ export function toResults(response: SearchResponse, prefix: string): SearchResul
   const { results, complete, embeddings } = response;
   const own = results.map((each) => ({
     ...each,
-    context_id: each.context_id.slice(prefix.length),
+    context_id: ownId(each.context_id, prefix),
   }));
   const members = { complete: { value: complete }, embeddings: { value: embeddings } };
   return Object.defineProperties(own, members) as SearchResults;
+}
+
+/** The scope of a recall may have contexts without the prefix. */
+export function ownId(id: string, prefix: string): string {
+  return id.startsWith(prefix) ? id.slice(prefix.length) : id;
 }

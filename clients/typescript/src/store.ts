@@ -1,13 +1,15 @@
 /** The client of a Context Store. */
 
 import type { AuditEventResponse, ContextResponse, ContextsResponse, KeyResponse } from "./api.js";
+import type { Note, Notes } from "./api.js";
 import { fetchTrusting } from "./authority.js";
 import { WindowCache } from "./cache.js";
 import { Context, buildQuery } from "./context.js";
+import { Unavailable } from "./errors.js";
 import { Exchange, read, type Runtime } from "./exchange.js";
 import { audit, erase, exportContexts } from "./privacy.js";
 import type { AuditFilter, Receipt, Selector } from "./privacy.js";
-import { type SearchOptions, type SearchResults, searchQuery, toResults } from "./search.js";
+import { ownId, type SearchOptions, type SearchResults, searchQuery, toResults } from "./search.js";
 import type { Settings } from "./settings.js";
 import { Shared } from "./shared.js";
 
@@ -178,6 +180,27 @@ export class Store {
     });
     const found = await shared.exchange.send({ method: "GET", path: `/v1/search${query}` });
     return toResults(read(found), shared.prefix);
+  }
+
+  /**
+   * The notes with which a user's next context would open, the oldest first (`GET /notes`). Erase
+   * or hide the message of a note to take it out of all contexts.
+   *
+   *     const notes = await store.notes({ user: "42" });
+   *
+   * @param metadata - One field: the `scope` of the recall, and the user's value.
+   * @param options - `tokens` is about how many the notes have together; by default 1,000.
+   * @throws Unavailable - A shard is slow or unavailable.
+   */
+  async notes(
+    metadata: Record<string, string | number>,
+    { tokens }: { tokens?: number } = {},
+  ): Promise<Note[]> {
+    const { shared } = this;
+    const path = `/v1/notes${buildQuery({ tokens, ...selection(shared, { metadata }) })}`;
+    const found: Notes = read(await shared.exchange.send({ method: "GET", path }));
+    if (!found.complete) throw new Unavailable("Some of the notes cannot be read now.");
+    return found.notes.map((at) => ({ ...at, context_id: ownId(at.context_id, shared.prefix) }));
   }
 
   /**

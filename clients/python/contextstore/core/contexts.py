@@ -295,6 +295,7 @@ class ContextCalls:
         format: str,
         branch: str = "active",
         media: str = "inline",
+        other_context: str | None = None,
     ) -> Steps[Page]:
         """A page of the history; by default the newest. A missing context has no messages."""
         cursors = {"before_seq": before_seq, "after_seq": after_seq}
@@ -309,6 +310,7 @@ class ContextCalls:
                     "branch": branch,
                     "format": format,
                     "media": media,
+                    "other_context": other_context,
                 },
             )
         except NotFound as error:

@@ -9,7 +9,7 @@ import copy
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from contextstore.core.contexts import ContextCalls
 from contextstore.core.errors import Unavailable
@@ -26,7 +26,8 @@ _FUNCTIONS: list[dict[str, Any]] = [
     {
         "name": SEARCH,
         "description": "Search all earlier messages and tool results of this conversation, also"
-        " those that you no longer see. Returns the seq and a snippet of the best matches.",
+        " those that you no longer see, and the user's other conversations if you may. Returns"
+        " the seq and a snippet of the best matches.",
         "parameters": {
             "type": "object",
             "properties": {
@@ -46,6 +47,7 @@ _FUNCTIONS: list[dict[str, Any]] = [
                 "seq": {"type": "integer", "description": "Its number, as in #12 or seq 12."},
                 "offset": {"type": "integer", "description": "Characters to skip; by default 0."},
                 "find": {"type": "string", "description": "Begin near this exact text."},
+                "conversation": {"type": "string", "description": "Its id, if it is another one."},
             },
             "required": ["seq"],
         },
@@ -54,6 +56,15 @@ _FUNCTIONS: list[dict[str, Any]] = [
 
 Search = Callable[[str, Mapping[str, Any]], Steps[SearchResults]]
 """Searches the context, given the text and the other parameters."""
+
+
+class History(NamedTuple):
+    """The context of the tools. `prefix` is that of its store, which its `id` lacks."""
+
+    calls: ContextCalls
+    search: Search
+    prefix: str
+    id: str
 
 
 class _Mistake(Exception):
@@ -90,15 +101,15 @@ def history_tools(format: str = "openai") -> list[dict[str, Any]]:
     return [{"functionDeclarations": tools}] if format == "gemini" else tools
 
 
-def run(calls: ContextCalls, search: Search, name: str, given: Any, chars_max: int) -> Steps[str]:
+def run(history: History, name: str, given: Any, chars_max: int) -> Steps[str]:
     """The result of a call, as `Context.run_history_tool` describes it."""
     if chars_max < 1:
         raise ValueError("chars_max must be positive.")
     try:
         if name == SEARCH:
-            return (yield from _search(search, _arguments(given)))
+            return (yield from _search(history, _arguments(given)))
         if name == READ:
-            return (yield from _read(calls, _arguments(given), chars_max))
+            return (yield from _read(history, _arguments(given), chars_max))
         raise _Mistake("There is no tool with this name. Use one of those that you were given.")
     except _Mistake as mistake:
         return f"[history: error] {mistake}"
@@ -124,34 +135,40 @@ def _number(arguments: Mapping[str, Any], name: str, default: int | None = None)
     return int(match[1])
 
 
-def _search(search: Search, arguments: Mapping[str, Any]) -> Steps[str]:
+def _search(history: History, arguments: Mapping[str, Any]) -> Steps[str]:
     query = arguments.get("query")
     if not isinstance(query, str) or not query.strip():
         raise _Mistake("`query` must be a text with the words to look for. Call the tool again.")
     limit = min(max(_number(arguments, "limit", RESULTS), 1), RESULTS_MAX)
-    results = yield from search(query, {"limit": limit, "branch": "visible"})
+    results = yield from history.search(query, {"limit": limit, "scope": "true"})
     note = "" if results.complete else " Some messages could not be searched yet."
     if not results:
         return f"[history: no match] Try other or fewer words.{note}"
     lines = [
-        f"#{each.seq} {each.role}, {each.inserted_at[:10]}: {each.snippet}"
+        f"#{each.seq} {each.role}, {each.inserted_at[:10]}{place}: {each.snippet}"
         if each.inserted_at
         else f"#{each.seq} cannot be read now."
         for each in results
+        for place in [f", other conversation {each.context_id}" * (each.context_id != history.id)]
     ]
     return "\n".join([f"[history: best matches first] {READ} gives a whole one.{note}", *lines])
 
 
-def _read(calls: ContextCalls, arguments: Mapping[str, Any], chars_max: int) -> Steps[str]:
+def _read(history: History, arguments: Mapping[str, Any], chars_max: int) -> Steps[str]:
     seq, start = _number(arguments, "seq"), _number(arguments, "offset", 0)
+    other = str(arguments.get("conversation") or "")[:256].removeprefix(history.prefix) or None
+    other = other and history.prefix + other
     # Every stored shape can be read in this format.
-    page = yield from calls.page(None, max(0, seq - 1), 1, "openai", "visible", "reference")
+    page = yield from history.calls.page(
+        None, max(0, seq - 1), 1, "openai", "visible", "reference", other
+    )
     if seq in page.erased:
         raise _Mistake(f"Message #{seq} was erased. Go on without it.")
     messages = [each for each, its in zip(page.messages, page.seqs, strict=True) if its == seq]
     text = "\n".join(piece for message in messages for piece in _pieces(message))
     if not text:
-        raise _Mistake(f"This conversation has no message #{seq} with text. Use {SEARCH}.")
+        which = "That" if other else "This"
+        raise _Mistake(f"{which} conversation has no message #{seq} with text. Use {SEARCH}.")
     if start >= len(text):
         raise _Mistake(f"Message #{seq} has only {len(text)} characters. Use a smaller `offset`.")
     if find := arguments.get("find"):

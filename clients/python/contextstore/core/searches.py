@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlencode
 
-from contextstore.core.errors import NotFound
+from contextstore.core.errors import NotFound, Unavailable
 from contextstore.core.exchange import Exchange, Request, Steps
 from contextstore.core.responses import parse_response
 
@@ -21,6 +21,7 @@ class SearchResult:
 
     context_id: str
     seq: int
+    """0 if the context's title matches. The role is then `title`."""
     score: float
     """Higher is better. Scores of different searches cannot be compared."""
     role: str | None
@@ -40,11 +41,34 @@ class SearchResults(list[SearchResult]):
     ) -> None:
         super().__init__(results)
         self.complete = complete
+        """False if some messages were not searched: there are too many contexts, or the index is
+        still being built."""
         self.embeddings = embeddings
         """Whether meanings were compared too: `off`, `complete`, `partial` (not those of all
         messages), or `unavailable` (the model failed or was late)."""
-        """False if some messages were not searched: there are too many contexts, or the index is
-        still being built."""
+
+
+@dataclass(frozen=True)
+class Note:
+    """The best sentences of a user's message, word for word."""
+
+    context_id: str
+    seq: int
+    text: str
+
+
+def notes(
+    exchange: Exchange, store_prefix: str, metadata: Mapping[str, Any], tokens: int
+) -> Steps[list[Note]]:
+    """Raises `Unavailable` rather than return only some."""
+    query = urlencode({"prefix": store_prefix, "tokens": tokens, **_filters(metadata)})
+    body = (yield from exchange.send(Request("GET", f"/v1/notes?{query}"))).json()
+    if not body["complete"]:
+        raise Unavailable("Some of the notes cannot be read now; try again shortly.")
+    return [
+        Note(each["context_id"].removeprefix(store_prefix), each["seq"], each["text"])
+        for each in body["notes"]
+    ]
 
 
 def in_context(
@@ -67,11 +91,14 @@ def in_contexts(
     metadata: Mapping[str, Any] | None,
 ) -> Steps[SearchResults]:
     """The search in all contexts that `query` and `metadata` select."""
-    values = {
+    return _search(exchange, store_prefix, "/v1", text, {**query, **_filters(metadata or {})})
+
+
+def _filters(metadata: Mapping[str, Any]) -> dict[str, str]:
+    return {
         f"metadata.{name}": value if isinstance(value, str) else json.dumps(value)
-        for name, value in (metadata or {}).items()
+        for name, value in metadata.items()
     }
-    return _search(exchange, store_prefix, "/v1", text, {**query, **values})
 
 
 def _search(
