@@ -125,7 +125,8 @@ function Matches({ found, error, names, onJump }: MatchesProps) {
             {names && <b>{names.get(id) ?? id}</b>}
             <Snippet {...result} />
             <small>
-              #{number(seq)} {inserted_at && `· ${role} · ${day(new Date(inserted_at))}`}
+              {seq > 0 ? `#${number(seq)}` : "Title"}
+              {seq > 0 && inserted_at && ` · ${role} · ${day(new Date(inserted_at))}`}
             </small>
           </a>
         );

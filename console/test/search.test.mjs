@@ -70,3 +70,25 @@ test("a search leads to an old message, and the window shows what the store has 
   await shows(page, "is green");
   assert.deepEqual(page.problems, []);
 });
+
+test("a conversation shows what it has got from others, and a search finds a title", async () => {
+  const metadata = { user: "7", title: "Marmalade" };
+  await node.call("PUT", "/contexts/earlier", { metadata });
+  await append("earlier", "My bicycle is yellow.");
+  const recall = { when: "always", scope: "user", notes_tokens: 200 };
+  await node.call("PUT", "/contexts/later", { policy: { recall }, metadata: { user: "7" } });
+  await append("later", "What colour has my bicycle?");
+  const page = await open(browser, node.url);
+
+  await page.getByRole("searchbox").fill("marmal");
+  await page.getByRole("region", { name: "Messages" }).getByText("Title").waitFor();
+  await page.goto(`${node.url}/#/later`);
+  await page.getByText("With notes from other conversations").click();
+  await page.locator(".window-bar pre", { hasText: "is yellow" }).waitFor();
+  await page.getByText("with quotes of 1 other conversation").click();
+  await picture(page, "across");
+  assert.deepEqual(await barriers(page), []);
+  await page.locator(".recalled-block").getByRole("link", { name: "earlier #1" }).click();
+  await page.locator("article[data-found]", { hasText: "is yellow" }).waitFor();
+  assert.deepEqual(page.problems, []);
+});

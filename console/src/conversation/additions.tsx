@@ -7,6 +7,8 @@ import { count, number } from "../words.ts";
 interface Recalled {
   question_seq: number;
   seqs: number[];
+  /** By id, the seqs that it quotes of other conversations. */
+  other_contexts?: Record<string, number[]>;
 }
 
 const recalledIn = ({ seq, metadata }: Item) =>
@@ -22,27 +24,58 @@ export function blocksOf({ messages }: WindowResponse): Map<number, Item> {
 
 /** The number of messages that the model gets only in recalled blocks. */
 export function recalledCount({ messages }: WindowResponse): number {
-  return new Set(messages.flatMap((item) => recalledIn(item)?.seqs ?? [])).size;
+  const blocks = messages.filter(recalledIn);
+  return new Set(blocks.flatMap((block) => quotedIn("", block).map(String))).size;
+}
+
+/** The id of its conversation and the seq of each message in a block. */
+function quotedIn(id: string, block: Item): [string, number][] {
+  const { seqs, other_contexts } = recalledIn(block)!;
+  const sources = [[id, seqs] as const, ...Object.entries(other_contexts ?? {})];
+  return sources.flatMap(([source, own]) => own.map((seq): [string, number] => [source, seq]));
 }
 
 /** Stands before its question, as in the window. The text is the model's, so it is not rendered. */
 export function RecalledBlock({ id, block }: { id: string; block: Item }) {
-  const { seqs } = recalledIn(block)!;
+  const quoted = quotedIn(id, block);
+  const others = Object.keys(recalledIn(block)!.other_contexts ?? {}).length;
   return (
     <details class="recalled-block">
       <summary>
-        <b>Recalled for the next question:</b> {count(seqs.length, "earlier message")},{" "}
+        <b>Recalled for the next question:</b> {count(quoted.length, "earlier message")},{" "}
+        {others > 0 && `with quotes of ${count(others, "other conversation")}, `}
         {count(block.token_count, "token")}
       </summary>
+      <Quotes {...{ id, block }} />
+    </details>
+  );
+}
+
+function Quotes({ id, block }: { id: string; block: Item }) {
+  return (
+    <>
       <p class="quiet">
         The store added this to the window. It is not in the history. From{" "}
-        {seqs.map((seq) => (
+        {quotedIn(id, block).map(([source, seq]) => (
           <>
-            <a href={addressOf({ id, message: seq })}>#{number(seq)}</a>{" "}
+            <a href={addressOf({ id: source, message: seq })}>
+              {source !== id && `${source} `}#{number(seq)}
+            </a>{" "}
           </>
         ))}
       </p>
       <pre tabIndex={0}>{textOf(block)}</pre>
+    </>
+  );
+}
+
+export function SharedNotes({ id, window }: { id: string; window: WindowResponse }) {
+  const block = blocksOf(window).get(0);
+  if (!block) return null;
+  return (
+    <details class="setting">
+      <summary>With notes from other conversations: {count(block.token_count, "token")}</summary>
+      <Quotes {...{ id, block }} />
     </details>
   );
 }

@@ -5,7 +5,7 @@ import { useState } from "preact/hooks";
 import { type Format, parseWindow } from "../../../clients/typescript/src/window.js";
 import { type ContextResponse, getRequest, type Side, type WindowResponse } from "../api.ts";
 import { count, number } from "../words.ts";
-import { Listed, recalledCount } from "./additions.tsx";
+import { Listed, recalledCount, SharedNotes } from "./additions.tsx";
 import { Chart, useSizes } from "./chart.tsx";
 import { branchLength } from "./ranges.ts";
 
@@ -69,6 +69,7 @@ export function WindowBar({ context, window, version, onVersion }: Props) {
             </details>
           ),
       )}
+      <SharedNotes id={context.id} window={window} />
       <Listed window={window} />
       <Versions {...{ context, window, version, onVersion }} />
     </div>
