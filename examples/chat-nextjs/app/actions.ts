@@ -5,6 +5,7 @@
 
 import { type ContextResponse, NotFound } from "contextstore-client";
 import { stop } from "contextstore-client/ai-sdk";
+import { cookies } from "next/headers";
 import { myChats, openChat } from "@/lib/store";
 
 /** A page of the sidebar. */
@@ -47,6 +48,17 @@ export async function deleteChat(id: string) {
 
 export async function eraseMyData() {
   await (await myChats()).erase();
+}
+
+export async function setMemory(isOn: boolean) {
+  const options = { httpOnly: true, sameSite: "lax", maxAge: 365 * 24 * 60 * 60 } as const;
+  (await cookies()).set("memory", isOn ? "on" : "off", options);
+}
+
+/** What a new chat may be told of the user, the newest first. */
+export async function listNotes() {
+  const notes = await (await myChats()).notes();
+  return notes.reverse().map(({ context_id, ...note }) => ({ id: chatId(context_id), ...note }));
 }
 
 /** The newest messages of the active branch, or those before a seq. */

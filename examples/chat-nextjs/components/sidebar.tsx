@@ -1,6 +1,6 @@
 "use client";
 
-import { Download, Pencil, SquarePen, Trash2, UserRoundX } from "lucide-react";
+import { Brain, Download, Pencil, SquarePen, Trash2, UserRoundX } from "lucide-react";
 import Link from "next/link";
 import { useParams, useRouter } from "next/navigation";
 import { useState } from "react";
@@ -40,6 +40,9 @@ export function Sidebar({ name }: { name: string }) {
       </Search>
       <footer>
         <b>{name}</b>
+        <Link className="row" href="/chat/memory" prefetch={false} onClick={close}>
+          <Brain /> Memory
+        </Link>
         <a className="row" href="/api/export" download>
           <Download /> Export my data
         </a>

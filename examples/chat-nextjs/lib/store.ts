@@ -3,12 +3,20 @@
 import "server-only";
 import { createHash } from "node:crypto";
 import { Store } from "contextstore-client";
+import { cookies } from "next/headers";
 import { notFound } from "next/navigation";
 import { settings } from "./model";
 import { currentUser } from "./user";
 
 /** Reads CONTEXTSTORE_URL and CONTEXTSTORE_API_KEY. */
 const store = new Store();
+
+const recall = { scope: "user", notes_tokens: 400 };
+
+/** Whether the model remembers the user's other chats. Keep this with your user's settings. */
+export async function hasMemory() {
+  return (await cookies()).get("memory")?.value === "on";
+}
 
 /**
  * A chat of the current user. The id of its context begins with the user, so another user who has
@@ -19,7 +27,8 @@ export async function openChat(id: string) {
   const user = await currentUser();
   // A user's id may have characters that the id of a context cannot have.
   const owner = createHash("sha256").update(user.id).digest("hex").slice(0, 24);
-  return store.context(`${owner}:${id}`, { ...settings, metadata: { user: user.id } });
+  const policy = { strategy: "last_n", ...((await hasMemory()) && { recall }) } as const;
+  return store.context(`${owner}:${id}`, { ...settings, policy, metadata: { user: user.id } });
 }
 
 /** All chats of the current user. */
@@ -28,6 +37,7 @@ export async function myChats() {
   return {
     page: (cursor?: string) => store.listPage({ metadata, newestFirst: true, limit: 30, cursor }),
     search: (text: string) => store.search(text, { metadata, perContext: 1, limit: 20 }),
+    notes: () => store.notes(metadata, { tokens: 8_000 }),
     export: () => store.export({ metadata }),
     erase: () => store.erase({ metadata }),
   };

@@ -513,6 +513,29 @@ test("a long chat scrolls back while new messages come, and the model sees its e
   await page.getByText("Older messages are left out").waitFor();
 });
 
+test("with memory a new chat knows the others, until the user erases a note", async () => {
+  const page = await open();
+  await ask(page, "I am allergic to peanuts.");
+  const memory = () => page.getByRole("link", { name: "Memory" }).click();
+  await memory();
+  await page.getByRole("switch").click();
+  await page.getByRole("switch", { checked: true }).waitFor();
+  await newChat(page);
+  await ask(page, "Suggest a snack.");
+  const chat = await stored(page);
+  const knows = async () => JSON.stringify((await chat.context()).messages[0]).includes("peanuts");
+  assert(await knows());
+
+  await memory();
+  const notes = page.getByRole("list", { name: "Remembered" }).getByRole("listitem");
+  await notes.first().waitFor();
+  await picture(page, "memory");
+  assert.deepEqual(await barriers(page), []);
+  await confirm(page, notes.filter({ hasText: "peanuts" }), "Erase message");
+  await eventually(() => notes.allInnerTexts(), ["Suggest a snack."]);
+  assert(!(await knows()));
+});
+
 test("an answer and an EventSource go on when the node dies and comes back", async () => {
   const events = await followEvents();
   const page = await open();
