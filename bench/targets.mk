@@ -72,6 +72,9 @@ bench-recall: setup ## Compare recall with mem0, LangGraph and LlamaIndex, and w
 bench-notes: setup ## Count the key sentences in windows with notes, with recall and with both (DATA="locomo10.json CHECKOUT of amazon-science/PrefEval", or one of them; 3 min)
 	$(BIN)/python bench/recall/notes.py $(DATA) $(ARGS)
 
+bench-across: setup ## Score recall from a user's other chats beside mem0 (DATA=locomo10.json; 10 min), and compare its CPU time in 1,000 chats with a search of another commit (REF=COMMIT)
+	$(BIN)/python bench/recall/across.py $(if $(DATA),--data "$(DATA)") $(if $(REF),--ref "$(REF)") $(ARGS)
+
 bench-queries: setup ## Count what a search finds in eight languages, in code, and while one types (DATA=CHECKOUT of google-deepmind/xquad; 2 min)
 	$(BIN)/python bench/recall/queries.py "$(DATA)" $(ARGS)
 

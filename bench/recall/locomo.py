@@ -9,7 +9,7 @@
 import json
 import re
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -40,6 +40,8 @@ class DataSet:
     questions: list[Question]
     left_out: Counter[str]
     """The number of other questions, by the reason."""
+    sessions: list[list[int]] = field(default_factory=list)
+    """For each conversation, the number of messages in each of its sessions."""
 
 
 def read(
@@ -89,6 +91,7 @@ def _add(data: DataSet, record: dict[str, Any], key_sentences: bool) -> None:
                 about = f"{each['question']} {each.get('answer', '')}"
                 evidence = tuple(_key_sentence(text, about) for text in evidence)
             data.questions.append(Question(len(data.conversations), each["question"], evidence))
+    data.sessions.append([len(sessions[number]) for number in sorted(sessions)])
     data.conversations.append([_text(message) for message in messages])
 
 

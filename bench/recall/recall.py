@@ -89,7 +89,8 @@ def main() -> None:
                 figures.scores[row] = [embedded.score(policy, budget, asked) for budget in BUDGETS]
                 report(row)
     figures.recalled_tokens = [windows.recalled_tokens[budget] for budget in BUDGETS]
-    figures.peer_scores = peer_scores(data, asked, rankings, figures.recalled_tokens)
+    limits = list(zip(BUDGETS, figures.recalled_tokens, strict=True))
+    figures.peer_scores = peer_scores(data, asked, rankings, limits)
     is_for_docs = options.data.name == "locomo10.json" and options.conversations is None
     page = options.page or ROOT / ("docs/figures" if is_for_docs else "build/recall") / "recall.md"
     print(write_page(figures, page), f"Written: {page} and its plot.", sep="\n")
@@ -134,8 +135,9 @@ def rank(peers: Api, data: DataSet, asked: Sequence[Question]) -> Rankings:
 
 
 def peer_scores(
-    data: DataSet, asked: Sequence[Question], rankings: Rankings, recalled_tokens: Sequence[int]
+    data: DataSet, asked: Sequence[Question], rankings: Rankings, limits: Sequence[tuple[int, int]]
 ) -> dict[str, list[float]]:
+    """By peer, the score for each budget with so many recalled tokens."""
     count = token_counter(DEFAULT_TOKENIZER)
     sizes = [[count(f"{text}\n") for text in texts] for texts in data.conversations]
 
@@ -146,8 +148,8 @@ def peer_scores(
 
     return {
         peer: [
-            statistics.fmean(is_answered(question, peer, *limits) for question in asked)
-            for limits in zip(BUDGETS, recalled_tokens, strict=True)
+            statistics.fmean(is_answered(question, peer, *each) for question in asked)
+            for each in limits
         ]
         for peer in rankings[asked[0]]
     }

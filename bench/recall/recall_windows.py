@@ -49,7 +49,7 @@ class Api:
         self._used_at = time.monotonic()
         if response.status >= 300:
             raise RuntimeError(f"{method} {path}: {response.status} {content!r}")
-        return json.loads(content)
+        return json.loads(content or b"null")
 
 
 @contextlib.contextmanager
@@ -91,7 +91,7 @@ class Windows:
         messages with which the former window began too."""
         count, total = short_counter(DEFAULT_TOKENIZER), 0.0
         for texts in conversations:
-            path, messages = self._create(policy, budget), _messages(texts)
+            path, messages = self._create(policy, budget), as_messages(texts)
             former: list[str] = []
             for at in range(0, len(messages), 2):
                 window = self._step(path, budget, {"messages": messages[max(0, at - 1) : at + 1]})
@@ -101,7 +101,7 @@ class Windows:
 
     def load(self, policy: Policy, budget: int, number: int) -> str:
         """Append a conversation to a new context, without recall. Returns its path."""
-        path, messages = self._create(policy, budget), _messages(self._conversations[number])
+        path, messages = self._create(policy, budget), as_messages(self._conversations[number])
         for at in range(0, len(messages), BATCH):
             body = {"messages": messages[at : at + BATCH]}
             self._api.call("POST", f"{path}/messages?recall=false", body)
@@ -159,7 +159,7 @@ def peer_window(sizes: Sequence[int], ranking: Sequence[int], room: int, recalle
     return kept
 
 
-def _messages(texts: Sequence[str]) -> list[dict[str, str]]:
+def as_messages(texts: Sequence[str]) -> list[dict[str, str]]:
     roles = itertools.cycle(("user", "assistant"))
     return [{"role": role, "content": text} for role, text in zip(roles, texts, strict=False)]
 
