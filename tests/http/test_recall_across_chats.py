@@ -11,7 +11,7 @@ import pytest
 from context_node.contexts.api.errors import Unavailable
 from context_node.replication.shards import shard_for
 from context_node.security.api_keys import KeyRing, create_key
-from context_node.service.privacy import withdrawals
+from context_node.service.contexts import withdrawals
 from context_node.service.search import other_contexts
 from support.nodes.backed_up_nodes import in_memory
 from support.nodes.clusters import until

@@ -103,7 +103,9 @@ class OtherContexts(Operations):
 
     async def matches(self, asking: Asking, question: str) -> ShardMatches:
         """Those of all shards together."""
-        ask = partial(self.match_peers, peers=asking.peers, question=question)
+        ask = partial(
+            self.match_peers, peers=asking.peers, question=question, terms=[*query_terms(question)]
+        )
         found = await self._ask(asking, range(self.shards.count), ask)
         counts = WordCounts()
         for each in found:
@@ -177,6 +179,7 @@ class OtherContexts(Operations):
             if is_reached and tenant not in self._late.get(shard, ()):
                 try:
                     async with asyncio.timeout_at(until_s):
+                        await next_slice()  # The calls of many requests may begin at once.
                         return [await ask(shard)]
                 except (ApiError, TimeoutError):
                     self._late.setdefault(shard, set()).add(tenant)
@@ -186,11 +189,13 @@ class OtherContexts(Operations):
         return [*chain(*await gather_all(map(ask_one, shards)))]
 
     @read(On.SHARD_LEADER)
-    async def match_peers(self, shard: int, peers: Peers, question: str) -> ShardMatches:
+    async def match_peers(
+        self, shard: int, peers: Peers, question: str, terms: list[str]
+    ) -> ShardMatches:
         """The best messages of a shard. It needs no read barrier: `share_messages` has one."""
         replica, request = self.shards.replica(shard), peers.search(question, SHARD_RESULTS)
         replica.machine.check_serves()
-        return await self.searches.matches_in(replica, request, query_terms(question), peers)
+        return await self.searches.matches_in(replica, request, terms, peers)
 
     @read(On.SHARD_LEADER)
     async def find_sentences(self, shard: int, peers: Peers) -> list[Sentence]:
