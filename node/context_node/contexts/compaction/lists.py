@@ -33,6 +33,7 @@ from context_node.contexts.window.items import (
 )
 from context_node.contexts.window.lists import (
     HEADING_TOKENS,
+    LINE_TOKENS,
     NOTES_HEADING_TOKENS,
     ListEntry,
     list_tokens,
@@ -46,8 +47,6 @@ VALUES_SHARE, VALUES_TOKENS_MAX = 0.3, 2_000
 """Identifiers take at most this share of the room, and this many tokens."""
 NOTES_SHARE, NOTES_TOKENS_MAX = 0.5, 8_000
 """The same for a list with notes. Each record of the context has the list."""
-ROLE_TOKENS = 3
-"""An upper bound for the cost of a note's key."""
 
 HIDDEN_MAX = 48
 """Maximum number of entries that are kept without being shown."""
@@ -192,8 +191,8 @@ def _new_notes(old: Sequence[ListEntry], gone: Sequence[Item]) -> list[ListEntry
             if text not in known:
                 known.add(text)
                 weight = note_weight(text, item.role, counted or token_bound(text) // 4, earlier)
-                fields = item.seq, item.role, text, ROLE_TOKENS, counted or _bound(item, text)
-                new.append(ListEntry(*fields, weight, is_note=True))
+                costs = LINE_TOKENS[item.role], counted or _bound(item, text)
+                new.append(ListEntry(item.seq, item.role, text, *costs, weight, is_note=True))
         earlier.update(words_in(sentences))
     return new
 

@@ -28,7 +28,7 @@ SENTENCES_MAX = 100
 
 WORD_WEIGHT = 1 << 16
 """Of a word that no earlier message has. Weights are integers, so that replicas agree."""
-SENTENCE_TOKENS = 4
+SENTENCE_TOKENS = 5
 """Added to the cost of each sentence, so that a few rare words do not beat a statement."""
 USER_WEIGHT = 1 << 20
 """Added for a user's sentence, and more than any other has: a model can say its own again."""
@@ -68,7 +68,7 @@ def find_sentences(part: Mapping[str, Any], role: str) -> list[str]:
 def count_sentences(part: Mapping[str, Any], role: str, count: Callable[[str], int]) -> bytes:
     """`PartInfo.sentence_tokens`: the cost in a list of each of `find_sentences`, in one byte. 0
     stands for a cost that a byte does not hold."""
-    costs = [count(f" {each}") + 1 for each in find_sentences(part, role)]
+    costs = [count(f" {each}") for each in find_sentences(part, role)]
     return bytes([cost if cost < 256 else 0 for cost in costs])
 
 
