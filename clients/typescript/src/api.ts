@@ -640,7 +640,7 @@ export interface components {
             rewrites: number;
             /** @description The share of the tokens sent to the model that a prompt cache has from the call before. */
             stable_share: number;
-            window?: components["schemas"]["WindowResponse"];
+            window?: string | components["schemas"]["WindowResponse"] | components["schemas"]["FormattedWindow"];
         };
         /**
          * KeyResponse

@@ -239,6 +239,7 @@ class PreviewPolicy(msgspec.Struct, frozen=True):
     messages: Sequence[NewMessage] = ()
     has_window: bool = False
     """Whether the response has the last windows."""
+    format: str | None = None
 
 
 ListOrder = Literal["id", "-last_message_at", "-updated_at"]

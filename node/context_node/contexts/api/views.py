@@ -12,6 +12,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from context_node.contexts.api.fields import (
+    ANY_WINDOW,
     Budget,
     Count,
     EncodedWindow,
@@ -318,7 +319,7 @@ class TrialResult(msgspec.Struct, frozen=True):
     """How often the window changed before its end."""
     stable_share: Annotated[float, Meta(ge=0, le=1)]
     """The share of the tokens sent to the model that a prompt cache has from the call before."""
-    window: EncodedWindow | UnsetType = UNSET
+    window: Annotated[bytes, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
 
 
 class PolicyPreview(msgspec.Struct, frozen=True):

@@ -116,6 +116,8 @@ async def preview_policy(call: Call) -> web.Response:
         raise InvalidRequest("Give either a context or messages.", field="context")
     check_ratios(body.trigger_ratio, body.target_ratio)
     if body.context is not None:
+        if body.format is not None:
+            raise InvalidRequest("A format needs messages instead of a context.", field="format")
         auth.check_context(call.identity, valid_id(body.context, limits.id_bytes_max))
     settings = PutContext(
         token_budget=body.token_budget,
@@ -123,13 +125,16 @@ async def preview_policy(call: Call) -> web.Response:
         target_ratio=body.target_ratio,
         policy=None if body.policy is None else policy_choice(body.policy, call.identity),
         model=body.model,
+        model_family=body.model_family,
+        instructions=instructions_json(body.instructions, limits),
+        tools=tools_json(body.tools, limits),
     )
     messages = await upload.read_messages(body.messages or (), None, "messages", limits)
-    operation = PreviewPolicy(settings, messages, body.include_window is True)
+    operation = PreviewPolicy(settings, messages, body.include_window is True, body.format)
     preview = await call.service.compactions.preview_policy(body.context or "", operation)
     before, after = with_window(preview.before), with_window(preview.after)
     json = msgspec.json.encode(msgspec.structs.replace(preview, before=before, after=after))
-    if upload.contents:
+    if upload.contents or body.format:
         return call.respond(await in_thread(upload.with_contents, json))
     keys = window_keys(preview.before) | window_keys(preview.after)
     return await media_response(call, body.context or "", json, keys)

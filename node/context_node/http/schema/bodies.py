@@ -267,8 +267,13 @@ class PolicyPreviewBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     trigger_ratio: Ratio | None = None
     target_ratio: Ratio | None = None
     model: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
+    model_family: ModelFamily | None = None
+    instructions: Instructions | None = None
+    tools: Tools | None = None
     include_window: bool | None = None
     """Also return the last windows."""
+    format: Format | None = None
+    """The format of those windows. It needs `messages`."""
 
 
 class ErasureBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

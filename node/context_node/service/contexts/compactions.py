@@ -56,6 +56,7 @@ from context_node.contexts.window.items import (
 )
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
 from context_node.contexts.window.ranges import Range, merged, without
+from context_node.formats import PARTS
 from context_node.messages.parts import encode_json, shown_part
 from context_node.replication.copies import MachineCopy
 from context_node.replication.replica import Replica
@@ -70,6 +71,7 @@ from context_node.service.lookups import (
 from context_node.service.preparation import MessagePreparer, count_preamble
 from context_node.service.routing import On, Operations, Proposer, read, write
 from context_node.service.windows.loader import WindowLoader
+from context_node.service.windows.rendering import Variant
 from context_node.service.windows.window_reads import present_view
 
 REPLAYED_MAX = 10_000
@@ -243,13 +245,14 @@ class Compactions(Operations):
         trials = []
         has_ended = Event()
         try:
-            for config in (now, new):
-                preamble = await _preamble(state, config, own)
+            given = Preamble(request.settings.instructions or b"", request.settings.tools or b"")
+            variant = Variant(request.format or PARTS) if request.has_window else None
+            for config, set_here in ((now, own), (new, given.over(own))):
+                preamble = await _preamble(state, config, set_here)
                 extra = preamble.sizes.tokens + opening_tokens(config) + error
                 budget = config.token_budget - extra
                 plan = state.build_plan(config, budget, self.rules.window_items_max)
-                shown = request.has_window
-                trial = partial(_trial, items, plan, config, preamble, extra, has_window=shown)
+                trial = partial(_trial, items, plan, config, preamble, extra, variant)
                 trials.append(await asyncio.to_thread(trial, is_stopped=has_ended.is_set))
         finally:
             has_ended.set()  # A thread does not end with the task that waits for it.
@@ -363,7 +366,7 @@ def _trial(
     config: Config,
     preamble: Preamble,
     extra: int,
-    has_window: bool,
+    variant: Variant | None,
     is_stopped: Callable[[], bool],
 ) -> TrialResult:
     replay = Replay(items, plan, is_stopped)
@@ -387,7 +390,7 @@ def _trial(
         over_budget=metadata.over_budget,
         leaves=leaves,
         summarized=without(leaves, without(leaves, covered)),
-        window=render_window(metadata, replay.window.items, preamble) if has_window else UNSET,
+        window=variant.whole(metadata, replay.window.items, preamble) if variant else UNSET,
         rewrites=replay.rewrites,
         stable_share=round(replay.cached_tokens / max(1, replay.sent_tokens), 3),
     )

@@ -36,8 +36,9 @@ from msgspec import UNSET
 from context_node import formats
 from context_node.admission.scheduler import in_thread, next_slice
 from context_node.contexts.api.views import WindowMetadata
-from context_node.contexts.render import preamble_settings
+from context_node.contexts.render import preamble_settings, render_window
 from context_node.contexts.shard.context import Epoch
+from context_node.contexts.window.items import Item
 from context_node.contexts.window.preambles import Preamble
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import file_keys, inline_bytes, may_have_files
@@ -99,6 +100,16 @@ class Variant(NamedTuple):
         settings = {name: _decode(json) for name, json in preamble_settings(preamble).items()}
         rewrites = metadata.rewrites or ()
         return formats.begin(self.format, model, rewrites, measure=measure, alias=alias, **settings)
+
+    def whole(self, metadata: WindowMetadata, items: Sequence[Item], preamble: Preamble) -> bytes:
+        """The JSON of a window that no cache keeps. Its `omitted` is empty."""
+        if self.format == formats.PARTS:
+            return render_window(metadata, items, preamble)
+        writer = self.begin(metadata, preamble)
+        step = writer.write([_decode(item.body) for item in items], settle_max=0)
+        assert step is not None
+        body = {**step.rest.members, writer.list_name: step.rest.elements, **step.settled.members}
+        return _encode({**body, "omitted": []})[:-1] + b"," + self.encode(metadata, step)[1:]
 
     def encode(self, metadata: WindowMetadata, step: formats.Step) -> bytes:
         """The metadata as a JSON object, with what the writer's last step says."""
